@@ -27,6 +27,7 @@ const VALUE_TYPES: &[&str] = &[
     "jraft_spi::env::MonoTime",
     // The data that the SPI traits exchange.
     "jraft_spi::rpc::RpcError",
+    "jraft_spi::sim::threshold",
     "jraft_spi::storage::LogDivergence",
     "jraft_spi::storage::ForcedConfiguration",
     "jraft_spi::storage::RaftMeta",

@@ -11,8 +11,8 @@ use jraft_core::PeerId;
 
 use crate::page::{Page, format_millis};
 use crate::rows::{self, Row, headlines};
-use crate::sim::observer::timeline::Timeline;
 use crate::sim::plan::Plan;
+use crate::sim::timeline::Timeline;
 
 /// An invariant violation and the run that produced it.
 pub(crate) struct Failure {

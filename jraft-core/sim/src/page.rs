@@ -171,8 +171,8 @@ mod tests {
 
     use super::*;
     use crate::rows::build_rows;
-    use crate::sim::observer::columns::{Line, LineKind};
     use crate::sim::plan::{Action, CrashMode};
+    use crate::sim::timeline::columns::{Line, LineKind};
 
     fn render(lines: &[(Option<usize>, LineKind, &str)]) -> String {
         let peer_ids = ["a:1", "b:1"].map(|name| name.parse().unwrap());

@@ -1,4 +1,5 @@
-//! Simulator hooks: named crash points, and a strict mode that forbids waiting for a lock.
+//! Simulator hooks: named crash points, lower thresholds, and a strict mode that forbids waiting for
+//! a lock.
 //!
 //! They require the `sim` feature, which the production crates do not enable. Without it,
 //! [`sim_point!`] expands to nothing.
@@ -6,7 +7,15 @@
 //! [`sim_point!`]: crate::sim_point
 
 #[cfg(feature = "sim")]
-pub use hooks::{is_strict, point, set_point_hook, set_strict};
+pub use hooks::{is_strict, point, set_point_hook, set_strict, set_thresholds, threshold};
+
+/// Returns `default`. With the `sim` feature, a simulation can replace it with a lower value, so
+/// that a small run reaches the threshold `name`.
+#[cfg(not(feature = "sim"))]
+#[inline]
+pub const fn threshold<T>(_name: &'static str, default: T) -> T {
+    default
+}
 
 /// Marks a named point, such as a durable write or a role change, at which a simulator may crash
 /// the node. Expands to nothing without the `sim` feature.
@@ -38,6 +47,7 @@ mod hooks {
         // The hooks are thread-local, because a simulation runs on one thread and must not affect
         // other tests in the process.
         static POINT_HOOK: RefCell<Option<PointHook>> = const { RefCell::new(None) };
+        static THRESHOLDS: RefCell<Vec<(String, u64)>> = const { RefCell::new(Vec::new()) };
         static STRICT: Cell<bool> = const { Cell::new(false) };
     }
 
@@ -53,6 +63,21 @@ mod hooks {
         if let Some(hook) = hook {
             hook(name);
         }
+    }
+
+    /// Replaces the thresholds of this thread, given as name and value. Of two with the same name,
+    /// the first applies.
+    pub fn set_thresholds(thresholds: Vec<(String, u64)>) {
+        THRESHOLDS.set(thresholds);
+    }
+
+    /// Returns the value that this thread's simulation has set for the threshold `name`, or else
+    /// `default`.
+    pub fn threshold<T: TryFrom<u64>>(name: &'static str, default: T) -> T {
+        let value = THRESHOLDS.with_borrow(|thresholds| {
+            thresholds.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
+        });
+        value.and_then(|value| value.try_into().ok()).unwrap_or(default)
     }
 
     /// Enables or disables strict mode for this thread. In strict mode, an attempt to acquire a

@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 use jraft_spi::env::{Env, MonoTime, SpawnTarget};
 use jraft_spi::identity::{Access, Identity};
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, RaftError, Status};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, Semaphore};
@@ -180,7 +181,7 @@ where
         let query_bytes = calls.iter().map(query_size).sum::<usize>().min(MAX_DECODED_QUERY_BYTES);
         let _permits = self.decoded_query_bytes.acquire_many(query_bytes as u32).await;
         let cost = request.body.len() + CALL_OVERHEAD * calls.len();
-        let started = if cost <= MAX_INLINE_BYTES {
+        let started = if cost <= threshold("inline_call_bytes", MAX_INLINE_BYTES) {
             self.limit_inline_work(cost).await;
             self.start_all(calls, request.identity.as_deref(), retry_until)
         } else {

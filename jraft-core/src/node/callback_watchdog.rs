@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -15,7 +16,7 @@ use crate::raft::health::LONG_CALL_THRESHOLD;
 use crate::sync::atomic::Ordering;
 
 /// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT_MS: u64 = 30_000;
 
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
@@ -93,7 +94,8 @@ impl NodeImpl {
     /// Waits until the shutdown has timed out, and returns an error that names what blocks it.
     async fn shutdown_timeout(&self) -> Status {
         self.watch_leader().until_or_shutdown(|status| status.role >= Role::ShuttingDown).await;
-        let timeout = Duration::from_millis(self.options.shutdown_timeout_ms) + STALL_TIMEOUT;
+        let stall_ms = threshold("shutdown_stall_ms", STALL_TIMEOUT_MS);
+        let timeout = Duration::from_millis(self.options.shutdown_timeout_ms + stall_ms);
         self.env.sleep(timeout).await;
         let snapshots = self.storage.snapshots.as_ref();
         let blocked_in = match self.current_fsm_call() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::{Env, Rng, SeededRng};
+use jraft_spi::sim::threshold;
 
 use super::limits::ProcessLimits;
 use crate::raft::effect::Effect;
@@ -80,7 +81,7 @@ impl EventLoop {
     }
 
     pub(super) fn has_many_nodes(&self) -> bool {
-        self.node_count() > MANY_NODES
+        self.node_count() > threshold("many_nodes", MANY_NODES)
     }
 
     /// Records that `node` takes proposals. Returns whether no other node on this loop has done so

@@ -1,5 +1,7 @@
 //! The limits that apply to all nodes of a runtime together.
 
+use jraft_spi::sim::threshold;
+
 use std::sync::Arc;
 
 use super::slots::Slots;
@@ -129,7 +131,7 @@ impl Charge {
 
     /// Records the current size of the buffer.
     pub(crate) fn set(&mut self, bytes: usize) {
-        let new = bytes - bytes % CHARGE_UNIT;
+        let new = bytes - bytes % threshold("memory_charge_bytes", CHARGE_UNIT);
         let old = std::mem::replace(&mut self.bytes, new);
         if new > old {
             self.budget.used.fetch_add(new - old, Ordering::Relaxed);

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::sim::threshold;
 use jraft_spi::{NodeId, NodeOptions};
 
 use super::event_loop::{EventLoop, stable_hash};
@@ -147,7 +148,10 @@ fn heartbeat_period(timing: &Timing, nodes: usize) -> Duration {
     let interval = timing.heartbeat_interval;
     let longest = timing.leader_lease / MIN_HEARTBEATS_PER_LEASE;
     let max_multiple = (longest.as_nanos() / interval.as_nanos()) as usize;
-    interval * (nodes / NODES_PER_INTERVAL).min(max_multiple).max(1) as u32
+    interval
+        * (nodes / threshold("nodes_per_heartbeat_interval", NODES_PER_INTERVAL))
+            .min(max_multiple)
+            .max(1) as u32
 }
 
 /// The points in time `n * step - offset` on the event loop's clock.

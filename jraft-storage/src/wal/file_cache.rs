@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use jraft_spi::sim::threshold;
 use jraft_spi::storage::StorageError;
 use parking_lot::Mutex;
 
@@ -32,7 +33,12 @@ impl FileCache {
 
     /// Adds the file of the newest segment. If `newest` is full, evicts its oldest file.
     pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
-        insert_file(&self.newest, MAX_NEWEST_FILES, sequence, file);
+        insert_file(
+            &self.newest,
+            threshold("open_newest_segments", MAX_NEWEST_FILES),
+            sequence,
+            file,
+        );
     }
 
     /// Returns the file of a segment that is no longer among the newest, opening it if necessary.
@@ -49,7 +55,12 @@ impl FileCache {
             // Open the file without holding a lock, so that other readers are not blocked.
             None => self.disk.open(path).context("open", path)?,
         };
-        insert_file(&self.older, MAX_OLDER_FILES, sequence, Arc::clone(&file));
+        insert_file(
+            &self.older,
+            threshold("open_older_segments", MAX_OLDER_FILES),
+            sequence,
+            Arc::clone(&file),
+        );
         if is_retired.load(Ordering::SeqCst) {
             // The segment was retired concurrently, and `evict` may have run before the insert.
             drop(remove_file(&self.older, sequence));

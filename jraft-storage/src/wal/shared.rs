@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use jraft_spi::entity::LogEntry;
+use jraft_spi::sim::threshold;
 use jraft_spi::storage::StorageError;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -15,7 +16,9 @@ use super::record::{self, Header, Kind, RECORD_HEADER_BYTES, to_u32};
 use super::segment::Segment;
 
 /// Number of pending bytes from which a batch is written without waiting for a sync.
-pub(super) const MAX_PENDING_BYTES: usize = 1 << 20;
+pub(super) fn max_pending_bytes() -> usize {
+    threshold("wal_batch_bytes", 1 << 20)
+}
 
 /// The shared state. Its lock is never held during I/O.
 pub(super) struct Shared {
@@ -86,7 +89,7 @@ impl State {
         }
     }
 
-    /// Encodes entries into the pending batch until the segment is full or [`MAX_PENDING_BYTES`]
+    /// Encodes entries into the pending batch until the segment is full or [`max_pending_bytes`]
     /// are pending. Returns how many were encoded. They are new entries if `priority` is `Normal`,
     /// and otherwise copies.
     #[inline]
@@ -100,7 +103,7 @@ impl State {
         let group_count = by_number.len();
         let index = &mut by_number.get_mut(&group).expect("the writer's group exists").index;
         let mut rest = entries;
-        while self.tail.pending_bytes() < MAX_PENDING_BYTES {
+        while self.tail.pending_bytes() < max_pending_bytes() {
             let room = self.tail.room(priority, group_count);
             let run;
             (run, rest) = rest.split_at(record::run_length(rest, room));

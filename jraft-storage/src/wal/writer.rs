@@ -16,7 +16,7 @@ use super::names::NamesFile;
 use super::pool::Pool;
 use super::record::{Header, Kind, RECORD_HEADER_BYTES, check_entry_size, entry_length};
 use super::segment::Segment;
-use super::shared::{MAX_PENDING_BYTES, Priority, Shared, State};
+use super::shared::{Priority, Shared, State, max_pending_bytes};
 use crate::disk::Context;
 
 /// The single writer of a log.
@@ -155,7 +155,7 @@ impl Writer {
         self.run_unless_failed(|this| {
             loop {
                 let mut state = this.shared.lock();
-                if state.tail.pending_bytes() < MAX_PENDING_BYTES
+                if state.tail.pending_bytes() < max_pending_bytes()
                     && state.try_push(header, body, priority)
                 {
                     state.groups.apply(header, body).expect("the writer's records are valid");
@@ -410,7 +410,7 @@ impl Writer {
             let tail = &self.shared.lock().tail;
             (tail.pending_bytes(), tail.is_reserved)
         };
-        if pending_bytes >= MAX_PENDING_BYTES {
+        if pending_bytes >= max_pending_bytes() {
             self.write_batch()
         } else if is_reserved && priority == Priority::Normal {
             self.end_reservation()

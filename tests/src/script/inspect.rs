@@ -102,7 +102,7 @@ impl Scenario {
     pub(super) fn durable(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.parse_nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
-            let mut durability = self.world.nodes[*node].durability.lock();
+            let mut durability = self.world.groups[0].members[*node].durability.lock();
             let meta = durability.durable_meta();
             let vote = meta
                 .voted_for

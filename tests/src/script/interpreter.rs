@@ -10,7 +10,7 @@ use super::words::Words;
 use crate::sim::net::links::NetStats;
 use crate::sim::plan::{Plan, Workload};
 use crate::sim::rng::SimRng;
-use crate::sim::run::HookGuard;
+use crate::sim::world::HookGuard;
 use crate::sim::world::World;
 
 /// The output of a command. An error ends the script.
@@ -53,7 +53,7 @@ impl Interpreter {
     pub(super) fn timeline(&self, lines: usize) -> String {
         self.scenario
             .as_ref()
-            .map_or_else(String::new, |scenario| scenario.world.observer.timeline.show(lines))
+            .map_or_else(String::new, |scenario| scenario.world.timeline.show(lines))
     }
 
     /// Executes one command and returns its output.
@@ -69,7 +69,7 @@ impl Interpreter {
         let output = scenario.command(name, &mut words);
         // `report_panic` turns a panic of the code under test into a violation. A violation takes
         // precedence over the command's own error, which it has probably caused.
-        HookGuard::report_panic(&scenario.world);
+        scenario.world.executor.report_panic();
         if let Some(violation) = scenario.world.executor.violation() {
             return Err(violation);
         }
@@ -200,7 +200,7 @@ impl Scenario {
 
     /// Returns the handle of a running node.
     pub(super) fn node(&self, node: usize) -> Option<Node> {
-        self.world.observer.node(node)
+        self.world.groups[0].node(node)
     }
 
     /// Resolves a name that the script has bound, or a node's letter (its host name: `a`, `b` and

@@ -26,11 +26,11 @@ impl Scenario {
 
     /// Submits `call`, and returns the operation's number in the client history.
     fn submit(&self, node: usize, call: Call, padding_bytes: u64) -> u64 {
-        client::submit(&self.world.observer, &self.world.history, node, call, padding_bytes)
+        client::submit(&self.world.groups[0], node, call, padding_bytes)
     }
 
     fn is_pending(&self, number: u64) -> bool {
-        self.world.history.operation_state(number) == OperationState::Pending
+        self.world.groups[0].history.operation_state(number) == OperationState::Pending
     }
 
     /// `outcomes`, `outcomes within 3s`: waits for the pending proposals, and prints their
@@ -40,8 +40,10 @@ impl Scenario {
         self.wait(timeout, |scenario| {
             !scenario.pending_proposals.iter().any(|&number| scenario.is_pending(number))
         });
-        let states =
-            self.pending_proposals.iter().map(|&number| self.world.history.operation_state(number));
+        let states = self
+            .pending_proposals
+            .iter()
+            .map(|&number| self.world.groups[0].history.operation_state(number));
         let states: Vec<OperationState> = states.collect();
         let kinds = [
             (OperationState::Succeeded, "committed"),
@@ -78,7 +80,7 @@ impl Scenario {
                 _ => return Err(error()),
             }
         }
-        client::start(&self.world.observer, &self.world.history, load);
+        client::start(&self.world.groups[0], load);
         NO_OUTPUT
     }
 
@@ -86,13 +88,13 @@ impl Scenario {
     /// and shuts down.
     pub(super) fn finish(&mut self) -> CommandResult {
         self.world.heal();
-        self.world.history.stop_clients();
+        self.world.groups[0].history.stop_clients();
         self.converge()?;
         let leader = self.leader().ok_or("no leader at the end")?;
         // Adding 0 reads the counter through the log.
         let read = self.submit(leader, Call::Add(0), /* padding_bytes */ 0);
         self.wait(DEFAULT_TIMEOUT, |scenario| !scenario.is_pending(read));
-        if self.world.history.operation_state(read) != OperationState::Succeeded {
+        if self.world.groups[0].history.operation_state(read) != OperationState::Succeeded {
             return Err("the final read of the counter failed".to_owned());
         }
         self.converge()?;
@@ -101,12 +103,12 @@ impl Scenario {
     }
 
     fn converge(&self) -> Result<(), String> {
-        if run::await_convergence(&self.world, 2 * self.world.election_and_commit_limit_nanos()) {
+        if run::convergence::await_convergence(
+            &self.world,
+            2 * self.world.election_and_commit_limit_nanos(),
+        ) {
             return Ok(());
         }
-        Err(format!(
-            "progress: the healed group did not converge: {}",
-            run::describe_world(&self.world)
-        ))
+        Err(format!("progress: the healed group did not converge: {}", self.world.describe()))
     }
 }

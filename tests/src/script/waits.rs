@@ -8,7 +8,7 @@ use jraft_core::status::Role;
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_duration_range};
 use crate::sim::net::links::{MessageFilter, MessageKind, RuleAction};
-use crate::sim::run::{describe_world, is_converged};
+use crate::sim::run::convergence::is_converged;
 
 /// The timeout of a command that does not specify one with a `within` argument.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -60,17 +60,17 @@ impl Scenario {
         if self.wait(timeout, is_reached) {
             return NO_OUTPUT;
         }
-        Err(format!("condition not met within {timeout:?}: {}", describe_world(&self.world)))
+        Err(format!("condition not met within {timeout:?}: {}", self.world.describe()))
     }
 
     /// `until-converged`: waits until all nodes are up, have one leader, and have applied the same
     /// log. Prints `converged`, or the state of the nodes after a timeout.
     pub(super) fn until_converged(&mut self, words: &mut Words<'_>) -> CommandResult {
         let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
-        if self.wait(timeout, |scenario| is_converged(&scenario.world)) {
+        if self.wait(timeout, |scenario| is_converged(&scenario.world, &scenario.world.groups[0])) {
             return Ok("converged".to_owned());
         }
-        Ok(describe_world(&self.world))
+        Ok(self.world.describe())
     }
 
     /// `elect a`: drops the vote and pre-vote requests of all other nodes until `a` is leader.
@@ -89,7 +89,7 @@ impl Scenario {
         if is_elected {
             NO_OUTPUT
         } else {
-            Err(format!("the node was not elected: {}", describe_world(&self.world)))
+            Err(format!("the node was not elected: {}", self.world.describe()))
         }
     }
 

@@ -86,7 +86,7 @@ impl Acceptance {
 impl Check for Acceptance {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node].clear(),
+            Observation::Started { node } => self.0[*node].clear(),
             // `view` is the node's current state; `facts` still holds its previously observed term.
             Observation::Inspected { node, view } if view.term() > facts.nodes[*node].term => {
                 self.record_term_change(*node, view.term(), facts);

@@ -78,7 +78,7 @@ impl Check for Corruption {
         match observation {
             Observation::Corrupted { node } => self.on_corrupted(*node, facts),
             Observation::Wiped { node } => self.0[*node] = NodeHistory::default(),
-            Observation::Started { node, .. } => self.0[*node].was_inspected = false,
+            Observation::Started { node } => self.0[*node].was_inspected = false,
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
             | Observation::Responds {

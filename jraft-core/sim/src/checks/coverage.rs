@@ -175,10 +175,9 @@ impl CoverageTracker {
     pub fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) {
         self.nodes.resize(facts.nodes.len(), TrackedNode::default());
         match observation {
-            // `epoch` is the number of times that the node has started, including this start.
-            Observation::Started { node, epoch } => {
+            Observation::Started { node } => {
                 self.nodes[*node] = TrackedNode::default();
-                self.coverage.restarts += u64::from(*epoch > 1);
+                self.coverage.restarts += u64::from(facts.nodes[*node].exited_at > 0);
             }
             Observation::Inspected { node, view } => self.inspect(*node, *view, facts),
             Observation::Receives { node, request } => {

@@ -76,7 +76,7 @@ fn check_transaction(node: usize, last: LogId, facts: &Facts) -> Verdict {
 impl Check for Databases {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match *observation {
-            Observation::Started { node, .. } => self.0[node] = Process::default(),
+            Observation::Started { node } => self.0[node] = Process::default(),
             Observation::HasSnapshot { node, last, is_checkpoint: true } => {
                 self.0[node].checkpoint = last;
             }

@@ -21,8 +21,7 @@ pub const MAX_ACCURATE_DRIFT: i64 = 1_000;
 pub struct NodeFacts {
     /// Whether its process is running.
     pub up: bool,
-    /// The number of times that the node has started.
-    pub epoch: u64,
+
     /// Its role.
     pub role: Role,
     /// Its term, retained after the process exits.
@@ -49,6 +48,8 @@ pub struct NodeFacts {
     /// Whether its disk was wiped or corrupted, or its database replaced. Raft guarantees nothing
     /// about the lost data.
     pub lost_data: bool,
+    /// Whether a file on its disk was ever corrupted.
+    pub was_corrupted: bool,
     /// The simulated time at which it last started or changed its log.
     pub log_changed_at: u64,
     /// The simulated time at which its last process exited.
@@ -109,7 +110,7 @@ impl Facts {
     ) -> Self {
         let node = |durability| NodeFacts {
             up: false,
-            epoch: 0,
+
             role: Role::Uninitialized,
             term: Term::ZERO,
             voted_for: None,
@@ -122,6 +123,7 @@ impl Facts {
             lost_database: false,
             durability,
             lost_data: false,
+            was_corrupted: false,
             log_changed_at: 0,
             exited_at: 0,
             clock_jumped_at: None,
@@ -249,19 +251,23 @@ impl Facts {
     /// Applies an observation that has passed the checks.
     pub(super) fn update(&mut self, observation: &Observation<'_>) {
         match observation {
-            Observation::Started { node, epoch } => {
+            Observation::Started { node } => {
                 let node = &mut self.nodes[*node];
-                (node.up, node.epoch, node.log_changed_at) = (true, *epoch, self.now);
+                (node.up, node.log_changed_at) = (true, self.now);
                 (node.role, node.leader) = (Role::Uninitialized, None);
                 (node.committed, node.applied) = (LogIndex::ZERO, LogIndex::ZERO);
                 (node.last, node.voted_for, node.leader_since) = (LogId::NONE, None, None);
-                node.durability.lock().process_started();
+                node.durability.lock().clear_failures();
             }
             Observation::Exited { node } => {
+                self.nodes[*node].durability.lock().clear_failures();
                 self.nodes[*node].up = false;
                 self.nodes[*node].exited_at = self.now;
             }
-            Observation::Corrupted { node } => self.nodes[*node].lost_data = true,
+            Observation::Corrupted { node } => {
+                let node = &mut self.nodes[*node];
+                (node.lost_data, node.was_corrupted) = (true, true);
+            }
             Observation::DatabaseReplaced { node } => self.nodes[*node].lost_database = true,
             Observation::OpensDatabase { node, last } => {
                 self.nodes[*node].database_index = last.index;

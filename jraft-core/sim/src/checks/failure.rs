@@ -83,7 +83,7 @@ impl StopOnDiskFailure {
 impl Check for StopOnDiskFailure {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => {
+            Observation::Started { node } => {
                 self.0[*node] = Process { inspected_at: facts.now, ..Process::default() };
                 Ok(())
             }

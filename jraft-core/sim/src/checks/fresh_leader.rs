@@ -1,10 +1,13 @@
 //! Invariant `leader_stickiness`: a node with recent leader contact does not campaign, unless the
 //! leader transfers leadership or the leader's host refuses connections.
 //!
+//! A vote counts like leader contact: the voter must leave its candidate the time to win.
+//!
 //! The check measures the simulator's global time, but a node's own clock may run up to 1.3 times
 //! as fast. A node may therefore campaign once three quarters of an election timeout have passed in
 //! global time. The check is skipped if the node's clock has jumped since the contact.
 
+use jraft_core::status::Role;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
@@ -15,6 +18,8 @@ use super::{Check, Observation, Verdict};
 struct ContactHistory {
     /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
+    /// When the node last voted for another node.
+    voted_at: Option<u64>,
     /// When a TimeoutNow or a refused connection last allowed the node to campaign early.
     early_campaign_allowed_at: Option<u64>,
 }
@@ -29,7 +34,15 @@ impl FreshLeader {
     }
 
     fn check_campaign(&self, node: usize, kind: &str, facts: &Facts) -> Verdict {
-        let ContactHistory { contact, early_campaign_allowed_at } = self.0[node];
+        let ContactHistory { contact, voted_at, early_campaign_allowed_at } = self.0[node];
+        if let Some(voted_at) = voted_at.filter(|_| voted_at > early_campaign_allowed_at)
+            && has_recent_contact(node, voted_at, facts)
+        {
+            let micros = (facts.now - voted_at) / 1000;
+            return Err(format!(
+                "leader_stickiness: node {node} sent a {kind} only {micros} us after its vote"
+            ));
+        }
         let timeout = facts.options.election_timeout_ms * 1_000_000;
         let may_campaign_early =
             early_campaign_allowed_at.is_some_and(|at| facts.now - at < 2 * timeout);
@@ -54,9 +67,18 @@ pub fn has_recent_contact(node: usize, contact: u64, facts: &Facts) -> bool {
 impl Check for FreshLeader {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node] = ContactHistory::default(),
+            Observation::Started { node } => self.0[*node] = ContactHistory::default(),
             Observation::Receives { node, request: RaftRequest::TimeoutNow(_) } => {
                 self.0[*node].early_campaign_allowed_at = Some(facts.now);
+            }
+            Observation::Inspected { node, view } => {
+                let before = &facts.nodes[*node];
+                let is_new =
+                    (before.term, before.voted_for.as_ref()) != (view.term(), view.voted_for());
+                let is_for_other = view.voted_for().is_some_and(|peer| *peer != facts.peers[*node]);
+                if is_new && is_for_other && before.role != Role::Uninitialized {
+                    self.0[*node].voted_at = Some(facts.now);
+                }
             }
             Observation::ConnectionRefused { node } => {
                 self.0[*node].early_campaign_allowed_at = Some(facts.now)
@@ -82,9 +104,23 @@ impl Check for FreshLeader {
 #[cfg(test)]
 mod tests {
     use super::super::support::{
-        World, append, append_response, assert_violates, timeout_now, vote,
+        FakeNode, World, append, append_response, assert_violates, peer, timeout_now, vote,
     };
     use super::*;
+
+    #[test]
+    fn detects_campaign_soon_after_vote() {
+        let mut world = World::new(FreshLeader::new(3));
+        let follower = FakeNode::new(Role::Follower, 2, &[]);
+        world.inspect(0, &follower).unwrap();
+        world.advance_ms(1);
+        world.inspect(0, &FakeNode { vote: Some(peer(1)), ..follower }).unwrap();
+        let pre_vote = vote(0, 3, (0, 0), /* pre_vote */ true);
+        world.advance_ms(749);
+        assert_violates(&world.sends(0, &pre_vote), "leader_stickiness");
+        world.advance_ms(1);
+        world.sends(0, &pre_vote).unwrap();
+    }
 
     /// Returns a group in which node 0 received a heartbeat from node 1, the leader of term 3,
     /// 100 ms ago, and has just responded. With an election timeout of 1000 ms, the check allows

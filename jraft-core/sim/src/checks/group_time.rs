@@ -27,7 +27,7 @@ impl GroupTimes {
 impl Check for GroupTimes {
     fn observe(&mut self, observation: &Observation<'_>, _: &Facts) -> Verdict {
         let (node, at, time) = match observation {
-            Observation::Started { node, .. } => {
+            Observation::Started { node } => {
                 self.last[*node] = GroupTime(0);
                 return Ok(());
             }

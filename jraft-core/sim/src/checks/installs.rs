@@ -2,11 +2,12 @@
 //! send it another one, as long as the node keeps responding.
 //!
 //! To avoid a second snapshot, the leader must retain the entries that follow the first snapshot.
-//! The check is skipped if `log_retention_for_peer_bytes` is too low for that.
+//! The check is skipped once the leader has appended `log_retention_for_peer_bytes` since it sent
+//! the first, and if `log_dir_bytes` may limit the retention.
 
 use std::collections::BTreeMap;
 
-use jraft_core::{LogId, Term};
+use jraft_core::{LogId, NodeOptions, Term};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 
 use super::facts::Facts;
@@ -22,6 +23,8 @@ struct Install {
     last_contact: u64,
     /// Whether the leader knows that the install succeeded.
     is_complete: bool,
+    /// The size of the entries that the leader has appended since it sent the snapshot.
+    appended_bytes: u64,
 }
 
 /// Checks that a responsive node is not sent a second snapshot (`single_install`). Holds the latest
@@ -29,8 +32,10 @@ struct Install {
 #[derive(Default)]
 pub struct Installs(BTreeMap<(usize, usize), Install>);
 
-/// The check applies only if per-peer log retention is at least this many bytes.
-const MIN_RETENTION: u64 = 16 << 20;
+/// An upper bound on the bytes that the library counts for an entry, besides its payload.
+const ENTRY_OVERHEAD: u64 = 256;
+/// The leader knows the size of its log only at sampled indexes, so it may count this much more.
+const SAMPLING_ERROR: u64 = 16 << 10;
 
 impl Installs {
     /// Records that leader `node` has received `response` from a peer.
@@ -89,11 +94,19 @@ impl Installs {
         let (term, last) = (install.term, install.last.id);
         let Some(peer) = facts.node_index(&install.peer) else { return Ok(()) };
         self.forget_unresponsive(node, peer, facts);
-        let new = Install { term, last, last_contact: facts.now, is_complete: false };
+        let new =
+            Install { term, last, last_contact: facts.now, is_complete: false, appended_bytes: 0 };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
-        let retains_enough = facts.options.raft.log_retention_for_peer_bytes >= MIN_RETENTION;
-        let lost_state = facts.nodes[peer].lost_data || facts.nodes[peer].lost_database;
-        if !old.is_complete || old.term != term || !retains_enough || lost_state {
+        let NodeOptions { raft, runtime, .. } = &facts.options;
+        let retains_enough = old.appended_bytes + SAMPLING_ERROR
+            <= raft.log_retention_for_peer_bytes
+            && runtime.log_dir_bytes >= NodeOptions::default().runtime.log_dir_bytes;
+        // A leader with a corrupt log may be unable to read the entries that it has retained.
+        if !old.is_complete
+            || old.term != term
+            || !retains_enough
+            || facts.nodes[node].was_corrupted
+        {
             return Ok(());
         }
         let old = old.last;
@@ -110,7 +123,19 @@ impl Check for Installs {
             Observation::Inspected { node, view } if !self.0.is_empty() => {
                 self.forget_removed(*node, *view, facts);
             }
-            Observation::Started { node, .. } => self.0.retain(|(leader, _), _| leader != node),
+            Observation::Started { node } => self.0.retain(|(leader, _), _| leader != node),
+            Observation::Wiped { node }
+            | Observation::Corrupted { node }
+            | Observation::DatabaseReplaced { node } => {
+                self.0.retain(|(_, peer), _| peer != node);
+            }
+            Observation::Appends { node, entries, .. } => {
+                let bytes: u64 =
+                    entries.iter().map(|entry| entry.data.len() as u64 + ENTRY_OVERHEAD).sum();
+                for (_, install) in self.0.range_mut((*node, 0)..(node + 1, 0)) {
+                    install.appended_bytes += bytes;
+                }
+            }
             Observation::ResponseReceived { node, request, response } => {
                 self.record_response(*node, request, response, facts);
             }

@@ -45,7 +45,7 @@ fn is_learner(peer: &PeerId, view: &dyn NodeView) -> bool {
 impl Check for Learners {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.was_learner[*node] = false,
+            Observation::Started { node } => self.was_learner[*node] = false,
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Sends { node, request: request @ RaftRequest::RequestVote(_) }
                 if self.was_learner[*node] =>

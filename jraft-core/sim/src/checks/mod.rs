@@ -55,14 +55,12 @@ use self::record::Fingerprint;
 /// An event that the simulator reports to the checks. While they examine it, the [`Facts`] (their
 /// shared knowledge about the group) still describe the state before the event.
 pub enum Observation<'a> {
-    /// A node's process starts.
+    /// A member starts, in a new process or in a running one.
     Started {
         /// The node.
         node: usize,
-        /// How many times the node has been started, including this start.
-        epoch: u64,
     },
-    /// A node's process crashed or shut down.
+    /// A member has shut down, or its process has crashed.
     Exited {
         /// The node.
         node: usize,
@@ -249,6 +247,8 @@ pub enum Observation<'a> {
     StableLeader,
     /// Faults have ended for all nodes.
     Healed,
+    /// New faults begin, during which the group need not make progress.
+    FaultsResume,
 }
 
 /// The result of a check. The error describes the violation.

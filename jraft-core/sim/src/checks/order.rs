@@ -86,7 +86,7 @@ impl Check for Order {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
-            Observation::Started { node, .. } => self.0[*node].was_inspected_since_start = false,
+            Observation::Started { node } => self.0[*node].was_inspected_since_start = false,
             Observation::Wiped { node } | Observation::Corrupted { node } => {
                 self.0[*node] = NodeHistory::default()
             }

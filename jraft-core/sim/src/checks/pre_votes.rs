@@ -105,7 +105,7 @@ fn check_grant(
 impl Check for PreVotes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node] = NodeHistory::default(),
+            Observation::Started { node } => self.0[*node] = NodeHistory::default(),
             Observation::Receives { node, request: RaftRequest::RequestVote(request) }
                 if request.pre_vote =>
             {

@@ -105,7 +105,9 @@ fn highest_term(facts: &Facts, include: impl Fn(usize) -> bool) -> Term {
 impl Check for Progress {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match (observation, &mut self.0) {
-            (Observation::ForcedConfiguration, window) => *window = None,
+            (Observation::ForcedConfiguration | Observation::FaultsResume, window) => {
+                *window = None
+            }
             (Observation::Healed, window) => *window = Some(Window::start(facts, &[])),
             (Observation::HealthyQuorum { members }, window) => {
                 *window = Some(Window::start(facts, members))

@@ -3,15 +3,18 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use jraft_core::storage::{LogEntry, RaftMeta, StorageError};
 use jraft_core::{LogId, LogIndex, PeerId, Term};
 use jraft_storage::sim_disk::SimDisk;
 
 use super::disk_log::{Change, DiskLog, LogSlice};
-use crate::sim::storage::log::log_dir;
-use crate::sim::storage::snapshots::snapshot_dir;
+
+/// The data directory of each node, on its own disk.
+pub const DATA_DIR: &str = "/data";
+/// The log of all groups of a node.
+pub const LOG_DIR: &str = "/data/log";
 
 /// Identifies an entry and its contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,11 +99,13 @@ fn as_incomplete<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T
     pending.iter().map(|(change, _)| (change.clone(), None)).collect()
 }
 
-/// Tracks the writes to one node's disk. It outlives the node's processes.
+/// Tracks the writes of one member to its node's disk. It outlives the node's processes.
 ///
 /// In its methods, `op` is the number of the last disk operation at the time of the call.
 pub struct DurabilityTracker {
     disk: Box<dyn Durability>,
+    /// The directory of the member's snapshots.
+    pub snapshot_dir: PathBuf,
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
     /// soon as it is flushed to the operating system.
     assumes_no_power_loss: bool,
@@ -138,6 +143,7 @@ impl DurabilityTracker {
     pub fn new(disk: impl Durability + 'static) -> Self {
         Self {
             disk: Box::new(disk),
+            snapshot_dir: PathBuf::new(),
             assumes_no_power_loss: false,
             durable_entries: DiskLog::default(),
             log_pending: VecDeque::new(),
@@ -161,14 +167,8 @@ impl DurabilityTracker {
         self.assumes_no_power_loss = true;
     }
 
-    /// Records that the process exited. The next process uses the handle `disk`.
-    pub fn process_exited(&mut self, disk: impl Durability + 'static) {
-        self.disk = Box::new(disk);
-        (self.has_write_failed, self.has_received_disk_error) = (false, false);
-    }
-
-    /// Records a process start, which clears the previous process's failures.
-    pub const fn process_started(&mut self) {
+    /// Forgets the failures of the log, when the member starts or stops.
+    pub const fn clear_failures(&mut self) {
         (self.has_write_failed, self.has_received_disk_error) = (false, false);
     }
 
@@ -324,6 +324,17 @@ impl DurabilityTracker {
         self.may_lose_data = may_lose_data;
     }
 
+    /// Returns the fingerprint of the entry `id`, if it is durable or was written later.
+    pub fn written_entry(&self, id: LogId) -> Option<Fingerprint> {
+        let pending = self.log_pending.iter().filter_map(|(change, _)| match change {
+            Change::Append(entries) => entries.iter().find(|entry| entry.id == id),
+            Change::Recovered(log) => log.as_slice().get(id.index),
+            _ => None,
+        });
+        let durable = self.durable_entries.as_slice().get(id.index);
+        durable.into_iter().chain(pending).find(|entry| entry.id == id).copied()
+    }
+
     /// Returns the log with all changes applied, durable or not.
     pub fn written_log(&self) -> DiskLog {
         let mut log = self.durable_entries.clone();
@@ -397,7 +408,7 @@ impl DurabilityTracker {
     /// Moves pending changes that have become durable into the durable state.
     fn advance_durable(&mut self) {
         while let Some((change, Some(op))) = self.log_pending.front() {
-            if !self.assumes_no_power_loss && !self.disk.is_durable(&log_dir(), *op) {
+            if !self.assumes_no_power_loss && !self.disk.is_durable(LOG_DIR.as_ref(), *op) {
                 break;
             }
             change.apply(&mut self.durable_entries);
@@ -405,7 +416,7 @@ impl DurabilityTracker {
         }
         self.advance_durable_snapshots();
         while let Some((meta, Some(op))) = self.meta_pending.front() {
-            if !self.disk.is_durable(&log_dir(), *op) {
+            if !self.disk.is_durable(LOG_DIR.as_ref(), *op) {
                 break;
             }
             if self.meta.as_ref() != Some(meta) {
@@ -475,7 +486,7 @@ impl DurabilityTracker {
 
     fn advance_durable_snapshots(&mut self) {
         let is_durable = |(_, op): &Pending<LogId>| {
-            op.is_some_and(|op| self.disk.is_durable(&snapshot_dir(), op))
+            op.is_some_and(|op| self.disk.is_durable(&self.snapshot_dir, op))
         };
         let Some(newest) = self.snapshots_pending.iter().rposition(is_durable) else { return };
         let (last, _) = self.snapshots_pending[newest];

@@ -21,7 +21,7 @@ impl Recovery {
 impl Check for Recovery {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let node = match observation {
-            Observation::Started { node, .. } | Observation::Exited { node } => {
+            Observation::Started { node } | Observation::Exited { node } => {
                 self.0[*node] = false;
                 *node
             }

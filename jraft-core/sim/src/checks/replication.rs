@@ -134,7 +134,7 @@ fn check_progress(
 impl Check for Replication {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node] = Leadership::default(),
+            Observation::Started { node } => self.0[*node] = Leadership::default(),
             Observation::Inspected { node, view } if view.role().is_leader_like() => {
                 return self.inspect(*node, *view, facts);
             }

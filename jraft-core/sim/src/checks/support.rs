@@ -199,10 +199,9 @@ impl<C: Check> World<C> {
         self.observe(&Observation::Inspected { node, view })
     }
 
-    /// Observes that `node` starts or restarts. The epoch counts a node's starts.
+    /// Observes that `node` starts or restarts.
     pub(super) fn start(&mut self, node: usize) -> Verdict {
-        let epoch = self.facts.nodes[node].epoch + 1;
-        self.observe(&Observation::Started { node, epoch })
+        self.observe(&Observation::Started { node })
     }
 
     pub(super) fn receives(&mut self, node: usize, request: &RaftRequest) -> Verdict {

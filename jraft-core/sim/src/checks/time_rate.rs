@@ -77,7 +77,7 @@ impl Check for TimeRate {
             return Ok(());
         }
         match observation {
-            Observation::Started { node, .. } => drop(self.samples.remove(node)),
+            Observation::Started { node } => drop(self.samples.remove(node)),
             Observation::Sends { node, request: RaftRequest::AppendEntries(request) } => {
                 if let Some(time @ 1..) = request.group_time_us {
                     self.sent_at.entry((request.term, time)).or_insert(facts.now);

@@ -65,7 +65,7 @@ impl Truncation {
 impl Check for Truncation {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node, .. } => self.0[*node].clear(),
+            Observation::Started { node } => self.0[*node].clear(),
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             _ => {}
         }

@@ -9,17 +9,19 @@
 //! | [`executor`], [`net`], [`storage`], [`rng`] | The simulated environment |
 //! | [`workload`] | Clients and the state machine |
 //! | [`fault`] | Fault injection |
-//! | [`observer`] | Passing events to the checks and the timeline |
+//! | [`group`] | The members, the checks and the client history of one group |
+//! | [`timeline`] | The events of a run, for people to read |
 //! | [`app`] | Testing the state machine of an application |
 
 pub mod app;
 pub mod executor;
 pub mod fault;
+pub mod group;
 pub mod net;
-pub mod observer;
 pub mod plan;
 pub mod rng;
 pub mod run;
 pub mod storage;
+pub mod timeline;
 pub mod workload;
 pub mod world;

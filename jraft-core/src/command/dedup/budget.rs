@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::sim::threshold;
 use jraft_spi::{GroupId, PeerId, RaftError, Status};
 
 use super::request_table::DedupTable;
@@ -68,7 +69,7 @@ impl TableCharges {
         let bytes = dedup.key_bytes() + sessions.key_bytes();
         self.keys.set(bytes);
         if let Some(share) = self.limits.request_keys.share()
-            && bytes > share.max(MIN_KEY_BYTES)
+            && bytes > share.max(threshold("min_request_key_bytes", MIN_KEY_BYTES))
         {
             // Shrink in steps, so that a busy group can use what the others do not need.
             let target = share.max(bytes / 4 * 3);

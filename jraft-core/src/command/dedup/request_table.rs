@@ -22,6 +22,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogIndex, RaftError, Status};
 use smallvec::SmallVec;
 
@@ -44,24 +45,12 @@ const EXPIRY_STEP_MS: u64 = 60_000;
 /// Simulations and tests use a small capacity, because they are too short to fill a table of the
 /// production size.
 pub(crate) fn max_requests() -> usize {
-    if is_simulated() || cfg!(test) { 200 } else { 262_144 }
+    threshold("request_ids", if cfg!(test) { 200 } else { 262_144 })
 }
 
 /// Returns the maximum total size of stored replies. This limit may differ between members.
 pub(crate) fn max_reply_bytes() -> usize {
-    if is_simulated() || cfg!(test) { 4 << 20 } else { 32 << 20 }
-}
-
-/// Returns whether this thread runs a simulation. Other threads of the process may run real groups.
-#[cfg(feature = "sim")]
-fn is_simulated() -> bool {
-    // The simulator enables strict mode on the thread that runs the simulation.
-    jraft_spi::sim::is_strict()
-}
-
-#[cfg(not(feature = "sim"))]
-const fn is_simulated() -> bool {
-    false
+    threshold("reply_bytes", if cfg!(test) { 4 << 20 } else { 32 << 20 })
 }
 
 /// The maximum length of a stored reply. Longer replies are not stored.

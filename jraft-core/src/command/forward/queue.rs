@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use jraft_spi::ApplyTaskMode;
 use jraft_spi::env::MonoTime;
+use jraft_spi::sim::threshold;
 use tokio::sync::oneshot;
 
 use crate::command::result::AppliedReply;
@@ -101,7 +102,7 @@ struct State {
 impl State {
     fn has_capacity(&self, node: &NodeImpl) -> bool {
         self.pending_commands < node.options.raft.disruptor_buffer_size as usize
-            && self.pending_bytes < MAX_PENDING_BYTES
+            && self.pending_bytes < threshold("pending_command_bytes", MAX_PENDING_BYTES)
             && node.event_loop.limits.memory.share().is_none_or(|share| self.pending_bytes <= share)
     }
 

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use jraft_spi::env::{BoxFuture, MonoTime};
+use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, PeerId, Term};
 
 use super::batch::{BatchCommand, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
@@ -124,6 +125,11 @@ impl Stream {
             bytes += COMMAND_OVERHEAD + command.envelope.len();
             bytes <= max_bytes && command.was_sent == was_sent
         };
-        unsent.iter().take(MAX_COMMANDS).take_while(fits).count().max(1)
+        unsent
+            .iter()
+            .take(threshold("commands_per_batch", MAX_COMMANDS))
+            .take_while(fits)
+            .count()
+            .max(1)
     }
 }

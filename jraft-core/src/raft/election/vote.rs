@@ -188,6 +188,8 @@ impl NodeState {
             self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
             self.set_term_and_vote(self.term, Some(candidate.clone()));
             self.election.pre_vote_grant.grant(&candidate, step.now);
+            // An election has begun, even if the term has not changed.
+            self.election.early_campaign_term = Term::ZERO;
             step.record(LogEvent::VoteGranted { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {

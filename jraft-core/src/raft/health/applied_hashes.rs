@@ -4,13 +4,11 @@
 use std::collections::VecDeque;
 
 use jraft_spi::message::AppliedHash;
+use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogIndex};
 
 /// The hasher reports its running sum at every log index that is a multiple of this interval.
 const REPORT_INTERVAL: u64 = 4096;
-/// The interval in simulations, which apply only a few hundred entries.
-#[cfg(feature = "sim")]
-const SIM_REPORT_INTERVAL: u64 = 32;
 
 /// The number of hashes retained. If a member lags by more reporting intervals than this, its hash
 /// cannot be checked.
@@ -56,7 +54,7 @@ impl AppliedHasher {
     /// Adds applied entries, and calls `report` at each index that is a multiple of the reporting
     /// interval.
     pub(crate) fn add(&mut self, entries: &[LogEntry], mut report: impl FnMut(AppliedHash)) {
-        let interval = interval();
+        let interval = threshold("applied_hash_interval", REPORT_INTERVAL);
         for entry in entries {
             // If the entry has no checksum, use its term. Conflicting entries at the same index
             // have different terms, so they are still detected.
@@ -68,15 +66,4 @@ impl AppliedHasher {
             }
         }
     }
-}
-
-#[cfg(feature = "sim")]
-fn interval() -> u64 {
-    // `is_strict` is true only while a simulation is running.
-    if jraft_spi::sim::is_strict() { SIM_REPORT_INTERVAL } else { REPORT_INTERVAL }
-}
-
-#[cfg(not(feature = "sim"))]
-const fn interval() -> u64 {
-    REPORT_INTERVAL
 }

@@ -7,6 +7,7 @@
 //! (`raft::health::full_disk`).
 
 use jraft_spi::NodeOptions;
+use jraft_spi::sim::threshold;
 
 /// The minimum share. A smaller one would cause very frequent snapshots.
 const MIN_SHARE_BYTES: u64 = 4 << 20;
@@ -44,9 +45,11 @@ impl LogBudget {
     /// `None` if the log is within the budget or has only one group.
     pub(crate) fn share(self, groups: usize, live_bytes: u64) -> Option<LogShare> {
         (groups > 1 && live_bytes > self.dir_bytes).then(|| LogShare {
-            bytes: (self.dir_bytes / groups as u64).max(MIN_SHARE_BYTES),
+            bytes: (self.dir_bytes / groups as u64)
+                .max(threshold("min_log_share_bytes", MIN_SHARE_BYTES)),
             limits_peers: live_bytes - self.dir_bytes > self.peer_bytes,
-            is_exhausted: live_bytes - self.dir_bytes > (self.dir_bytes / 4).max(MIN_MARGIN_BYTES),
+            is_exhausted: live_bytes - self.dir_bytes
+                > (self.dir_bytes / 4).max(threshold("min_log_margin_bytes", MIN_MARGIN_BYTES)),
         })
     }
 }

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, MemberReport};
+use jraft_spi::sim::threshold;
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{LogId, LogIndex, PeerId, Term};
 
@@ -117,7 +118,7 @@ impl AfterPersist {
     pub(crate) fn defer(&mut self, write_id: WriteId, deferred: Deferred) -> Option<Deferred> {
         let position = self.queue.partition_point(|&(queued_id, _)| queued_id <= write_id);
         self.queue.insert(position, (write_id, deferred));
-        if self.queue.len() > MAX_DEFERRED {
+        if self.queue.len() > threshold("deferred_messages", MAX_DEFERRED) {
             self.queue.pop_front().map(|(_, oldest)| oldest)
         } else {
             None

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::sim::threshold;
 
 /// The minimum and initial window, in bytes.
 const MIN_WINDOW: usize = 256 << 10;
@@ -73,11 +74,12 @@ impl FlowControl {
 
     /// Returns the maximum bytes of entries in flight.
     pub(crate) fn window(&self) -> usize {
-        let Some(rate) = self.rate.best() else { return MIN_WINDOW };
+        let min_window = threshold("min_window_bytes", MIN_WINDOW);
+        let Some(rate) = self.rate.best() else { return min_window };
         let time = QUEUE_TIME + Duration::from_nanos(self.round_trip.best().unwrap_or(0));
         let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let bytes = rate.saturating_mul(millis) / 1000;
-        usize::try_from(bytes).unwrap_or(MAX_WINDOW).clamp(MIN_WINDOW, MAX_WINDOW)
+        usize::try_from(bytes).unwrap_or(MAX_WINDOW).clamp(min_window, MAX_WINDOW)
     }
 
     /// Returns the target size of a request: the bytes that the peer acknowledges in about 2 ms.
@@ -86,7 +88,10 @@ impl FlowControl {
     /// the leader can send them the same batch of entries.
     pub(crate) fn request_bytes(&self) -> usize {
         let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
-        bytes.min(MAX_WINDOW).next_power_of_two().max(MIN_REQUEST_BYTES)
+        bytes
+            .min(MAX_WINDOW)
+            .next_power_of_two()
+            .max(threshold("min_request_bytes", MIN_REQUEST_BYTES))
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::{NodeId, RaftError, Status};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::service::error::StartError;
 use crate::sync::Mutex;
@@ -28,14 +28,14 @@ pub(in crate::service) struct Members {
     pub(super) started: watch::Sender<()>,
 }
 
-#[derive(Default)]
 struct Entry {
     /// `None` while the member is starting.
     stop: Option<StopMember>,
     /// Whether the member has started, and has not been asked to stop.
     is_running: bool,
-    /// Carries no messages. The channel closes when the claim is released.
-    claimed: watch::Sender<()>,
+    /// Has no permits, and is closed when the claim is released. A `watch` channel would wake its
+    /// waiters in a random order.
+    claimed: Arc<Semaphore>,
 }
 
 /// The exclusive right to run a node in a runtime. Released on drop.
@@ -59,17 +59,18 @@ impl Members {
         if entries.contains_key(id) {
             return Err(StartError::NotStopped(id.clone()));
         }
-        entries.insert(id.clone(), Entry::default());
+        let entry = Entry { stop: None, is_running: false, claimed: Arc::new(Semaphore::new(0)) };
+        entries.insert(id.clone(), entry);
         Ok(Claim { members: Arc::clone(self), id: id.clone() })
     }
 
     /// Waits until the current claim on `id` is released, or for [`RELEASE_TIMEOUT`].
     async fn wait_for_release(&self, id: &NodeId, env: &Env) {
-        let claimed = self.entries.lock().get(id).map(|entry| entry.claimed.subscribe());
-        let Some(mut claimed) = claimed else { return };
+        let claimed = self.entries.lock().get(id).map(|entry| Arc::clone(&entry.claimed));
+        let Some(claimed) = claimed else { return };
         tokio::select! {
             biased;
-            _ = claimed.changed() => {}
+            _ = claimed.acquire() => {}
             () = env.sleep(RELEASE_TIMEOUT) => {}
         }
     }
@@ -129,6 +130,9 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         // The entry owns the member, which must not be dropped under the lock.
-        let _entry = self.members.entries.lock().remove(&self.id);
+        let entry = self.members.entries.lock().remove(&self.id);
+        if let Some(entry) = entry {
+            entry.claimed.close();
+        }
     }
 }

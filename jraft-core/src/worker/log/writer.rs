@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_spi::env::{Clock, Env, SpawnTarget};
+use jraft_spi::sim::threshold;
 use jraft_spi::storage::{LogEngine, LogStorage, RaftMeta, StorageError, SyncCallback};
 use jraft_spi::{GroupId, LogIndex, sim_point};
 use tokio::sync::oneshot;
@@ -356,7 +357,7 @@ impl LogWorker {
             self.unsynced.slots.push(slot);
             self.unsynced.requires_fsync |= group.requires_fsync;
         }
-        if self.unsynced.bytes >= SYNC_BYTES {
+        if self.unsynced.bytes >= threshold("sync_bytes", SYNC_BYTES) {
             self.sync();
         }
         Ok(())
@@ -403,7 +404,7 @@ impl LogWorker {
         let metrics = Arc::clone(&self.handle.metrics);
         let clock = Arc::clone(&self.clock);
         let start = metrics.start_sync(&*clock);
-        let fatal_error = Arc::clone(&self.fatal_error);
+        let (fatal_error, handle) = (Arc::clone(&self.fatal_error), Arc::clone(&self.handle));
         let meta_syncs = has_meta.then(|| Arc::clone(&self.meta_syncs_in_flight));
         if let Some(meta_syncs) = &meta_syncs {
             meta_syncs.fetch_add(1, Ordering::Relaxed);
@@ -414,6 +415,8 @@ impl LogWorker {
             let result = result.map_err(into_fatal);
             if let Err(error) = &result {
                 fatal_error.lock().get_or_insert_with(|| error.clone());
+                // The fsync may have completed on another thread. Idle groups must fail too.
+                handle.thread.push(Command::Maintain(oneshot::channel().0));
             } else if let Some(meta_syncs) = meta_syncs {
                 meta_syncs.fetch_sub(1, Ordering::Release);
             }

@@ -9,8 +9,8 @@ use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 use jraft_tests::sim::net::links::NetProfile;
 use jraft_tests::sim::plan::{Action, CrashMode, Plan, Workload};
 use jraft_tests::sim::rng::{KeyedRng, SimRng};
-use jraft_tests::sim::run::HookGuard;
 use jraft_tests::sim::workload::client;
+use jraft_tests::sim::world::HookGuard;
 use jraft_tests::sim::world::World;
 
 /// A fault that deposes the leader.
@@ -115,7 +115,7 @@ pub(crate) fn run_seed(seed: u64) -> Result<CauseResult, String> {
     // Connect the crash points in the code under test to this simulation.
     let hooks = HookGuard::install(&world);
     let diagnoses = depose_leader(&world, fault, &mut rng);
-    HookGuard::report_panic(&world);
+    world.executor.report_panic();
     let violation = world.executor.violation();
     drop(hooks);
     world.tear_down();
@@ -169,7 +169,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     let timeout_ns = world.max_election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
     (0..world.nodes.len()).for_each(|node| world.ensure_running(node));
-    client::start(&world.observer, &world.history, world.plan().load);
+    client::start(&world.groups[0], world.plan().load);
     world
         .run_until(world.executor.now() + 20 * timeout_ns, |world| current_leader(world).is_some());
     if fault == Fault::HigherPriority {
@@ -183,9 +183,8 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     }
     let fault_at = world.executor.now() + 3 * timeout_ns + rng.within(0, SECOND);
     world.run_until(fault_at, |_| false);
-    let old_leader = current_leader(world).ok_or_else(|| {
-        format!("no leader before the fault: {}", jraft_tests::sim::run::describe_world(world))
-    })?;
+    let old_leader = current_leader(world)
+        .ok_or_else(|| format!("no leader before the fault: {}", world.describe()))?;
     let fault_at_ms = global_time_ms(world);
     for action in fault_actions(fault, old_leader, world, rng) {
         world.inject(&action);
@@ -255,7 +254,7 @@ fn fault_actions(fault: Fault, leader: usize, world: &World, rng: &mut SimRng) -
 
 fn current_leader(world: &Arc<World>) -> Option<usize> {
     let leaders = (0..world.nodes.len()).filter_map(|node| {
-        let status = world.observer.node(node)?.status();
+        let status = world.groups[0].node(node)?.status();
         (status.role == jraft_core::status::Role::Leader).then_some((status.term, node))
     });
     leaders.max().map(|(_, node)| node)
@@ -275,7 +274,7 @@ fn collect_records(world: &World) -> Vec<Record> {
     let global_ms = global_time_ms(world);
     let mut records = Vec::new();
     for node in 0..world.nodes.len() {
-        let Some(handle) = world.observer.node(node) else { continue };
+        let Some(handle) = world.groups[0].node(node) else { continue };
         let node_clock_ms =
             world.executor.with_clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
         // A real tool can only estimate the clock offset, so add up to 20 ms of error. The 5 is an

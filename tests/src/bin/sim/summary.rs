@@ -72,11 +72,7 @@ impl Summary {
         self.simulated_ns += report.time;
         self.messages += report.messages;
         self.polls += report.polls;
-        let (sum, counts) = (&mut self.operations, &report.operations);
-        sum.started += counts.started;
-        sum.succeeded += counts.succeeded;
-        sum.failed += counts.failed;
-        sum.unknown += counts.unknown;
+        self.operations += report.operations;
         self.faults.add(&report.faults);
         self.coverage.add(&report.coverage);
         for (name, count) in &report.crash_point_hits {

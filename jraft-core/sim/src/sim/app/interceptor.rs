@@ -12,18 +12,16 @@ use parking_lot::Mutex;
 use super::checker::hash_bytes;
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
-use crate::sim::observer::Observer;
-use crate::sim::observer::columns::LineKind;
+use crate::sim::group::SimGroup;
+use crate::sim::timeline::columns::LineKind;
 use crate::sim::workload::command::{Call, Command, Output};
 use crate::sim::workload::forwarding::{AttemptChecker, AttemptOutcome};
-use crate::sim::workload::history::History;
 use crate::sim::workload::requests::Attempt;
 
 /// The interceptor of one client.
 #[derive(Clone)]
 pub(crate) struct Interceptor {
-    pub(crate) observer: Arc<Observer>,
-    pub(crate) history: Arc<History>,
+    pub(crate) group: Arc<SimGroup>,
     pub(crate) pid: ProcessId,
     /// The number of the client.
     pub(crate) client: u32,
@@ -44,7 +42,7 @@ impl Interceptor {
     /// Counts a proposal or read. Panics if the client is in a busy loop, which would otherwise
     /// hang the simulation.
     fn count_call(&self) {
-        let (poll, mut calls_in_poll) = (self.observer.executor.polls(), self.calls_in_poll.lock());
+        let (poll, mut calls_in_poll) = (self.group.executor.polls(), self.calls_in_poll.lock());
         *calls_in_poll =
             if calls_in_poll.0 == poll { (poll, calls_in_poll.1 + 1) } else { (poll, 1) };
         assert!(
@@ -54,7 +52,7 @@ impl Interceptor {
     }
 
     fn begin_operation(&self, call: Call) -> u64 {
-        self.history.begin(self.client, UNUSED_KEY, call, self.observer.executor.now())
+        self.group.history.begin(self.client, UNUSED_KEY, call, self.group.executor.now())
     }
 
     /// Waits for the result of a proposal, passes it to the client, and checks it.
@@ -64,41 +62,33 @@ impl Interceptor {
         pending: PendingProposal,
         callback: ProposalCallback,
     ) {
-        let Self { observer, history, pid, client, member, .. } = self;
+        let Self { group, pid, client, member, .. } = self;
         let PendingProposal { number, attempt, has_request_id } = pending;
         let result = proposal.with_index().await;
-        let now = observer.executor.now();
+        let now = group.executor.now();
         if let Err(error) = &result {
-            observer.timeline.record_event(now, Some(pid.node), LineKind::Other, || {
+            group.timeline.record_event(now, Some(pid.node), LineKind::Other, || {
                 format!("client {client} receives an error: {error}")
             });
         }
         let outcome = result.clone().map(|(reply, index)| (Output::app_reply(&reply), index));
-        observer
+        group
             .executor
             .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
         callback(outcome);
         // The checks do not apply to an error that the client caused, so only record that the
         // attempt has ended. `request_tracker` is an `Option`, so the closure runs at most once.
         if has_request_id && result.as_ref().is_err_and(is_client_error) {
-            return observer
-                .request_tracker
-                .iter()
-                .for_each(|requests| requests.end_attempt(attempt));
+            return group.request_tracker.iter().for_each(|requests| requests.end_attempt(attempt));
         }
-        let checker = AttemptChecker {
-            observer,
-            history: Arc::clone(&history),
-            attempt,
-            pid,
-            number,
-            member,
-        };
+        let checker = AttemptChecker { group: Arc::clone(&group), attempt, pid, number, member };
         match checker.check(result).await {
             AttemptOutcome::Succeeded(response) => {
-                history.end(number, Completion::Returned { at: now, response })
+                group.history.end(number, Completion::Returned { at: now, response })
             }
-            AttemptOutcome::Rejected if !has_request_id => history.end(number, Completion::Failed),
+            AttemptOutcome::Rejected if !has_request_id => {
+                group.history.end(number, Completion::Failed)
+            }
             // Leave the operation open in the history: it may still be applied, or the client may
             // retry it with the same request ID.
             AttemptOutcome::Rejected | AttemptOutcome::Unknown => {}
@@ -123,8 +113,7 @@ impl ClientInterceptor for Interceptor {
         version: u32,
         callback: ProposalCallback,
     ) {
-        let (executor, Some(requests)) = (&self.observer.executor, &self.observer.request_tracker)
-        else {
+        let (executor, Some(requests)) = (&self.group.executor, &self.group.request_tracker) else {
             return;
         };
         self.count_call();
@@ -154,14 +143,15 @@ impl ClientInterceptor for Interceptor {
     /// observes the state, and records that state as the read's result.
     fn read(&self) -> Box<dyn FnOnce() + Send> {
         self.count_call();
-        let (number, Self { observer, history, pid, .. }) =
-            (self.begin_operation(Call::AppRead), self.clone());
+        let (number, Self { group, pid, .. }) = (self.begin_operation(Call::AppRead), self.clone());
         Box::new(move || {
-            if let Some(response) = observer
+            if let Some(response) = group
                 .machine_state(pid)
                 .and_then(|machine_state| machine_state.read(UNUSED_KEY, Call::AppRead))
             {
-                history.end(number, Completion::Returned { at: observer.executor.now(), response });
+                group
+                    .history
+                    .end(number, Completion::Returned { at: group.executor.now(), response });
             }
         })
     }

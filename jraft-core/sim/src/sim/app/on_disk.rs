@@ -56,21 +56,6 @@ impl<A: App> AppService<A> {
             Self::OnDisk(_, handle) => handle,
         }
     }
-
-    pub(crate) async fn shutdown(self) -> Result<(), jraft_core::Status> {
-        match self {
-            Self::InMemory(service) => service.shutdown().await,
-            Self::OnDisk(service, _) => service.shutdown().await,
-        }
-    }
-
-    /// Shuts the member down, and removes its part of the data directory, but not its database.
-    pub(crate) async fn destroy(self) -> Result<(), Error> {
-        match self {
-            Self::InMemory(service) => Ok(service.destroy().await?),
-            Self::OnDisk(service, _) => Ok(service.destroy().await?),
-        }
-    }
 }
 
 struct OnDiskApp<A: App> {

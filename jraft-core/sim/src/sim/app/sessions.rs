@@ -18,10 +18,9 @@ use tokio::runtime::{Builder, Runtime};
 use super::interceptor::Interceptor;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
-use crate::sim::workload::history::History;
 
 /// A function that starts a session, given a handle to the local member and a random number
 /// generator.
@@ -40,8 +39,7 @@ struct Client {
 /// Starts the clients of process `pid`. The clients of a plan are assigned to the nodes
 /// round-robin.
 pub(crate) fn start_clients(
-    observer: &Arc<Observer>,
-    history: &Arc<History>,
+    group: &Arc<SimGroup>,
     pid: ProcessId,
     member: &RawHandle,
     session: &ClientFn,
@@ -49,8 +47,7 @@ pub(crate) fn start_clients(
 ) {
     for number in (pid.node..plan.load.clients as usize).step_by(plan.nodes) {
         let interceptor = Interceptor {
-            observer: Arc::clone(observer),
-            history: Arc::clone(history),
+            group: Arc::clone(group),
             pid,
             client: number as u32,
             member: member.clone(),
@@ -61,14 +58,14 @@ pub(crate) fn start_clients(
             think_time: plan.load.think_time,
             session: Arc::clone(session),
         };
-        observer.executor.spawn(Some(pid), "client", Box::pin(client.run()));
+        group.executor.spawn(Some(pid), "client", Box::pin(client.run()));
     }
 }
 
 impl Client {
     async fn run(self) {
-        let Interceptor { observer, history, pid, client: number, member, .. } = &*self.interceptor;
-        let executor = &observer.executor;
+        let Interceptor { group, pid, client: number, member, .. } = &*self.interceptor;
+        let SimGroup { executor, history, .. } = &**group;
         // `pid.epoch` numbers the successive processes of one node.
         let name = format!("client {number} of process {}", pid.epoch);
         let member = member.with_interceptor(Arc::<Interceptor>::clone(&self.interceptor));
@@ -100,7 +97,7 @@ impl Client {
                 let node = pid.node;
                 return executor.fail(format!("client: {error} (client {number} on node {node})"));
             }
-            if let Some(app_checker) = observer.app_checker.get() {
+            if let Some(app_checker) = group.app_checker.get() {
                 app_checker.count_session();
             }
         }
@@ -110,8 +107,8 @@ impl Client {
     async fn advance_time(&self, runtime: &Runtime) {
         const STEP: Duration = Duration::from_millis(1);
         loop {
-            let Interceptor { observer, pid, .. } = &*self.interceptor;
-            observer.executor.sleep(Some(pid.node), STEP).await;
+            let Interceptor { group, pid, .. } = &*self.interceptor;
+            group.executor.sleep(Some(pid.node), STEP).await;
             without_tripwire(|| runtime.block_on(tokio::time::advance(STEP)));
         }
     }

@@ -1,20 +1,21 @@
 //! The deterministic executor. It owns the simulated time, the tasks, the scheduled events and the
 //! process table.
 //!
-//! A simulation runs on one thread. The locks exist only because tasks must be `Send`, and none is
-//! held while the code under test runs.
+//! A simulation runs on one thread at a time. The locks exist only because tasks must be `Send`,
+//! and none is held while the code under test runs.
 
 pub mod clock;
 pub mod env;
 pub mod panics;
 pub mod scheduler;
+pub mod threads;
 
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 
 use super::executor::clock::NodeClock;
 use super::executor::scheduler::{Policy, ReadyTask, Scheduler};
+use super::executor::threads::BlockedPoll;
 use super::rng::Digest;
 
 /// Identifies one process of a node. Each restart creates a new process.
@@ -77,7 +79,9 @@ struct NodeRunState {
     is_paused: bool,
     /// The start of the current disk stall.
     stalled_since: Option<u64>,
-    /// The tasks that [`Executor::block_running_task`] has blocked.
+    /// The number of callbacks that block when they are called.
+    stall_count: usize,
+    /// The tasks that are blocked in a callback.
     blocked: Vec<u64>,
     /// Ready tasks that cannot run, for example because of a pause or a disk stall.
     parked: Vec<u64>,
@@ -86,7 +90,7 @@ struct NodeRunState {
 #[derive(Default)]
 struct Tasks {
     last_id: u64,
-    last_polled: u64,
+
     by_id: BTreeMap<u64, Task>,
     ready: Vec<ReadyTask>,
 }
@@ -107,7 +111,14 @@ pub struct Executor {
     digest: Mutex<Digest>,
     polls: AtomicU64,
     violation: Mutex<Option<String>>,
+    /// The polls that are blocked in a callback, by node and task.
+    blocked_polls: Mutex<BTreeMap<(usize, u64), BlockedPoll>>,
+    /// Installs the thread-local hooks of the simulation on the thread of a poll that may block.
+    pub(crate) prepare_thread: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
+
+/// The names of the tasks that call the application's callbacks on a worker thread.
+const CALLBACK_TASKS: [&str; 2] = ["fsm", "snapshots"];
 
 /// The names of the tasks that a disk stall blocks. In production, each of these tasks runs on a
 /// thread that performs blocking I/O.
@@ -165,6 +176,8 @@ impl Executor {
             digest: Mutex::default(),
             polls: AtomicU64::new(0),
             violation: Mutex::new(None),
+            blocked_polls: Mutex::default(),
+            prepare_thread: OnceLock::new(),
         })
     }
 
@@ -338,16 +351,27 @@ impl Executor {
         self.update_state(node, |state| state.stalled_since = None);
     }
 
-    /// Polls the running task of `node` no more until [`Self::unblock_tasks`], as if its thread
-    /// were blocked.
-    pub fn block_running_task(&self, node: usize) {
-        let task_id = self.tasks.lock().last_polled;
-        self.states.lock()[node].blocked.push(task_id);
+    /// Sets how many callbacks of `node` are stalled, and resumes its blocked polls. Those whose
+    /// callback is still stalled block again. Must not be called during a poll.
+    pub fn set_stall_count(&self, node: usize, stall_count: usize) {
+        let blocked = std::mem::take(&mut self.states.lock()[node].blocked);
+        for task_id in blocked {
+            let poll = self.blocked_polls.lock().remove(&(node, task_id));
+            self.keep_blocked(node, task_id, poll.and_then(BlockedPoll::resume));
+        }
+        self.update_state(node, |state| state.stall_count = stall_count);
     }
 
-    /// Resumes the tasks that [`Self::block_running_task`] has blocked.
-    pub fn unblock_tasks(&self, node: usize) {
-        self.update_state(node, |state| state.blocked.clear());
+    /// Returns whether a task of `node` is blocked in a callback.
+    pub fn has_blocked_task(&self, node: usize) -> bool {
+        !self.states.lock()[node].blocked.is_empty()
+    }
+
+    fn keep_blocked(&self, node: usize, task_id: u64, poll: Option<BlockedPoll>) {
+        if let Some(poll) = poll {
+            self.blocked_polls.lock().insert((node, task_id), poll);
+            self.states.lock()[node].blocked.push(task_id);
+        }
     }
 
     /// Changes the state of a node, and reschedules its blocked tasks.
@@ -373,6 +397,13 @@ impl Executor {
     /// Reports an invariant violation, which ends the run. Only the first is kept.
     pub fn fail(&self, message: impl Into<String>) {
         self.violation.lock().get_or_insert_with(|| message.into());
+    }
+
+    /// Reports a panic that the code under test has caught on this thread as a violation.
+    pub fn report_panic(&self) {
+        if let Some(panic) = panics::take() {
+            self.fail(format!("panic: {panic}"));
+        }
     }
 
     /// Returns the first violation.
@@ -462,9 +493,30 @@ impl Executor {
     }
 
     fn poll(self: &Arc<Self>, task_id: u64) -> Option<ProcessId> {
+        let (pid, name) =
+            self.tasks.lock().by_id.get(&task_id).map(|task| (task.pid, task.name))?;
+        let may_block = |pid: &ProcessId| {
+            let state = &self.states.lock()[pid.node];
+            state.stall_count > state.blocked.len() && CALLBACK_TASKS.contains(&name)
+        };
+        let Some(ProcessId { node, .. }) = pid.filter(may_block) else {
+            return self.poll_on_this_thread(task_id);
+        };
+        let executor = Arc::clone(self);
+        let poll = BlockedPoll::start(move || {
+            jraft_tripwire::seed_hash_maps(executor.seed);
+            executor.prepare_thread.get().inspect(|prepare| prepare());
+            executor.poll_on_this_thread(task_id);
+            executor.report_panic();
+        });
+        self.keep_blocked(node, task_id, poll);
+        pid
+    }
+
+    fn poll_on_this_thread(&self, task_id: u64) -> Option<ProcessId> {
         let (mut future, pid, name, waker) = {
             let mut tasks = self.tasks.lock();
-            tasks.last_polled = task_id;
+
             let task = tasks.by_id.get_mut(&task_id)?;
             let future = task.future.take()?;
             (future, task.pid, task.name, Arc::clone(&task.waker))

@@ -24,6 +24,11 @@ pub struct ArmedFaults {
     pub fail_database_sync: bool,
     /// Whether the next write fails.
     pub fail_write: bool,
+    /// The number of disk operations until one fails, whatever its kind, or 0 if none is armed.
+    pub ops_until_failure: u64,
+    /// Whether a sector of the log was corrupted while the node was running. The node finds it only
+    /// when it reads that sector, so it may fail or lose data at any later time.
+    pub has_latent_corruption: bool,
     /// The number of disk reads until one fails, or 0 if no read error is armed.
     pub reads_until_failure: u64,
     /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
@@ -57,7 +62,7 @@ impl ArmedFaults {
 
     /// Returns whether an injected fault may have halted the state machine.
     pub const fn may_have_halted_state_machine(&self) -> bool {
-        self.has_state_machine_fault || self.has_disk_fault
+        self.has_state_machine_fault || self.has_disk_fault || self.has_latent_corruption
     }
 
     /// Returns whether an injected fault may prevent the node from starting.
@@ -79,8 +84,15 @@ impl ArmedFaults {
     /// Cancels all pending faults, but keeps the record of those that have fired.
     pub fn disarm(&mut self) {
         let injected = std::mem::take(&mut self.injected);
-        let Self { has_disk_fault, has_state_machine_fault, was_disk_full, .. } = *self;
+        let Self {
+            has_latent_corruption,
+            has_disk_fault,
+            has_state_machine_fault,
+            was_disk_full,
+            ..
+        } = *self;
         *self = Self {
+            has_latent_corruption,
             has_disk_fault,
             has_state_machine_fault,
             was_disk_full,
@@ -131,7 +143,12 @@ impl ArmedFaults {
                 return Injection::Crash(mode);
             }
         }
+        let must_fail = self.ops_until_failure == 1;
+        self.ops_until_failure = self.ops_until_failure.saturating_sub(1);
         let injection = match op {
+            _ if must_fail => {
+                Injection::Failure("file operation error", HookAction::Fail(ErrorKind::Other))
+            }
             Op::Sync(_) => match self.fail_sync.take() {
                 Some(true) => Injection::Failure(
                     "fsync error with data loss",

@@ -1,23 +1,20 @@
-//! Corrupts the data directory of a stopped node. The node must then be repaired without an
-//! operator, or fail to start with an error that names the file and the remedy.
+//! Corrupts the data directory of a node. The node must then be repaired without an operator,
+//! or fail to start with an error that names the file and the remedy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jraft_spi::storage::DATA_LOSS_REMEDY;
-use jraft_storage::sim_disk::SimDisk;
+use jraft_storage::sim_disk::{SECTOR, SimDisk};
 
-use super::membership::await_catch_up;
 use crate::checks::Observation;
-use crate::sim::observer::columns::LineKind;
+use crate::checks::record::{DATA_DIR, LOG_DIR};
+use crate::sim::group::SimGroup;
 use crate::sim::plan::{Action, Damage};
 use crate::sim::rng::KeyedRng;
 use crate::sim::storage::database::Contents;
-use crate::sim::storage::log::DATA_DIR;
+use crate::sim::timeline::columns::LineKind;
 use crate::sim::world::World;
-
-/// The parts of a data directory. These are both their paths and their names in simulation plans.
-pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "END", "snapshot"];
 
 /// How long a log must be unchanged before a crash to be sure that the storage has recorded where
 /// the log ends. The storage does so within a second, but the node's clock may be slow.
@@ -48,15 +45,40 @@ impl World {
         files.iter().for_each(|(path, _)| self.nodes[node].disk.remove_file(path));
     }
 
-    /// Calls [`Self::damage_any_file`] if the group tolerates that.
-    pub(crate) fn corrupt_file(&self, node: usize, damage: Damage, selector: u64) {
-        if self.may_corrupt(node) {
-            self.damage_any_file(node, damage, selector);
+    /// Zeroes a sector of an old log segment, whether or not the node is running. `selector`
+    /// determines the segment and the sector.
+    pub(crate) fn zero_old_sector(&self, node: usize, selector: u64) {
+        let mut segments = self.nodes[node].disk.files();
+        segments.retain(|(path, _)| {
+            path.starts_with(LOG_DIR) && path.extension() == Some("wal".as_ref())
+        });
+        // The last two may be the active segment and a prepared one.
+        segments.truncate(segments.len().saturating_sub(2));
+        if segments.is_empty()
+            || self.nodes[node].may_find_corruption()
+            || !self.tolerates_loss_of(node)
+        {
+            return;
         }
+        let key = KeyedRng::new(selector, /* purpose */ 0x5ec7);
+        let (path, length) = &segments[key.with(0).number() as usize % segments.len()];
+        let sector = key.with(1).number() % (length / SECTOR).max(1);
+        self.nodes[node].disk.zero_sector(path, sector);
+        self.record_event(Some(node), LineKind::Other, || {
+            format!("sector {sector} of {} is zeroed", path.display())
+        });
+        self.nodes[node].armed_faults.lock().has_latent_corruption = true;
+        *self.nodes[node].exits_on_corruption.lock() = 0;
+        self.mark_corrupt(node, "latent corruption");
+        // The node need not find it when it next starts.
+        self.set_corrupt(node, false);
     }
 
     /// Damages any file of the data directory. `selector` determines the file and the position.
-    pub(crate) fn damage_any_file(&self, node: usize, damage: Damage, selector: u64) {
+    pub(crate) fn corrupt_file(&self, node: usize, damage: Damage, selector: u64) {
+        if !self.may_corrupt(node) {
+            return;
+        }
         let key = KeyedRng::new(selector, /* purpose */ 0xc022);
         // Half of the faults hit the log, where a fault is most likely to lose entries.
         let files = self.part_files(node, if key.with(0).chance(500) { "log" } else { "" });
@@ -73,19 +95,25 @@ impl World {
 
     /// Returns whether corrupting `node` now is within the guarantees of the library.
     fn may_corrupt(&self, node: usize) -> bool {
-        let previous = *self.last_corrupted.lock();
         // In a plan with membership changes, a node that fails to start gets an empty data
         // directory. That is safe only if the other voters can detect the data loss.
-        let may_be_wiped =
-            || self.committed_incarnation(node).is_some() && self.do_others_know_incarnation(node);
         self.executor.pid(node).is_none()
-            && !*self.nodes[node].is_corrupt.lock()
-            // The other members must be intact. A node may lose data again during its own repair.
-            && previous.is_none_or(|previous| previous == node || self.is_repaired(previous))
+            && !self.nodes[node].may_find_corruption()
+            && self.are_other_disks_intact(node)
             // Before the bootstrap, no other member could repair the node.
-            && self.has_cluster_id(node)
+            && self.all_groups(|group| has_cluster_id(group, node))
             && self.has_recorded_end_of_log(node)
-            && (!self.plan().changes_members() || may_be_wiped())
+            && (!self.plan().changes_members() || self.tolerates_loss_of(node))
+    }
+
+    /// Returns whether no node other than `node` suffers from a corruption. A node may lose data
+    /// again during its own repair.
+    pub(super) fn are_other_disks_intact(&self, node: usize) -> bool {
+        let previous = self.last_corrupted.lock().filter(|previous| *previous != node);
+        previous.is_none_or(|previous| {
+            !self.nodes[previous].may_find_corruption()
+                && self.all_groups(|group| self.is_repaired(group, previous))
+        })
     }
 
     /// Returns whether the storage is certain to have recorded the end of the log before the node
@@ -99,9 +127,10 @@ impl World {
             _ => false,
         });
         let has_disk_fault = self.nodes[node].armed_faults.lock().may_fail_to_start();
-        let checker = self.observer.checker.lock();
-        let facts = &checker.facts.nodes[node];
-        let was_idle = facts.exited_at >= facts.log_changed_at + MIN_IDLE_NANOS;
+        let was_idle = self.all_groups(|group| {
+            let facts = &group.checker.lock().facts.nodes[node];
+            facts.exited_at >= facts.log_changed_at + MIN_IDLE_NANOS
+        });
         !may_be_delayed && !has_disk_fault && (!has_crashed || was_idle && self.options().raft.sync)
     }
 
@@ -113,9 +142,9 @@ impl World {
     }
 
     fn mark_corrupt(&self, node: usize, kind: &'static str) {
-        self.observer.observe(&Observation::Corrupted { node });
+        self.observe(&Observation::Corrupted { node });
         self.set_corrupt(node, true);
-        self.nodes[node].durability.lock().mark_corrupt();
+        self.members(node).for_each(|member| member.durability.lock().mark_corrupt());
         *self.last_corrupted.lock() = Some(node);
         self.fault_counts.lock().increment(kind);
     }
@@ -124,7 +153,8 @@ impl World {
     /// successfully.
     pub(crate) fn set_corrupt(&self, node: usize, is_corrupt: bool) {
         *self.nodes[node].is_corrupt.lock() = is_corrupt;
-        self.nodes[node].durability.lock().set_may_lose_data(is_corrupt);
+        let may_lose_data = self.nodes[node].may_find_corruption();
+        self.members(node).for_each(|it| it.durability.lock().set_may_lose_data(may_lose_data));
     }
 
     /// Handles a failed start of a node with a corrupt disk. The node's process has ended.
@@ -140,47 +170,46 @@ impl World {
         self.fault_counts.lock().increment("start failed");
         if self.plan().changes_members() {
             // All nodes must become members again later, so apply the remedy: an empty disk.
-            self.nodes[node].disk.clear();
-            self.nodes[node].database.on_directory_replaced(Contents::default());
-            self.observer.observe(&Observation::Wiped { node });
-            self.set_corrupt(node, false);
+            self.erase_disk(node, |_| Contents::default());
         } else {
             *self.nodes[node].start_error.lock() = Some(reason.to_owned());
         }
     }
 
-    /// Returns whether `node` is running with all its data, and counts toward the quorum.
-    pub(super) fn is_repaired(&self, node: usize) -> bool {
+    /// Returns whether a member is running with all its data, and counts toward the quorum.
+    pub(crate) fn is_repaired(&self, group: &SimGroup, node: usize) -> bool {
         let is_started = !*self.nodes[node].is_corrupt.lock();
-        let Some(handle) = self.observer.node(node).filter(|_| is_started) else { return false };
+        let Some(handle) = group.node(node).filter(|_| is_started) else { return false };
         let conf = handle.inspect(|inspector| inspector.conf().clone());
         let peer = &self.peers()[node];
         conf.is_stable()
             && conf.incarnation(peer).is_some()
-            && conf.incarnation(peer) == self.committed_incarnation(node)
+            && conf.incarnation(peer) == self.committed_incarnation(group, node)
             && !handle.report().lost_data
             && !handle.inspect(|inspector| inspector.has_lost_database())
-            && !self.nodes[node].durability.lock().durable_meta().lost_data
+            && !group.members[node].durability.lock().durable_meta().lost_data
     }
 
-    /// Returns whether the node has persisted a cluster ID.
-    pub(crate) fn has_cluster_id(&self, node: usize) -> bool {
-        self.nodes[node].durability.lock().durable_meta().cluster_id.current != 0
+    /// If a node was corrupted, ends all faults and waits until that node is repaired or has failed
+    /// to start (`corruption_repair`).
+    pub(crate) fn await_repair(self: &Arc<Self>) {
+        let Some(node) = self.last_corrupted.lock().filter(|_| self.is_ok()) else { return };
+        self.heal();
+        // A learner only has to start here. The last phase checks that it catches up.
+        let is_running_learner =
+            || node >= self.voter_count() && !*self.nodes[node].is_corrupt.lock();
+        let is_done = || {
+            self.failed_to_start(node)
+                || is_running_learner()
+                || self.all_groups(|group| self.is_repaired(group, node))
+        };
+        self.await_catch_up(is_done, &format!("corruption_repair: node {node} was not repaired"));
     }
 }
 
-/// If a node was corrupted, ends all faults and waits until that node is repaired or has failed to
-/// start (`corruption_repair`).
-pub(crate) fn await_repair(world: &Arc<World>) {
-    let Some(node) = *world.last_corrupted.lock() else { return };
-    world.heal();
-    // A learner only has to start here. The last phase checks that it catches up.
-    let is_running_learner =
-        |world: &World| node >= world.voter_count() && !*world.nodes[node].is_corrupt.lock();
-    let is_done = |world: &World| {
-        world.failed_to_start(node) || is_running_learner(world) || world.is_repaired(node)
-    };
-    await_catch_up(world, is_done, &format!("corruption_repair: node {node} was not repaired"));
+/// Returns whether the member on `node` has persisted a cluster ID.
+pub(super) fn has_cluster_id(group: &SimGroup, node: usize) -> bool {
+    group.members[node].durability.lock().durable_meta().cluster_id.current != 0
 }
 
 /// Damages the file at `path`, and returns the position of the damage.

@@ -10,17 +10,13 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
     TimeoutNowRequest,
 };
-use jraft_spi::rpc::RaftServerService;
 
+use super::corruption::has_cluster_id;
 use crate::sim::executor::ProcessId;
-use crate::sim::world::{GROUP, World};
+use crate::sim::world::World;
 
 /// A term that no simulated group reaches.
 const FOREIGN_TERM: Term = Term(1 << 50);
-
-/// A weak reference to the Raft request handler of a process. It can be upgraded while the process
-/// is alive.
-pub(crate) type ServerRef = Weak<dyn RaftServerService>;
 
 impl World {
     /// Sends a node every kind of request that a leader or candidate of the foreign group would
@@ -29,13 +25,19 @@ impl World {
     pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
         let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
         let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
-        if self.plan().sofajraft.contains(&node) || !self.has_cluster_id(node) {
+        if self.plan().sofajraft.contains(&node) {
             return;
         }
-        self.fault_counts.lock().increment("foreign group");
-        for request in foreign_requests(&self.peers()[node]) {
-            let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
-            self.executor.spawn(Some(pid), "foreign group", Box::pin(task));
+        for group in self.groups.iter().filter(|group| has_cluster_id(group, node)) {
+            // A member that is being destroyed may receive the requests without its data.
+            if group.members[node].removal.lock().is_some() {
+                continue;
+            }
+            self.fault_counts.lock().increment("foreign group");
+            for request in foreign_requests(&group.id, &self.peers()[node]) {
+                let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
+                self.executor.spawn(Some(pid), "foreign group", Box::pin(task));
+            }
         }
     }
 }
@@ -55,11 +57,9 @@ async fn expect_rejection(
 
 /// Builds the requests of the foreign group, whose log is more up to date than that of any
 /// simulated node.
-fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
+fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
     // In a request, `server` is the sender and `peer` is the receiver.
-    let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
-        return Vec::new();
-    };
+    let Ok(server) = "z:1".parse::<PeerId>() else { return Vec::new() };
     let (peer, mut cluster_id) = (receiver.clone(), ConfigurationEntry::default().cluster_id);
     // The simulated group's ID is random, so a fixed ID is practically certain to differ from it.
     cluster_id.current = 1;
@@ -105,7 +105,7 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
     let heartbeat = append(AppendKind::Heartbeat, vec![]);
     let entries = append(AppendKind::Entries, vec![entry]);
     let timeout_now = TimeoutNowRequest {
-        group,
+        group: group.clone(),
         server,
         peer,
         term: FOREIGN_TERM,

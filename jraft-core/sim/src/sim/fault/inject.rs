@@ -10,10 +10,13 @@ use crate::checks::Observation;
 use crate::checks::facts::MAX_ACCURATE_DRIFT;
 use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::executor::scheduler::Policy;
+use crate::sim::group::Stall;
 use crate::sim::net::links::NetProfile;
-use crate::sim::observer::columns::LineKind;
-use crate::sim::plan::{Action, CrashMode};
+use crate::sim::plan::{Action, Callback, CrashMode};
+use crate::sim::rng::SimRng;
 use crate::sim::storage::log::DiskLatency;
+use crate::sim::timeline::columns::LineKind;
+use crate::sim::workload::hostile;
 use crate::sim::world::World;
 
 /// The maximum duration by which one action advances the wall clocks.
@@ -41,16 +44,22 @@ impl World {
             }
             Action::Pause(node, micros) => self.pause(*node, *micros),
             Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
-            Action::Wipe(node) => self.wipe(*node),
-            Action::Backup(node) => self.back_up(*node),
-            Action::LoseDatabase(node) => self.revert_database(*node, BEFORE_CREATION),
-            Action::StaleDatabase(node, age) => self.revert_database(*node, *age),
-            Action::FlipBit(node, part, selector) => self.flip_bit(*node, part, *selector),
-            Action::Corrupt(node, damage, selector) => self.corrupt_file(*node, *damage, *selector),
-            Action::DeletePart(node, part) => self.delete_part(*node, part),
+            Action::StallCallback(node, group, callback, micros) => {
+                self.stall_callback(*node, *group, *callback, *micros)
+            }
+            Action::RestartMember(node, group, micros) => {
+                let pause = Duration::from_micros(*micros);
+                self.restart_member(*node, &self.groups[*group], pause, /* destroys */ false);
+            }
             // The node receives requests from a different group that has the same name.
             Action::ForeignGroup(node) => self.send_foreign_requests(*node),
-            Action::Snapshot(node) => self.request_snapshot(*node),
+            Action::HostileClient(node) => self.start_hostile_client(*node),
+            Action::Snapshot(node) => {
+                // Ignore the result: the node may reject the request, or crash before it responds.
+                for group in &self.groups {
+                    group.call(*node, async |handle| drop(handle.snapshot().await));
+                }
+            }
             Action::Transfer(node) => self.request_transfer(*node),
             Action::Disconnect(node) => {
                 self.fault_counts.lock().increment("disconnect");
@@ -62,13 +71,14 @@ impl World {
             }
             Action::Drift(node, drift) => {
                 self.executor.with_clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
-                self.observer.checker.lock().facts.has_inaccurate_clock |=
-                    drift.abs() > MAX_ACCURATE_DRIFT;
+                self.update_facts(|facts| {
+                    facts.has_inaccurate_clock |= drift.abs() > MAX_ACCURATE_DRIFT
+                });
                 self.fault_counts.lock().increment("clock drift");
             }
             Action::ClockJump(node, micros) => {
                 self.executor.with_clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
-                self.observer.observe(&Observation::ClockJumps { node: *node });
+                self.observe(&Observation::ClockJumps { node: *node });
                 self.fault_counts.lock().increment("clock jump");
             }
             Action::SkewWallClock(node, millis) => self.skew_wall_clock(*node, *millis),
@@ -76,13 +86,84 @@ impl World {
             Action::FailStateMachine(node, is_panic) => {
                 self.nodes[*node].armed_faults.lock().fail_state_machine = Some(*is_panic);
             }
-            Action::FailSync(..)
-            | Action::FailDatabaseSync(_)
-            | Action::FailWrite(_)
-            | Action::FailRead(..)
-            | Action::LimitFreeSpace(..)
-            | Action::SlowDisk(..) => self.inject_disk_fault(action),
-            _ => self.inject_net_fault(action),
+            _ => {
+                // Each of these ignores the actions of the others.
+                self.inject_data_loss(action);
+                self.inject_disk_fault(action);
+                self.inject_net_fault(action);
+            }
+        }
+    }
+
+    fn inject_data_loss(self: &Arc<Self>, action: &Action) {
+        match *action {
+            Action::Wipe(node) => self.wipe(node),
+            Action::RecreateMember(node, group, micros) => {
+                self.recreate_member(node, &self.groups[group], Duration::from_micros(micros));
+            }
+            Action::Backup(node) => self.back_up(node),
+            Action::LoseDatabase(node) => self.revert_databases(node, BEFORE_CREATION),
+            Action::StaleDatabase(node, age) => self.revert_databases(node, age),
+            Action::UnmountDatabases(mask, micros) => self.unmount_databases(mask, micros),
+            Action::FlipBit(node, ref part, selector) => self.flip_bit(node, part, selector),
+            Action::Corrupt(node, damage, selector) => self.corrupt_file(node, damage, selector),
+            Action::ZeroSector(node, selector) => self.zero_old_sector(node, selector),
+            Action::DeletePart(node, ref part) => self.delete_part(node, part),
+            _ => {}
+        }
+    }
+
+    /// Makes `callback` block on one member, for `micros` or until the process ends.
+    pub(crate) fn stall_callback(
+        self: &Arc<Self>,
+        node: usize,
+        group: usize,
+        callback: Callback,
+        micros: Option<u64>,
+    ) {
+        if self.executor.pid(node).is_none() {
+            return;
+        }
+        let stall =
+            Stall { callback, until: micros.map(|micros| self.executor.now() + micros * 1000) };
+        self.groups[group].members[node].stalls.lock().push(stall);
+        self.update_stalls(node);
+        if let Some(micros) = micros {
+            let world = Arc::clone(self);
+            self.executor.schedule_after(micros * 1000, move || {
+                world.groups[group].members[node].stalls.lock().retain(|other| *other != stall);
+                world.update_stalls(node);
+            });
+        }
+    }
+
+    /// Ends the stalls of a node's callbacks. If one never returns, the operator kills the process.
+    pub(crate) fn end_stalls(&self, node: usize) {
+        self.members(node).for_each(|it| it.stalls.lock().retain(|stall| stall.until.is_none()));
+        self.update_stalls(node);
+        if self.executor.has_blocked_task(node) {
+            self.fault_counts.lock().increment("endless callback");
+            self.crash(node, CrashMode::Kill);
+        }
+        self.members(node).for_each(|member| member.stalls.lock().clear());
+        self.update_stalls(node);
+    }
+
+    /// Attacks `node` with malformed requests, or with malformed frames on the real transport.
+    fn start_hostile_client(&self, node: usize) {
+        let mut rng =
+            SimRng::new(self.executor.seed, &format!("attack at {}", self.executor.now()));
+        let to = self.peers()[node].endpoint();
+        self.fault_counts.lock().increment("hostile client");
+        if !self.plan().real_transport {
+            let group = &self.groups[rng.index(self.groups.len())];
+            return hostile::send_requests(group, &self.net, to, &mut rng);
+        }
+        // Connections originate in a process, so borrow that of another node.
+        if let Some(pid) = self.executor.pid((node + 1) % self.nodes.len()) {
+            let close = self.executor.sleep(Some(pid.node), Duration::from_secs(2));
+            let task = hostile::send_bytes(self.byte_net.for_process(pid), to.clone(), rng, close);
+            self.executor.spawn(Some(pid), "client", Box::pin(task));
         }
     }
 
@@ -91,8 +172,10 @@ impl World {
             clock.skew_wall_time(millis * 1_000_000);
             clock.wall_time(now).cast_signed() - now.cast_signed() - START_WALL_NANOS
         });
-        let max_skew_ms = &mut self.observer.checker.lock().facts.nodes[node].max_wall_skew_ms;
-        *max_skew_ms = (*max_skew_ms).max(skew_nanos / 1_000_000);
+        self.update_facts(|facts| {
+            let max_skew_ms = &mut facts.nodes[node].max_wall_skew_ms;
+            *max_skew_ms = (*max_skew_ms).max(skew_nanos / 1_000_000);
+        });
         self.fault_counts.lock().increment("wall clock skew");
     }
 
@@ -101,7 +184,7 @@ impl World {
     /// before the wakeup.
     fn advance_to_wakeup(&self) {
         let Some((app_checker, latest_nanos)) =
-            self.observer.app_checker.get().zip(self.executor.max_wall_time())
+            self.groups[0].app_checker.get().zip(self.executor.max_wall_time())
         else {
             return;
         };
@@ -112,32 +195,23 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             self.executor.with_clock(Some(node), |clock, _| clock.advance_wall_time(advance));
-            if let Some((_, member)) = self.observer.forwarder(node) {
+            if let Some((_, member)) = self.groups[0].forwarder(node) {
                 member.advance_group_time(now + advance);
             }
         }
-        self.observer.checker.lock().facts.has_inaccurate_clock = true;
+        self.update_facts(|facts| facts.has_inaccurate_clock = true);
         self.fault_counts.lock().increment("wall clock advance");
     }
 
     /// Restarts a node with the new or the old version of the application.
     fn restart_with_version(self: &Arc<Self>, node: usize, is_upgraded: bool) {
-        let Some(app_checker) = self.observer.app_checker.get() else { return };
+        let Some(app_checker) = self.groups[0].app_checker.get() else { return };
         if !is_upgraded && app_checker.upgraded_count() == self.nodes.len() {
             return;
         }
         self.crash(node, CrashMode::Kill);
         app_checker.set_upgraded(node, is_upgraded);
         self.start_soon(node);
-    }
-
-    fn request_snapshot(&self, node: usize) {
-        let Some((pid, handle)) = self.executor.pid(node).zip(self.observer.node(node)) else {
-            return;
-        };
-        // Ignore the result: the node may reject the request, or crash before it responds.
-        let task = async move { drop(handle.snapshot().await) };
-        self.executor.spawn(Some(pid), "caller", Box::pin(task));
     }
 
     fn pause(self: &Arc<Self>, node: usize, micros: u64) {
@@ -210,6 +284,10 @@ impl World {
                 self.nodes[node].armed_faults.lock().fail_write = true;
                 return;
             }
+            Action::FailOp(node, nth) => {
+                self.nodes[node].armed_faults.lock().ops_until_failure = nth;
+                return;
+            }
             Action::FailRead(node, nth) => {
                 self.nodes[node].armed_faults.lock().reads_until_failure = nth;
                 return;
@@ -236,7 +314,7 @@ impl World {
         self.record_event(None, LineKind::Healed, || "all faults healed".to_owned());
         self.heal_network();
         (0..self.nodes.len()).for_each(|node| self.heal_node(node));
-        self.observer.observe(&Observation::Healed);
+        self.observe(&Observation::Healed);
     }
 
     /// Restores all links and the default network profile, and switches to fair scheduling.
@@ -248,7 +326,7 @@ impl World {
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.downlink.set_rate(0));
         // Messages that were delayed before the network healed can arrive until this time.
         let last_arrival = self.net.links.lock().last_arrival;
-        self.observer.checker.lock().facts.last_delayed_arrival = last_arrival;
+        self.update_facts(|facts| facts.last_delayed_arrival = last_arrival);
     }
 
     /// Resets the network to its default profile, but keeps the plan's bandwidth limit.
@@ -267,7 +345,9 @@ impl World {
     }
 
     /// Ends the faults of a node's disk, clock and process.
-    pub(crate) fn end_node_faults(&self, node: usize) {
+    fn end_node_faults(&self, node: usize) {
+        self.end_stalls(node);
+        self.remount_databases(node);
         let sim_node = &self.nodes[node];
         sim_node.armed_faults.lock().disarm();
         // The minimum and maximum latency of a healthy disk, in microseconds.

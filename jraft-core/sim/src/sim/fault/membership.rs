@@ -3,13 +3,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use jraft_core::members::{ConfigurationChange, ConfigurationEntry};
 use jraft_core::{Configuration, LogIndex};
 
 use crate::checks::confs::has_same_members;
-use crate::sim::run::{await_or_fail, restart_down_nodes};
+use crate::sim::group::SimGroup;
+use crate::sim::plan::CrashMode;
 use crate::sim::storage::database::Contents;
+use crate::sim::workload::state::MachineState;
 use crate::sim::world::World;
 
 /// The time limit, in election timeouts, for making all nodes members. It allows for retries,
@@ -24,20 +27,181 @@ impl World {
     pub(crate) fn request_membership_change(&self, voters: &[usize], learners: &[usize]) {
         let to_peers =
             |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
-        self.request_conf(
-            &Configuration::new(to_peers(voters), to_peers(learners)),
-            /* is_confirmed */ &Arc::default(),
-        );
+        let conf = Configuration::new(to_peers(voters), to_peers(learners));
+        for group in &self.groups {
+            request_conf(group, &conf, /* is_confirmed */ &Arc::default());
+        }
     }
 
-    /// Asks every node that considers itself leader to make `conf` the new configuration. Sets
-    /// `is_confirmed` when one of them confirms the change.
-    fn request_conf(&self, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
-        for node in 0..self.nodes.len() {
-            let process = self.executor.pid(node).zip(self.observer.node(node));
-            let Some((pid, handle)) = process.filter(|(_, handle)| handle.is_leader()) else {
-                continue;
-            };
+    /// Wipes the disk of a node and restarts its members under the same IDs, if the groups
+    /// tolerate that.
+    pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
+        if self.tolerates_loss_of(node) {
+            self.crash(node, CrashMode::Power);
+            self.erase_disk(node, |_| Contents::default());
+            self.fault_counts.lock().increment("disk wiped");
+            self.ensure_running(node);
+        }
+    }
+
+    /// Erases the disk of a stopped node. Its members are excluded from quorums until their groups
+    /// have recorded their new incarnations. `database` returns the database that each one needs.
+    pub(super) fn erase_disk(
+        &self,
+        node: usize,
+        mut database: impl FnMut(&SimGroup) -> Contents<MachineState>,
+    ) {
+        self.nodes[node].disk.clear();
+        self.nodes[node].armed_faults.lock().has_latent_corruption = false;
+        self.set_corrupt(node, false);
+        for group in &self.groups {
+            self.record_wipe(group, node);
+            group.on_data_erased(node, database(group));
+        }
+    }
+
+    fn record_wipe(&self, group: &SimGroup, node: usize) {
+        if let Some(incarnation) = self.committed_incarnation(group, node) {
+            *group.last_wiped.lock() = Some((node, incarnation));
+        }
+    }
+
+    /// Destroys one member, and starts it again without data after `pause`. Does nothing and
+    /// returns `false` unless it is running, and its group tolerates the loss.
+    pub(crate) fn recreate_member(
+        self: &Arc<Self>,
+        node: usize,
+        group: &Arc<SimGroup>,
+        pause: Duration,
+    ) -> bool {
+        let is_possible = self.can_restart_member(node, group)
+            && self.are_other_disks_intact(node)
+            && self.is_expendable(group, node);
+        if is_possible {
+            self.record_wipe(group, node);
+            // The backup would bring the member back.
+            *self.nodes[node].backup.lock() = None;
+            self.restart_member(node, group, pause, /* destroys */ true);
+        }
+        is_possible
+    }
+
+    /// Returns whether all groups tolerate that `node` loses its data now.
+    pub(crate) fn tolerates_loss_of(&self, node: usize) -> bool {
+        self.are_other_disks_intact(node)
+            && self.all_groups(|group| self.is_expendable(group, node))
+    }
+
+    /// Returns whether `group` tolerates that its member on `node` loses its data. The other voters
+    /// can detect the loss only if each has persisted the member's incarnation, which is the random
+    /// ID of its data. Any member that has lost data earlier must have been readmitted.
+    fn is_expendable(&self, group: &SimGroup, node: usize) -> bool {
+        let knows_incarnation =
+            |other| persisted_conf(group, other).incarnation(&self.peers()[node]).is_some();
+        self.is_wiped_member_readmitted(group)
+            && (0..self.voter_count()).filter(|&other| other != node).all(knows_incarnation)
+            && self.committed_incarnation(group, node).is_some()
+    }
+
+    /// Returns whether the last member that lost its disk or database counts towards the quorum
+    /// again. Also returns `true` if there is no such member.
+    pub(crate) fn is_wiped_member_readmitted(&self, group: &SimGroup) -> bool {
+        let wiped = *group.last_wiped.lock();
+        wiped.is_none_or(|(node, old_incarnation)| {
+            let new_incarnation = self.committed_incarnation(group, node);
+            new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
+                && group.members[node].removal.lock().is_none()
+        }) && self.are_databases_repaired(group)
+    }
+
+    /// Returns the incarnation of a member in the latest committed configuration, or `None` if that
+    /// is a joint configuration or has no incarnation for the member.
+    pub(crate) fn committed_incarnation(&self, group: &SimGroup, node: usize) -> Option<u64> {
+        let checker = group.checker.lock();
+        let conf = checker.facts.committed_conf(LogIndex(u64::MAX));
+        conf.incarnation(&self.peers()[node]).filter(|_| conf.is_stable())
+    }
+
+    /// Ends all faults, and makes all nodes members again. Then restores one node from a stale
+    /// backup, if a suitable one exists, and waits until that node is readmitted, that is, counts
+    /// towards the quorum again.
+    pub(crate) fn restore_membership(self: &Arc<Self>) {
+        self.heal();
+        let (voters, learners) = self.peers().split_at(self.voter_count());
+        self.add_all_members(&Configuration::new(voters.to_vec(), learners.to_vec()));
+        self.await_readmission();
+        // Wait for messages delayed during the fault phase, which could depose the leader.
+        self.run_until(self.last_delayed_arrival(), |_| false);
+        // `run_until` retries `restore_backup` until it has restored a node, or the deadline passes.
+        let deadline = self.executor.now() + self.election_and_commit_limit_nanos();
+        let has_backup = self.nodes.iter().any(|node| node.backup.lock().is_some());
+        if (has_backup || !self.plan().sustained_load)
+            && self.run_until(deadline, Self::restore_backup)
+        {
+            self.await_readmission();
+        }
+    }
+
+    /// Waits until the members that lost their data are readmitted.
+    fn await_readmission(self: &Arc<Self>) {
+        let is_done = || self.all_groups(|group| self.is_wiped_member_readmitted(group));
+        self.await_catch_up(is_done, "progress: a wiped member was not readmitted");
+    }
+
+    /// Waits for a condition that needs a member to catch up. Reports `violation` on timeout.
+    pub(super) fn await_catch_up(
+        self: &Arc<Self>,
+        mut is_done: impl FnMut() -> bool,
+        violation: &str,
+    ) {
+        let timeout = MAX_ELECTION_TIMEOUTS * self.max_election_timeout().as_nanos() as u64;
+        // With some options, the leader sends only one small entry at a time, so a member cannot
+        // catch up while clients keep writing. Pause them after a quarter of the time limit.
+        let pause_at = self.executor.now() + timeout / 4;
+        let poll = |world: &Arc<Self>| {
+            world.set_clients_paused(world.executor.now() >= pause_at);
+            let was_done = is_done();
+            world.restart_down_nodes();
+            was_done
+        };
+        self.await_or_fail(timeout, poll, || violation.to_owned());
+        self.set_clients_paused(false);
+    }
+
+    fn add_all_members(self: &Arc<Self>, conf: &Configuration) {
+        let confirmations: Vec<Arc<AtomicBool>> =
+            self.groups.iter().map(|_| Arc::default()).collect();
+        let mut requested_at = 0;
+        let is_done = || {
+            let groups = self.groups.iter().zip(&confirmations);
+            let mut pending = groups.filter(|(_, is_done)| !is_done.load(Ordering::Relaxed));
+            if self.executor.now() >= requested_at + RETRY_NANOS {
+                requested_at = self.executor.now();
+                for (group, is_confirmed) in pending.clone() {
+                    // Concurrent requests execute in any order, so an earlier one that is still in
+                    // flight could undo this one after its confirmation.
+                    let is_only_request = Arc::strong_count(&group.membership_requests) == 1;
+                    let ignored = Arc::default();
+                    request_conf(
+                        group,
+                        conf,
+                        if is_only_request { is_confirmed } else { &ignored },
+                    );
+                }
+            }
+            pending.next().is_none()
+        };
+        self.await_catch_up(is_done, "progress: not all nodes became members");
+    }
+}
+
+/// Asks every node that considers itself leader to make `conf` the new configuration. Sets
+/// `is_confirmed` when one of them confirms the change.
+fn request_conf(group: &SimGroup, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
+    for leader in group.leaders() {
+        let (target, is_confirmed) = (conf.clone(), Arc::clone(is_confirmed));
+        let in_flight = Arc::clone(&group.membership_requests);
+        group.call(leader, |handle| {
             // A voter cannot become a learner directly. If `conf` lists a current voter as a
             // learner, this request only removes that voter, and a later request adds it as a
             // learner.
@@ -45,146 +209,22 @@ impl World {
             let learners = conf.learners().iter().filter(|peer| !is_voter(peer)).cloned().collect();
             let change =
                 ConfigurationChange::set_all(Configuration::new(conf.peers().to_vec(), learners));
-            let (target, is_confirmed) = (conf.clone(), Arc::clone(is_confirmed));
-            let in_flight = Arc::clone(&self.membership_requests);
             // The node may reject the request, or crash before it responds.
-            let task = async move {
+            async move {
                 let members = handle.change_members(change).await;
                 drop(in_flight);
                 if members.is_ok_and(|members| has_same_members(&members, &target)) {
                     is_confirmed.store(true, Ordering::Relaxed);
                 }
-            };
-            self.executor.spawn(Some(pid), "caller", Box::pin(task));
-        }
+            }
+        });
     }
 }
 
-impl World {
-    /// Wipes the disk of a member and restarts the member under the same ID. This is safe only if
-    /// the other voters can detect the data loss. The call therefore does nothing unless each of
-    /// them has persisted the member's incarnation (the random ID of its data directory). It also
-    /// does nothing while an earlier wiped member does not count towards the quorum yet.
-    pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
-        let Some(old_incarnation) = self.incarnation_if_expendable(node) else { return };
-        self.lose_disk(node, old_incarnation);
-        self.nodes[node].database.on_directory_replaced(Contents::default());
-        self.fault_counts.lock().increment("disk wiped");
-        self.ensure_running(node);
-    }
-
-    /// Returns the incarnation of `node` if the group tolerates the loss of its data now.
-    pub(crate) fn incarnation_if_expendable(&self, node: usize) -> Option<u64> {
-        let is_tolerated =
-            self.is_wiped_member_readmitted() && self.do_others_know_incarnation(node);
-        self.committed_incarnation(node).filter(|_| is_tolerated)
-    }
-
-    /// Returns whether the last member that lost its disk or database counts towards the quorum
-    /// again. Also returns `true` if there is no such member.
-    pub(crate) fn is_wiped_member_readmitted(&self) -> bool {
-        let wiped = *self.last_wiped.lock();
-        wiped.is_none_or(|(node, old_incarnation)| {
-            let new_incarnation = self.committed_incarnation(node);
-            new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
-        }) && self.is_database_repaired()
-    }
-
-    /// Returns the incarnation of a member in the latest committed configuration, or `None` if that
-    /// is a joint configuration or has no incarnation for the member.
-    pub(crate) fn committed_incarnation(&self, node: usize) -> Option<u64> {
-        let checker = self.observer.checker.lock();
-        let conf = checker.facts.committed_conf(LogIndex(u64::MAX));
-        conf.incarnation(&self.peers()[node]).filter(|_| conf.is_stable())
-    }
-
-    /// Returns whether all other voters have persisted an incarnation of `node`.
-    pub(crate) fn do_others_know_incarnation(&self, node: usize) -> bool {
-        let mut others = (0..self.voter_count()).filter(|&other| other != node);
-        others.all(|other| self.persisted_conf(other).incarnation(&self.peers()[node]).is_some())
-    }
-
-    /// Returns the latest configuration that `node` has persisted.
-    pub(crate) fn persisted_conf(&self, node: usize) -> ConfigurationEntry {
-        let checker = self.observer.checker.lock();
-        let facts = &checker.facts;
-        let durability = &facts.nodes[node].durability;
-        let is_durable = |id| facts.holds_durably(&mut durability.lock(), id);
-        facts.confs.newest(LogIndex(u64::MAX), is_durable).clone()
-    }
-}
-
-/// Ends all faults, and makes all nodes members again. Then restores one node from a stale backup,
-/// if a suitable one exists, and waits until that node is readmitted, that is, counts towards the
-/// quorum again.
-pub(crate) fn restore_membership(world: &Arc<World>) {
-    world.heal();
-    let (voters, learners) = world.peers().split_at(world.voter_count());
-    add_all_members(world, &Configuration::new(voters.to_vec(), learners.to_vec()));
-    await_readmission(world);
-    // Wait for messages delayed during the fault phase, which could depose the leader.
-    let last_delayed_arrival = world.observer.checker.lock().facts.last_delayed_arrival;
-    world.run_until(last_delayed_arrival, |_| false);
-    // `run_until` retries `restore_backup` until it has restored a node, or the deadline passes.
-    if world.run_until(
-        world.executor.now() + world.election_and_commit_limit_nanos(),
-        World::restore_backup,
-    ) {
-        await_readmission(world);
-    }
-}
-
-/// Waits until a member that lost its data is readmitted.
-fn await_readmission(world: &Arc<World>) {
-    let violation = "progress: a wiped member was not readmitted";
-    await_catch_up(world, World::is_wiped_member_readmitted, violation);
-}
-
-/// Waits for a condition that needs a member to catch up. Reports `violation` on timeout.
-pub(super) fn await_catch_up(
-    world: &Arc<World>,
-    is_done: impl Fn(&World) -> bool,
-    violation: &str,
-) {
-    if world.executor.violation().is_some() {
-        return;
-    }
-    let timeout = MAX_ELECTION_TIMEOUTS * world.max_election_timeout().as_nanos() as u64;
-    // Pause the clients after a quarter of the time limit, so that the member can catch up.
-    let pause_at = world.executor.now() + timeout / 4;
-    let poll = |world: &Arc<World>| {
-        world.history.set_clients_paused(world.executor.now() >= pause_at);
-        let was_done = is_done(world);
-        restart_down_nodes(world);
-        was_done
-    };
-    await_or_fail(world, timeout, poll, || violation.to_owned());
-    world.history.set_clients_paused(false);
-}
-
-fn add_all_members(world: &Arc<World>, conf: &Configuration) {
-    if world.executor.violation().is_some() {
-        return;
-    }
-    let timeout = MAX_ELECTION_TIMEOUTS * world.max_election_timeout().as_nanos() as u64;
-    let (is_confirmed, mut requested_at) = (Arc::default(), 0);
-    // With some options, the leader sends only one small entry at a time, so new members cannot
-    // catch up while clients keep writing. Pause the clients after a quarter of the time limit.
-    let pause_at = world.executor.now() + timeout / 4;
-    let is_done = |world: &Arc<World>| {
-        world.history.set_clients_paused(world.executor.now() >= pause_at);
-        if world.executor.now() >= requested_at + RETRY_NANOS {
-            requested_at = world.executor.now();
-            // Concurrent requests execute in any order, so an earlier one that is still in flight
-            // could undo this one after its confirmation.
-            let is_only_request = Arc::strong_count(&world.membership_requests) == 1;
-            let ignored = Arc::default();
-            world.request_conf(conf, if is_only_request { &is_confirmed } else { &ignored });
-        }
-        let was_confirmed = is_confirmed.load(Ordering::Relaxed);
-        restart_down_nodes(world);
-        was_confirmed
-    };
-    await_or_fail(world, timeout, is_done, || "progress: not all nodes became members".to_owned());
-    world.history.set_clients_paused(false);
+/// Returns the latest configuration that the member on `node` has persisted.
+pub(super) fn persisted_conf(group: &SimGroup, node: usize) -> ConfigurationEntry {
+    let facts = &group.checker.lock().facts;
+    let durability = &facts.nodes[node].durability;
+    let is_durable = |id| facts.holds_durably(&mut durability.lock(), id);
+    facts.confs.newest(LogIndex(u64::MAX), is_durable).clone()
 }

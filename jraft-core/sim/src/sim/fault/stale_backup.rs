@@ -8,99 +8,87 @@
 use std::sync::Arc;
 
 use jraft_core::LogIndex;
-use jraft_core::members::ConfigurationEntry;
-use jraft_storage::sim_disk::{Crash, SimDisk};
+use jraft_storage::sim_disk::Crash;
 
-use crate::checks::Observation;
+use super::membership::persisted_conf;
 use crate::checks::confs::has_same_members;
-use crate::checks::record::DiskCopy;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::CrashMode;
-use crate::sim::storage::database::Contents;
-use crate::sim::workload::machine::MachineState;
-use crate::sim::world::World;
-
-/// A copy of a node's disk.
-pub(crate) struct Backup {
-    disk: SimDisk,
-    database: Contents<MachineState>,
-    /// The checker's record of what the disk contains.
-    tracked_contents: DiskCopy,
-    /// The node's persisted configuration at the time of the backup.
-    members: ConfigurationEntry,
-}
+use crate::sim::world::{Backup, MemberBackup, World};
 
 impl World {
-    /// Backs up the data directory of `node`. Does nothing if fsync is disabled, if the node is
-    /// down, or if its persisted configuration does not contain its current incarnation. A node
+    /// Backs up the data directory of `node`. Does nothing if fsync is disabled, if a member is
+    /// down, or if its persisted configuration does not contain its current incarnation. A member
     /// that starts from such a backup cannot detect that it is stale.
     pub(crate) fn back_up(&self, node: usize) {
-        let members = self.persisted_conf(node);
+        let back_up_member = |group: &Arc<SimGroup>| {
+            let (member, conf) = (&group.members[node], persisted_conf(group, node));
+            let incarnation = group.node(node)?.inspect(|it| it.incarnation());
+            let is_recorded = conf.incarnation(&self.peers()[node]) == Some(incarnation);
+            (is_recorded && member.removal.lock().is_none()).then(|| MemberBackup {
+                database: member.database.durable(),
+                tracked_contents: member.durability.lock().backup(),
+                conf,
+            })
+        };
+        let members: Option<Vec<_>> = self.groups.iter().map(back_up_member).collect();
         // Without fsync, a node can lose acknowledged entries in any power failure, so the scenario
         // is skipped.
-        let incarnation = self.observer.node(node).map(|node| node.inspect(|it| it.incarnation()));
-        let recorded = members.incarnation(&self.peers()[node]);
-        if !self.options().raft.sync || recorded.is_none() || recorded != incarnation {
-            return;
+        if let Some(members) = members.filter(|_| self.options().raft.sync) {
+            // Copy only the synced data, which is what a power failure would leave.
+            let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
+            *self.nodes[node].backup.lock() = Some(Backup { disk, members });
         }
-        // Copy only the synced data, which is what a power failure would leave.
-        let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
-        let tracked_contents = self.nodes[node].durability.lock().backup();
-        let database = self.nodes[node].database.durable();
-        *self.nodes[node].backup.lock() =
-            Some(Backup { disk, database, tracked_contents, members });
     }
 
-    /// Restores the backup of the first node for which the leader can detect the data loss. Returns
-    /// whether a backup was restored.
+    /// Restores the backup of the first node for which the leaders can detect the data loss.
+    /// Returns whether a backup was restored.
     pub(crate) fn restore_backup(self: &Arc<Self>) -> bool {
-        let stale_node = (0..self.voter_count()).find(|&node| self.has_stale_backup(node));
+        let is_stale = |node: &usize| self.all_groups(|group| self.has_stale_backup(group, *node));
         // Readmitting the node (committing its new incarnation) needs a quorum without it, so the
         // group must have at least three voters.
-        let Some(node) = stale_node.filter(|_| self.voter_count() > 2) else { return false };
-        let restorable =
-            self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
-        let Some((incarnation, Backup { disk, database, tracked_contents, .. })) = restorable
-        else {
+        let stale_node = (0..self.voter_count()).find(is_stale).filter(|_| self.voter_count() > 2);
+        let Some(node) = stale_node else { return false };
+        let Some(Backup { disk, members }) = self.nodes[node].backup.lock().take() else {
             return false;
         };
-        self.lose_disk(node, incarnation);
+        self.crash(node, CrashMode::Power);
+        self.erase_disk(node, |group| members[group.number].database.clone());
         self.nodes[node].disk.restore(&disk);
-        self.nodes[node].database.on_directory_replaced(database);
-        self.nodes[node].durability.lock().replace_contents(tracked_contents);
+        for (member, backup) in self.members(node).zip(members) {
+            member.durability.lock().replace_contents(backup.tracked_contents);
+        }
         self.fault_counts.lock().increment("stale backup");
         self.ensure_running(node);
         true
     }
 
-    /// Crashes the node and erases its disk. `old_incarnation` identifies the erased data
-    /// directory. The node is excluded from quorums until the configuration records its new
-    /// incarnation.
-    pub(crate) fn lose_disk(&self, node: usize, old_incarnation: u64) {
-        *self.last_wiped.lock() = Some((node, old_incarnation));
-        self.crash(node, CrashMode::Power);
-        self.nodes[node].disk.clear();
-        self.observer.observe(&Observation::Wiped { node });
-    }
-
-    /// Returns whether the backup of `node` lacks entries that the node has acknowledged to the
-    /// current leader, and has the same non-joint configuration as the node has now.
-    fn has_stale_backup(&self, node: usize) -> bool {
+    /// Returns whether the backup of a member lacks entries that the member has acknowledged to the
+    /// current leader, and has the same non-joint configuration as the member has now.
+    fn has_stale_backup(&self, group: &SimGroup, node: usize) -> bool {
+        let backup = self.nodes[node].backup.lock();
+        let Some(backup) = backup.as_ref().map(|it| &it.members[group.number]) else {
+            return false;
+        };
         let match_indexes =
-            (0..self.nodes.len()).filter_map(|leader| self.match_index_on_leader(leader, node));
-        let (backup, current) = (self.nodes[node].backup.lock(), self.persisted_conf(node));
-        backup.as_ref().zip(match_indexes.max()).is_some_and(|(backup, match_index)| {
-            let is_stable = backup.members.is_stable() && current.is_stable();
-            is_stable
-                && has_same_members(&backup.members.conf, &current.conf)
-                && backup.tracked_contents.max_last_index() < match_index
-        })
+            group.leaders().filter_map(|leader| self.match_index_on_leader(group, leader, node));
+        let current = persisted_conf(group, node);
+        backup.conf.is_stable()
+            && current.is_stable()
+            && has_same_members(&backup.conf.conf, &current.conf)
+            && self.committed_incarnation(group, node).is_some()
+            && Some(backup.tracked_contents.max_last_index()) < match_indexes.max()
     }
 
     /// Returns the match index of `node` on `leader`, if the leader still has that entry and is not
     /// about to transfer leadership.
-    fn match_index_on_leader(&self, leader: usize, node: usize) -> Option<LogIndex> {
-        let handle = self.observer.node(leader).filter(|handle| handle.is_leader())?;
-        let match_index = handle.inspect(|inspector| {
+    fn match_index_on_leader(
+        &self,
+        group: &SimGroup,
+        leader: usize,
+        node: usize,
+    ) -> Option<LogIndex> {
+        let match_index = group.node(leader)?.inspect(|inspector| {
             let matched =
                 inspector.peers().find(|peer_view| *peer_view.peer == self.peers()[node])?.matched;
             inspector.term_at(matched).map(|_| matched)

@@ -129,6 +129,11 @@ impl MessageNet {
         })
     }
 
+    /// Returns the addresses of all nodes, separated by commas.
+    pub fn addresses(&self) -> String {
+        self.peers.iter().map(|peer| peer.endpoint().to_string()).collect::<Vec<_>>().join(",")
+    }
+
     /// Returns the transport of process `pid`.
     pub fn factory(self: &Arc<Self>, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
         Arc::new(Factory { net: Arc::clone(self), pid, env: env.clone() })

@@ -5,6 +5,6 @@ pub mod bandwidth;
 pub mod bytes;
 pub mod links;
 pub mod message;
-pub mod observed;
+pub(crate) mod observed;
 mod payload;
 pub mod sofajraft;

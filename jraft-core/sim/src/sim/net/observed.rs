@@ -1,6 +1,6 @@
-//! A transport wrapper that reports every Raft message to the [`Observer`].
+//! A transport wrapper that reports every Raft message to the checks of its group.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
@@ -15,8 +15,7 @@ use parking_lot::Mutex;
 use super::sofajraft::{strip_inbound_request, strip_request, strip_response};
 use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
-use crate::sim::fault::foreign_group::ServerRef;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::rng::KeyedRng;
 
 /// How many out of 1,000 calls of `probe_port_closed` falsely report a refused connection.
@@ -24,29 +23,51 @@ const FALSE_REFUSALS_PER_MILLE: u64 = 100;
 /// Identifies the random stream that decides which probes are falsely refused.
 const FALSE_REFUSAL_STREAM: u64 = 78;
 
+/// A weak reference to the Raft request handler of a process. It can be upgraded while the process
+/// is alive.
+pub(crate) type ServerRef = Weak<dyn RaftServerService>;
+
 /// The transport of one simulated process.
-pub struct ObservedTransport {
+pub(crate) struct ObservedTransport {
     /// The underlying transport.
-    pub inner: Arc<dyn RaftRpcFactory>,
-    /// The observer to which the messages are reported.
-    pub observer: Arc<Observer>,
-    /// The process that uses this transport.
-    pub pid: ProcessId,
-    /// The clock of the process.
-    pub clock: Arc<dyn Clock>,
-    /// Whether to emulate SOFAJRaft by stripping protocol extensions.
-    pub is_sofajraft: bool,
+    pub(crate) inner: Arc<dyn RaftRpcFactory>,
+    pub(crate) process: Arc<ObservedProcess>,
     /// Set to the node's request handler when the node starts listening. Fault injection uses it to
     /// deliver requests without the network.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
 
+/// The process that uses a transport.
+pub(crate) struct ObservedProcess {
+    pub(crate) pid: ProcessId,
+    pub(crate) groups: Vec<Arc<SimGroup>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Whether to emulate SOFAJRaft by stripping protocol extensions.
+    pub(crate) is_sofajraft: bool,
+}
+
+impl ObservedProcess {
+    /// Returns the group of `request`. A request for a snapshot file names none.
+    fn group_of(&self, request: &RaftRequest) -> Option<Arc<SimGroup>> {
+        let id = match request {
+            RaftRequest::AppendEntries(request) => &request.group,
+            RaftRequest::RequestVote(request) => &request.group,
+            RaftRequest::InstallSnapshot(request) => &request.group,
+            RaftRequest::TimeoutNow(request) => &request.group,
+            RaftRequest::ReadIndex(request) => &request.group,
+            _ => return None,
+        };
+        self.groups.iter().find(|group| group.id == *id).cloned()
+    }
+
+    fn strip<E>(&self, response: Result<RaftResponse, E>) -> Result<RaftResponse, E> {
+        if self.is_sofajraft { response.map(strip_response) } else { response }
+    }
+}
+
 impl RaftRpcFactory for ObservedTransport {
     fn client(&self) -> Arc<dyn RaftClientService> {
-        let (observer, pid, is_sofajraft) =
-            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
-        let clock = Arc::clone(&self.clock);
-        Arc::new(Client { inner: self.inner.client(), clock, observer, pid, is_sofajraft })
+        Arc::new(Client { inner: self.inner.client(), process: Arc::clone(&self.process) })
     }
 
     fn listen(
@@ -55,23 +76,15 @@ impl RaftRpcFactory for ObservedTransport {
         raft: Arc<dyn RaftServerService>,
         user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let (observer, pid, is_sofajraft) =
-            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
         *self.server.lock() = Some(Arc::downgrade(&raft));
-        self.inner.listen(
-            endpoint,
-            Arc::new(Server { inner: raft, observer, pid, is_sofajraft }),
-            user,
-        )
+        let server = Server { inner: raft, process: Arc::clone(&self.process) };
+        self.inner.listen(endpoint, Arc::new(server), user)
     }
 }
 
 struct Client {
     inner: Arc<dyn RaftClientService>,
-    clock: Arc<dyn Clock>,
-    observer: Arc<Observer>,
-    pid: ProcessId,
-    is_sofajraft: bool,
+    process: Arc<ObservedProcess>,
 }
 
 impl RaftClientService for Client {
@@ -81,16 +94,17 @@ impl RaftClientService for Client {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let request = if self.is_sofajraft { strip_request(request) } else { request };
-        self.observer.request_sent(self.pid, &request);
-        let (observer, pid, is_sofajraft) =
-            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
+        let process = Arc::clone(&self.process);
+        let request = if process.is_sofajraft { strip_request(request) } else { request };
+        let group = process.group_of(&request);
+        if let Some(group) = &group {
+            group.request_sent(process.pid, &request);
+        }
         let response = self.inner.call(to, request.clone(), timeout);
         Box::pin(async move {
-            let response = response.await;
-            let response = if is_sofajraft { response.map(strip_response) } else { response };
-            if let Ok(response) = &response {
-                observer.response_received(pid, &request, response);
+            let response = process.strip(response.await);
+            if let (Some(group), Ok(response)) = (group, &response) {
+                group.response_received(process.pid, &request, response);
             }
             response
         })
@@ -108,29 +122,25 @@ impl RaftClientService for Client {
     /// Tries to connect to `to`, and returns the time of the attempt if the connection is refused.
     /// Sometimes reports a refusal although the port is open, as a proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
-        let (observer, node, probed_at) =
-            (Arc::clone(&self.observer), self.pid.node, self.clock.now());
-        let false_refusal_rng = KeyedRng::new(observer.executor.seed, FALSE_REFUSAL_STREAM)
-            .with(node as u64)
-            .with(observer.executor.now());
+        let process = Arc::clone(&self.process);
+        let (executor, node) = (&process.groups[0].executor, process.pid.node);
+        let key = KeyedRng::new(executor.seed, FALSE_REFUSAL_STREAM).with(node as u64);
+        let is_falsely_refused = key.with(executor.now()).chance(FALSE_REFUSALS_PER_MILLE);
+        let false_refusal = is_falsely_refused.then(|| process.clock.now());
         let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
-            let refused_at = probe.await.or_else(|| {
-                false_refusal_rng.chance(FALSE_REFUSALS_PER_MILLE).then_some(probed_at)
-            });
-            if refused_at.is_some() {
-                observer.observe(&Observation::ConnectionRefused { node });
+            let refused_at = probe.await.or(false_refusal)?;
+            for group in &process.groups {
+                group.observe(&Observation::ConnectionRefused { node });
             }
-            refused_at
+            Some(refused_at)
         })
     }
 }
 
 struct Server {
     inner: Arc<dyn RaftServerService>,
-    observer: Arc<Observer>,
-    pid: ProcessId,
-    is_sofajraft: bool,
+    process: Arc<ObservedProcess>,
 }
 
 impl RaftServerService for Server {
@@ -139,16 +149,17 @@ impl RaftServerService for Server {
     }
 
     fn handle(&self, request: RaftRequest, reply: Replier<RaftResponse>) {
-        let request = if self.is_sofajraft { strip_inbound_request(request) } else { request };
-        self.observer.request_received(self.pid, &request);
-        let received_at = self.observer.executor.now();
-        let (observer, pid, is_sofajraft) =
-            (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
-        let received_request = request.clone();
+        let process = Arc::clone(&self.process);
+        let request = if process.is_sofajraft { strip_inbound_request(request) } else { request };
+        let Some(group) = process.group_of(&request) else {
+            return self.inner.handle(request, reply);
+        };
+        group.request_received(process.pid, &request);
+        let (received_request, received_at) = (request.clone(), group.executor.now());
         let observed_reply = Replier::new(move |response| {
-            let response = if is_sofajraft { response.map(strip_response) } else { response };
+            let response = process.strip(response);
             if let Ok(response) = &response {
-                observer.response_sent(pid, &received_request, received_at, response);
+                group.response_sent(process.pid, &received_request, received_at, response);
             }
             reply.send(response);
         });

@@ -8,6 +8,7 @@
 pub mod app;
 mod corruption;
 pub mod groups;
+mod member_faults;
 pub mod on_disk;
 pub mod options;
 pub(crate) mod rare_faults;
@@ -20,6 +21,9 @@ use crate::checks::facts::MAX_ACCURATE_DRIFT;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::storage::log::DiskLatency;
+
+/// The parts of a data directory. These are both their paths and their names in simulation plans.
+pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "END", "snapshot"];
 
 /// How a node crashes, which determines what remains on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,15 +134,96 @@ pub enum Action {
     RollBack(usize),
     /// Crashes all nodes at once.
     Blackout(CrashMode),
-    /// Shuts down the node's member of a group, and starts it again after a pause. The last two
-    /// fields are the group and the pause in microseconds. Requires [`Plan::groups`].
+    /// Shuts down the node's member of a group, and starts it again in the same process after a
+    /// pause. The last two fields are the group and the pause in microseconds.
     RestartMember(usize, usize, u64),
     /// Like [`Self::RestartMember`], but also removes the member's data. Skipped while the group
     /// cannot tolerate the loss.
     RecreateMember(usize, usize, u64),
-    /// Stalls the node's state machine of a group. The last two fields are the group and the
-    /// duration in microseconds. Requires [`Plan::groups`].
-    StallMachine(usize, usize, u64),
+    /// Makes a callback of the node's member of a group block. The last field is the duration in
+    /// microseconds, or `None` if only the end of the process ends the stall.
+    StallCallback(usize, usize, Callback, Option<u64>),
+    /// Fails the `n`-th file operation of any kind, counted from now. The last field is `n`.
+    FailOp(usize, u64),
+    /// Zeroes a sector of an old log segment, even while the node runs. The number selects the
+    /// sector. Skipped whenever [`Self::Wipe`] is. No other node loses data afterwards.
+    ZeroSector(usize, u64),
+    /// Restarts the nodes in this bit mask without their databases, which return after this many
+    /// microseconds. Requires [`Plan::on_disk`].
+    UnmountDatabases(u64, u64),
+    /// Sends the node malformed requests, and calls with wrong types and a wrong group name.
+    HostileClient(usize),
+}
+
+/// Code of the application that the library calls on a worker thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Callback {
+    /// `on_open`.
+    Open,
+    /// `on_apply`, before it commits its transaction.
+    Apply,
+    /// `on_snapshot_save`.
+    Capture,
+    /// The closure that `on_snapshot_save` returns.
+    Save,
+    /// `on_snapshot_load`.
+    Load,
+    /// The closure that `on_sync` returns.
+    Sync,
+    /// The completion callback of a task.
+    Completion,
+    /// The closure of a read.
+    Read,
+}
+
+impl Callback {
+    /// All callbacks, each with its name in a plan, and the name under which a stall is counted.
+    const ALL: [(Self, &str, &str); 8] = [
+        (Self::Open, "open", "stall in open"),
+        (Self::Apply, "apply", "stall in apply"),
+        (Self::Capture, "capture", "stall in capture"),
+        (Self::Save, "save", "stall in save"),
+        (Self::Load, "load", "stall in load"),
+        (Self::Sync, "sync", "stall in sync"),
+        (Self::Completion, "completion", "stall in completion"),
+        (Self::Read, "read", "stall in read"),
+    ];
+
+    const fn keyword(self) -> &'static str {
+        Self::ALL[self as usize].1
+    }
+
+    pub(crate) const fn fault_name(self) -> &'static str {
+        Self::ALL[self as usize].2
+    }
+}
+
+/// A lasting fault that must not spread to other nodes or groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The disk of one node stalls.
+    StalledDisk,
+    /// A callback of the first group stalls on all nodes.
+    StalledGroup,
+    /// The first group fills the disk of one node, and is then destroyed on that node.
+    FullDisk,
+    /// The disks of all nodes fill up.
+    AllDisksFull,
+}
+
+impl Shortage {
+    const ALL: [Self; 4] =
+        [Self::StalledDisk, Self::StalledGroup, Self::FullDisk, Self::AllDisksFull];
+
+    /// Returns the name in the text of a plan.
+    pub(crate) const fn keyword(self) -> &'static str {
+        match self {
+            Self::StalledDisk => "stalled-disk",
+            Self::StalledGroup => "stalled-group",
+            Self::FullDisk => "full-disk",
+            Self::AllDisksFull => "all-disks-full",
+        }
+    }
 }
 
 /// What [`Action::Corrupt`] does to a file.
@@ -205,6 +290,13 @@ pub struct Workload {
     pub read_index: bool,
 }
 
+impl Workload {
+    /// Returns the workload of a quiet group.
+    pub(crate) const fn quiet(self) -> Self {
+        Self { clients: 1, think_time: (100_000, 400_000), payload: 0, ..self }
+    }
+}
+
 /// The settings and the events of one run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
@@ -214,9 +306,11 @@ pub struct Plan {
     pub seed: u64,
     /// The number of nodes, from 1 to 7.
     pub nodes: usize,
-    /// The number of groups that share each node's log and port, or 0 for a plan with one group.
-    /// All nodes are then voters of every group, and each member has one client.
+    /// The number of groups. Each node runs a member of each, in one runtime with one log and one
+    /// port. Each group has its own clients. An action that names no group affects all.
     pub groups: usize,
+    /// The number of groups that rarely write and never compact. They have the highest numbers.
+    pub quiet_groups: usize,
     /// The number of learners. They are the nodes with the highest numbers.
     pub learners: usize,
     /// The number of nodes outside the initial configuration. They are the nodes with the highest
@@ -259,10 +353,20 @@ pub struct Plan {
     pub options: Vec<(String, String)>,
     /// Options for single nodes, as node, name and value.
     pub node_overrides: Vec<(usize, String, String)>,
-    /// The client workload.
+    /// Values that replace thresholds of the library, as name and value. See
+    /// [`options::THRESHOLDS`].
+    pub thresholds: Vec<(String, u64)>,
+    /// Whether a process exits as soon as a member fails. A supervisor then restarts it.
+    pub exit_on_error: bool,
+    /// The client workload of each group.
     pub load: Workload,
     /// The duration of the fault phase in milliseconds. Events at or after its end are ignored.
     pub fault_ms: u64,
+    /// Whether the groups must heal after the fault phase while their clients keep their full rate.
+    /// Requires that all nodes stay voters.
+    pub sustained_load: bool,
+    /// A fault that follows that phase. Requires `sustained_load`.
+    pub shortage: Option<Shortage>,
     /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
     /// while the other nodes stay faulty. That quorum must commit entries.
     pub healthy_quorum: bool,
@@ -287,7 +391,8 @@ impl Default for Plan {
             comments: Vec::new(),
             seed: 0,
             nodes: 3,
-            groups: 0,
+            groups: 1,
+            quiet_groups: 0,
             learners: 0,
             non_members: 0,
             priorities: Vec::new(),
@@ -307,6 +412,8 @@ impl Default for Plan {
             drifts: Vec::new(),
             options: Vec::new(),
             node_overrides: Vec::new(),
+            thresholds: Vec::new(),
+            exit_on_error: false,
             load: Workload {
                 clients: 3,
                 keys: 2,
@@ -316,6 +423,8 @@ impl Default for Plan {
                 read_index: false,
             },
             fault_ms: 10_000,
+            sustained_load: false,
+            shortage: None,
             healthy_quorum: false,
             rolling_restart: false,
             survivors: 0,
@@ -338,6 +447,21 @@ impl Plan {
             _ => true,
         };
         self.events.iter().all(keeps_unsynced_data)
+    }
+
+    /// Returns whether the group with this number is one of the [quiet ones](Self::quiet_groups).
+    pub(crate) const fn is_quiet(&self, group: usize) -> bool {
+        group + self.quiet_groups >= self.groups
+    }
+
+    /// Returns the value of the threshold `name`, or `default` if the plan does not replace it.
+    pub(crate) fn threshold(&self, name: &str, default: u64) -> u64 {
+        self.thresholds.iter().find(|(other, _)| other == name).map_or(default, |it| it.1)
+    }
+
+    /// Returns whether the groups may run short of memory for request IDs and replies.
+    pub(crate) fn limits_memory(&self) -> bool {
+        self.groups > 1 && self.threshold("log_memory_bytes", 0) > 0
     }
 
     /// Returns whether the log is not fsynced.
@@ -377,19 +501,33 @@ impl Plan {
 
 impl Action {
     const fn corrupts_disk(&self) -> bool {
-        matches!(self, Self::FlipBit(..) | Self::DeletePart(..) | Self::Corrupt(..))
+        matches!(
+            self,
+            Self::FlipBit(..) | Self::DeletePart(..) | Self::Corrupt(..) | Self::ZeroSector(..)
+        )
     }
 
     /// Returns whether the action may lead to an empty or stale data directory or database.
     const fn replaces_data(&self) -> bool {
         matches!(
             self,
-            Self::Wipe(_) | Self::Backup(_) | Self::LoseDatabase(_) | Self::StaleDatabase(..)
+            Self::Wipe(_)
+                | Self::RecreateMember(..)
+                | Self::Backup(_)
+                | Self::LoseDatabase(_)
+                | Self::StaleDatabase(..)
+                | Self::UnmountDatabases(..)
         )
     }
 
     const fn needs_database(&self) -> bool {
-        matches!(self, Self::LoseDatabase(_) | Self::StaleDatabase(..) | Self::FailDatabaseSync(_))
+        matches!(
+            self,
+            Self::LoseDatabase(_)
+                | Self::StaleDatabase(..)
+                | Self::FailDatabaseSync(_)
+                | Self::UnmountDatabases(..)
+        )
     }
 
     /// Returns the group that the action refers to.
@@ -397,7 +535,7 @@ impl Action {
         match self {
             Self::RestartMember(_, group, _)
             | Self::RecreateMember(_, group, _)
-            | Self::StallMachine(_, group, _) => Some(*group),
+            | Self::StallCallback(_, group, ..) => Some(*group),
             _ => None,
         }
     }
@@ -407,7 +545,11 @@ impl Action {
         match self {
             Self::Cut(from, to) | Self::Reconnect(from, to) => vec![*from, *to],
             Self::Members(voters, learners) => [&voters[..], learners].concat(),
-            Self::Heal | Self::Split(_) | Self::Blackout(_) | Self::AdvanceToWakeup => Vec::new(),
+            Self::Heal
+            | Self::Split(_)
+            | Self::UnmountDatabases(..)
+            | Self::Blackout(_)
+            | Self::AdvanceToWakeup => Vec::new(),
             Self::Crash(node, _)
             | Self::CrashAt(node, ..)
             | Self::CrashAtOp(node, ..)
@@ -441,7 +583,10 @@ impl Action {
             | Self::Corrupt(node, ..)
             | Self::RestartMember(node, ..)
             | Self::RecreateMember(node, ..)
-            | Self::StallMachine(node, ..)
+            | Self::StallCallback(node, ..)
+            | Self::FailOp(node, _)
+            | Self::ZeroSector(node, _)
+            | Self::HostileClient(node)
             | Self::FlipBit(node, ..) => vec![*node],
         }
     }

@@ -27,7 +27,7 @@ pub fn move_state_to_disk(plan: &mut Plan) {
     }
     for _ in 0..rng.choose(&[0, 2, 6]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
-        if plan.groups == 0 && rng.chance(150) {
+        if rng.chance(150) {
             add_with_restart(plan, rng, at, Action::FailDatabaseSync(node));
         } else {
             add_crash(plan, rng, (at, node), &SYNC_POINTS);
@@ -35,6 +35,13 @@ pub fn move_state_to_disk(plan: &mut Plan) {
     }
     if tolerates_database_loss(plan) && rng.chance(700) {
         add_database_losses(plan, rng);
+        for _ in 0..rng.choose(&[0, 1, 3]) {
+            let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
+            let mask = rng.within(1, (1 << (plan.nodes - plan.learners)) - 1);
+            let action =
+                Action::UnmountDatabases(mask, rng.choose(&[100_000, 1_000_000, 3_000_000]));
+            plan.events.push(Event { at, action });
+        }
     }
     plan.events.sort_by_key(|event| event.at);
 }
@@ -43,12 +50,11 @@ pub fn move_state_to_disk(plan: &mut Plan) {
 /// needs a quorum of members that have a correct clock or remember it.
 fn tolerates_database_loss(plan: &Plan) -> bool {
     let skews_clock = |event: &Event| matches!(event.action, Action::SkewWallClock(..));
-    let is_single_group_tolerant = !plan.corrupts_disk()
+    (plan.sustained_load || !plan.corrupts_disk())
         && plan.nodes - plan.learners >= 3
         && plan.non_members == 0
         && plan.sofajraft.is_empty()
-        && (plan.changes_members() || !plan.events.iter().any(skews_clock));
-    plan.groups > 0 || is_single_group_tolerant
+        && (plan.changes_members() || !plan.events.iter().any(skews_clock))
 }
 
 fn add_database_losses(plan: &mut Plan, rng: &mut SimRng) {

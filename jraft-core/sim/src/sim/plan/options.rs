@@ -5,6 +5,61 @@ use jraft_core::NodeOptions;
 
 use super::Plan;
 
+/// The thresholds that a plan can replace, each with values that a small run reaches. The first
+/// three are settings of the runtime, and the others are constants of the library.
+pub const THRESHOLDS: [(&str, &[u64]); 23] = [
+    ("log_memory_bytes", &[16_000, 64_000]),
+    ("snapshot_transfers", &[1, 4]),
+    ("snapshot_bytes_per_sec", &[50_000]),
+    ("applied_hash_interval", &[4]),
+    ("commands_per_batch", &[1, 3]),
+    ("deferred_messages", &[16]),
+    ("inline_call_bytes", &[100]),
+    ("many_nodes", &[1]),
+    ("memory_charge_bytes", &[256]),
+    ("min_log_margin_bytes", &[8_000]),
+    ("min_log_share_bytes", &[8_000]),
+    ("min_request_bytes", &[1_000]),
+    ("min_request_key_bytes", &[1_000]),
+    ("min_window_bytes", &[4_000]),
+    ("nodes_per_heartbeat_interval", &[1]),
+    ("open_newest_segments", &[2]),
+    ("open_older_segments", &[1]),
+    ("pending_command_bytes", &[4_000]),
+    // The checks rely on the simulator's defaults for these two.
+    ("reply_bytes", &[]),
+    ("request_ids", &[]),
+    ("shutdown_stall_ms", &[500]),
+    ("sync_bytes", &[2_000]),
+    ("wal_batch_bytes", &[2_000]),
+];
+
+/// The capacity of the library's deduplication table and of its session table in a simulation.
+pub(crate) const DEDUP_CAPACITY: usize = 200;
+
+/// Returns the thresholds of `plan`, followed by those that every run lowers.
+pub(crate) fn thresholds(plan: &Plan) -> Vec<(String, u64)> {
+    let defaults = [
+        ("request_ids", DEDUP_CAPACITY as u64),
+        ("reply_bytes", 4 << 20),
+        ("applied_hash_interval", 32),
+    ];
+    let defaults = defaults.map(|(name, value)| (name.to_owned(), value));
+    plan.thresholds.iter().cloned().chain(defaults).collect()
+}
+
+/// Returns the options of the member of `group` on `node`.
+///
+/// # Errors
+/// Returns a message that names the unknown or invalid option.
+pub fn member_options(plan: &Plan, node: usize, group: usize) -> Result<NodeOptions, String> {
+    let mut options = node_options(plan, node)?;
+    if plan.is_quiet(group) {
+        (options.raft.snapshot_log_bytes, options.snapshot_interval_secs) = (1 << 20, 3600);
+    }
+    Ok(options)
+}
+
 /// Returns the options of `node`.
 ///
 /// # Errors

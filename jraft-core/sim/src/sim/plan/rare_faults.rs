@@ -5,11 +5,11 @@
 //! (see `rng.rs`). Probabilities passed to `chance` are per mille, and event times are in
 //! microseconds.
 
+use super::DATA_DIR_PARTS;
 use super::corruption::{add_file_corruptions, prevents_corruption};
 use super::on_disk::enable_on_disk;
 use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, CrashMode, Event, Plan};
-use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::rng::SimRng;
 
@@ -39,13 +39,15 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     enable_watchers(plan);
     add_forwarding_clients(plan);
     enable_on_disk(plan);
+    super::member_faults::add_member_faults(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
 /// duration to get its response.
 fn add_slow_uplink(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "slow lines");
-    if plan.nodes < 2 || !rng.chance(80) {
+    // The bandwidth below is calculated for the entries of one group.
+    if plan.nodes < 2 || plan.groups > 1 || !rng.chance(80) {
         return;
     }
     let timeout = numeric_option(plan, "election_timeout_ms").unwrap_or(1000);

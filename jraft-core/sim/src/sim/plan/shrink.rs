@@ -87,7 +87,10 @@ struct Shrinker<'a> {
 /// A description, and a function that simplifies one of a plan's settings.
 type Simplification = (&'static str, fn(&mut Plan));
 
-const SIMPLIFICATIONS: [Simplification; 33] = [
+const SIMPLIFICATIONS: [Simplification; 36] = [
+    ("no shortage", |plan| plan.shortage = None),
+    ("no sustained load", |plan| (plan.sustained_load, plan.shortage) = (false, None)),
+    ("no exit on errors", |plan| plan.exit_on_error = false),
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no rolling restart", |plan| plan.rolling_restart = false),
     ("no permanent quorum loss", |plan| plan.survivors = 0), // 0 disables it
@@ -131,6 +134,7 @@ impl Shrinker<'_> {
             self.remove_events();
             // Do this early, since fewer nodes make all later runs faster.
             self.remove_nodes();
+            self.remove_groups();
             self.shorten_fault_phase();
             self.simplify_settings();
             if self.best == previous || self.runs >= self.budget {
@@ -206,10 +210,19 @@ impl Shrinker<'_> {
     }
 
     fn remove_nodes(&mut self) {
-        let min_nodes = if self.best.groups > 0 { 3 } else { 1 };
+        let min_nodes = if self.best.sustained_load { 3 } else { 1 };
         for nodes in min_nodes..self.best.nodes {
             if self.try_change("fewer nodes", |plan| keep_nodes(plan, nodes)) {
                 return;
+            }
+        }
+    }
+
+    /// Removes one group at a time, the last first.
+    fn remove_groups(&mut self) {
+        for group in (0..self.best.groups).rev() {
+            if self.best.groups > 1 {
+                self.try_change("fewer groups", |plan| remove_group(plan, group));
             }
         }
     }
@@ -221,6 +234,10 @@ impl Shrinker<'_> {
         for (name, _) in self.best.options.clone() {
             let step = format!("default {name}");
             self.try_change(&step, |plan| plan.options.retain(|(other, _)| *other != name));
+        }
+        for (name, _) in self.best.thresholds.clone() {
+            let step = format!("default {name}");
+            self.try_change(&step, |plan| plan.thresholds.retain(|(other, _)| *other != name));
         }
     }
 
@@ -248,6 +265,22 @@ impl Shrinker<'_> {
     }
 }
 
+/// Removes `group` with its events, and renumbers the later groups.
+fn remove_group(plan: &mut Plan, group: usize) {
+    plan.quiet_groups -= usize::from(plan.is_quiet(group));
+    plan.groups -= 1;
+    plan.quiet_groups = plan.quiet_groups.min(plan.groups - 1);
+    plan.events.retain(|event| event.action.group() != Some(group));
+    for event in &mut plan.events {
+        if let Action::RestartMember(_, other, _)
+        | Action::RecreateMember(_, other, _)
+        | Action::StallCallback(_, other, ..) = &mut event.action
+        {
+            *other -= usize::from(*other > group);
+        }
+    }
+}
+
 /// Keeps only the first `nodes` nodes.
 fn keep_nodes(plan: &mut Plan, nodes: usize) {
     plan.nodes = nodes;
@@ -265,7 +298,7 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
     plan.events.retain(|event| event.action.nodes().into_iter().all(|node| node < nodes));
     for event in &mut plan.events {
         // `mask` has one bit for each node, which selects that node's side of the partition.
-        if let Action::Split(mask) = &mut event.action {
+        if let Action::Split(mask) | Action::UnmountDatabases(mask, _) = &mut event.action {
             *mask &= (1 << nodes) - 1;
         }
     }
@@ -339,6 +372,25 @@ mod tests {
         let mut plan = Plan { nodes: 5, events, ..generate_plan(77) };
         plan.load.clients = 8;
         plan
+    }
+
+    #[test]
+    fn removes_irrelevant_groups() {
+        let restart = |group| event(group as u64, Action::RestartMember(0, group, group as u64));
+        let events = (0..18).map(restart).collect();
+        let plan = Plan { groups: 18, quiet_groups: 12, events, ..Plan::default() };
+        // The pause identifies the group that was originally the eleventh, which is quiet.
+        let mut run = |plan: &Plan| {
+            plan.check().unwrap();
+            let is_cause = |event: &Event| matches!(event.action, Action::RestartMember(_, group, 10) if plan.is_quiet(group));
+            plan.events
+                .iter()
+                .any(is_cause)
+                .then(|| Violation { text: "healing".into(), at: 20_000 })
+        };
+        let shrunk = shrink(&plan, 500, &mut run, &mut |_| ()).unwrap().plan;
+        assert_eq!((shrunk.groups, shrunk.quiet_groups), (2, 1));
+        assert_eq!(shrunk.events, [event(0, Action::RestartMember(0, 1, 10))]);
     }
 
     #[test]

@@ -9,12 +9,18 @@ use crate::sim::storage::log::DiskLatency;
 
 /// Generates the plan for `seed`.
 pub fn generate_plan(seed: u64) -> Plan {
+    generate_plan_for_groups(seed, 1)
+}
+
+/// Generates the plan for `seed` with this number of groups.
+pub(super) fn generate_plan_for_groups(seed: u64, groups: usize) -> Plan {
     let mut rng = SimRng::new(seed, "plan");
     let nodes = rng.choose(&[1, 2, 3, 3, 3, 3, 5, 5, 5, 7]);
     let fault_phase_ms = rng.choose(&[5_000, 10_000, 10_000, 20_000]);
     let mut plan = Plan {
         seed,
         nodes,
+        groups,
         learners: generate_learners(seed, nodes),
         fault_ms: fault_phase_ms,
         // `chance` takes a probability in per mille.
@@ -32,6 +38,7 @@ pub fn generate_plan(seed: u64) -> Plan {
         rolling_restart: SimRng::new(seed, "rolling restart").chance(500),
         ..Plan::default()
     };
+    plan.load.clients = plan.load.clients.div_ceil(groups as u64);
     let voters = nodes - plan.learners;
     let faults = FaultWeights::new(&mut rng, nodes, voters);
     if faults.crash_kind == KILL_ONLY && SimRng::new(seed, "sync").chance(300) {

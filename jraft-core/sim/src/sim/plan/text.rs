@@ -4,9 +4,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Action, CrashMode, Damage, Event, Plan, Workload};
+use super::DATA_DIR_PARTS;
+use super::options::THRESHOLDS;
+use super::{Action, Callback, CrashMode, Damage, Event, Plan, Shortage, Workload};
 use crate::sim::executor::scheduler::Policy;
-use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::net::links::NetProfile;
 use crate::sim::storage::log::DiskLatency;
 
@@ -94,9 +95,14 @@ impl fmt::Display for Action {
             Self::RecreateMember(node, group, micros) => {
                 write!(f, "recreate-member {node} {group} {micros}")
             }
-            Self::StallMachine(node, group, micros) => {
-                write!(f, "stall-machine {node} {group} {micros}")
+            Self::StallCallback(node, group, callback, micros) => {
+                let duration = micros.map_or_else(|| "forever".to_owned(), |it| it.to_string());
+                write!(f, "stall-callback {node} {group} {} {duration}", callback.keyword())
             }
+            Self::FailOp(node, nth) => write!(f, "fail-op {node} {nth}"),
+            Self::ZeroSector(node, number) => write!(f, "zero-sector {node} {number}"),
+            Self::UnmountDatabases(mask, micros) => write!(f, "unmount-databases {mask} {micros}"),
+            Self::HostileClient(node) => write!(f, "hostile-client {node}"),
         }
     }
 }
@@ -104,6 +110,14 @@ impl fmt::Display for Action {
 /// Formats the numbers with a space before each one.
 fn format_numbers<T: fmt::Display>(numbers: &[T]) -> String {
     numbers.iter().map(|number| format!(" {number}")).collect()
+}
+
+/// Writes each count that is not 0 on its own line.
+fn fmt_counts(f: &mut fmt::Formatter<'_>, counts: &[(&str, usize)]) -> fmt::Result {
+    counts
+        .iter()
+        .filter(|(_, count)| *count > 0)
+        .try_for_each(|(name, n)| writeln!(f, "{name} {n}"))
 }
 
 /// Writes the name of each flag that is set on its own line.
@@ -180,21 +194,28 @@ impl<'a> Words<'a> {
 
     /// Parses the name of a part of the data directory.
     fn data_dir_part(&mut self) -> Result<String, String> {
-        let word = self.word()?;
-        let error = || {
-            format!(
-                "unknown data directory part {word:?}: expected one of {}",
-                DATA_DIR_PARTS.join(", ")
-            )
-        };
-        DATA_DIR_PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
+        self.one_of(&DATA_DIR_PARTS, |part| part).map(str::to_owned)
     }
 
-    fn damage(&mut self) -> Result<Damage, String> {
+    /// Parses the arguments of a stall, such as `1 0 apply 5000` or `1 0 save forever`.
+    fn stall(&mut self) -> Result<Action, String> {
+        let (node, group) = (self.value()?, self.value()?);
+        let (callback, ..) = self.one_of(&Callback::ALL, |(_, keyword, _)| keyword)?;
+        let is_endless = self.0.clone().next() == Some("forever");
+        let micros = if is_endless { self.0.next().and(None) } else { Some(self.value()?) };
+        Ok(Action::StallCallback(node, group, callback, micros))
+    }
+
+    /// Parses the next word, which must be the `keyword` of one of the `choices`.
+    fn one_of<T: Copy>(
+        &mut self,
+        choices: &[T],
+        keyword: fn(T) -> &'static str,
+    ) -> Result<T, String> {
         let word = self.word()?;
-        Damage::ALL.into_iter().find(|damage| damage.keyword() == word).ok_or_else(|| {
-            let keywords = Damage::ALL.map(Damage::keyword).join(", ");
-            format!("unknown damage {word:?}: expected one of {keywords}")
+        choices.iter().copied().find(|choice| keyword(*choice) == word).ok_or_else(|| {
+            let keywords: Vec<_> = choices.iter().copied().map(keyword).collect();
+            format!("invalid value {word:?}: expected one of {}", keywords.join(", "))
         })
     }
 
@@ -241,7 +262,11 @@ impl FromStr for Action {
             "advance-to-wakeup" => Self::AdvanceToWakeup,
             "flip-bit" => Self::FlipBit(words.value()?, words.data_dir_part()?, words.value()?),
             "delete-part" => Self::DeletePart(words.value()?, words.data_dir_part()?),
-            "corrupt" => Self::Corrupt(words.value()?, words.damage()?, words.value()?),
+            "corrupt" => Self::Corrupt(
+                words.value()?,
+                words.one_of(&Damage::ALL, Damage::keyword)?,
+                words.value()?,
+            ),
             "foreign-group" => Self::ForeignGroup(words.value()?),
             "wipe" => Self::Wipe(words.value()?),
             "backup" => Self::Backup(words.value()?),
@@ -257,7 +282,11 @@ impl FromStr for Action {
             "recreate-member" => {
                 Self::RecreateMember(words.value()?, words.value()?, words.value()?)
             }
-            "stall-machine" => Self::StallMachine(words.value()?, words.value()?, words.value()?),
+            "stall-callback" => words.stall()?,
+            "fail-op" => Self::FailOp(words.value()?, words.value()?),
+            "zero-sector" => Self::ZeroSector(words.value()?, words.value()?),
+            "unmount-databases" => Self::UnmountDatabases(words.value()?, words.value()?),
+            "hostile-client" => Self::HostileClient(words.value()?),
             other => return Err(format!("unknown action {other:?}")),
         };
         match words.rest() {
@@ -273,11 +302,14 @@ impl fmt::Display for Plan {
             writeln!(f, "# {line}")?;
         }
         writeln!(f, "seed {}\nnodes {}", self.seed, self.nodes)?;
-        let Self { groups, learners, non_members, .. } = *self;
-        let counts = [("groups", groups), ("learners", learners), ("non-members", non_members)];
-        for (name, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
-            writeln!(f, "{name} {count}")?;
+        if self.groups > 1 {
+            writeln!(f, "groups {}", self.groups)?;
         }
+        let Self { quiet_groups, learners, non_members, .. } = *self;
+        fmt_counts(
+            f,
+            &[("quiet-groups", quiet_groups), ("learners", learners), ("non-members", non_members)],
+        )?;
         if !self.priorities.is_empty() {
             writeln!(f, "priorities{}", format_numbers(&self.priorities))?;
         }
@@ -285,9 +317,7 @@ impl fmt::Display for Plan {
             writeln!(f, "sofajraft{}", format_numbers(&self.sofajraft))?;
         }
         self.fmt_forwarding(f)?;
-        if self.real_transport {
-            writeln!(f, "wire")?;
-        }
+        fmt_flags(f, &[(self.real_transport, "wire"), (self.exit_on_error, "exit-on-error")])?;
         writeln!(f, "policy {}", self.policy)?;
         let NetProfile {
             delay,
@@ -331,6 +361,9 @@ impl fmt::Display for Plan {
         for (node, name, value) in &self.node_overrides {
             writeln!(f, "node-option {node} {name} {value}")?;
         }
+        for (name, value) in &self.thresholds {
+            writeln!(f, "threshold {name} {value}")?;
+        }
         let Workload { clients, keys, think_time, payload, timeout_ms, read_index } = self.load;
         let reads = if read_index { " read-index" } else { "" };
         writeln!(
@@ -338,18 +371,7 @@ impl fmt::Display for Plan {
             "load clients {clients} keys {keys} think {}..{} payload {payload} timeout {timeout_ms}{reads}",
             think_time.0, think_time.1
         )?;
-        writeln!(f, "fault-ms {}", self.fault_ms)?;
-        if self.healthy_quorum {
-            writeln!(f, "healthy-quorum")?;
-        }
-        if self.rolling_restart {
-            writeln!(f, "rolling-restart")?;
-        }
-        for (name, count) in [("survivors", self.survivors), ("restores", self.restore_steps)] {
-            if count > 0 {
-                writeln!(f, "{name} {count}")?;
-            }
-        }
+        self.fmt_phases(f)?;
         for event in &self.events {
             writeln!(f, "at {} {}", event.at, event.action)?;
         }
@@ -384,10 +406,21 @@ impl Plan {
             (self.pipelining, "pipelining"),
         ];
         fmt_flags(f, flags)?;
-        if self.remote_clients > 0 {
-            writeln!(f, "remote-clients {}", self.remote_clients)?;
+        fmt_counts(f, &[("remote-clients", self.remote_clients)])
+    }
+
+    /// Writes the settings of the phases.
+    fn fmt_phases(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "fault-ms {}", self.fault_ms)?;
+        fmt_flags(f, &[(self.sustained_load, "sustained-load")])?;
+        if let Some(shortage) = self.shortage {
+            writeln!(f, "shortage {}", shortage.keyword())?;
         }
-        Ok(())
+        fmt_flags(
+            f,
+            &[(self.healthy_quorum, "healthy-quorum"), (self.rolling_restart, "rolling-restart")],
+        )?;
+        fmt_counts(f, &[("survivors", self.survivors), ("restores", self.restore_steps)])
     }
 
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
@@ -401,6 +434,7 @@ impl Plan {
             "seed" => self.seed = words.value()?,
             "nodes" => self.nodes = words.value()?,
             "groups" => self.groups = words.value()?,
+            "quiet-groups" => self.quiet_groups = words.value()?,
             "learners" => self.learners = words.value()?,
             "non-members" => self.non_members = words.value()?,
             "priorities" => self.priorities = words.values()?,
@@ -432,6 +466,13 @@ impl Plan {
             "node-option" => {
                 self.node_overrides.push((words.value()?, words.value()?, words.rest()));
             }
+            "threshold" => {
+                let (name, _) = words.one_of(&THRESHOLDS, |(name, _)| name)?;
+                self.thresholds.push((name.to_owned(), words.value()?));
+            }
+            "exit-on-error" => self.exit_on_error = true,
+            "sustained-load" => self.sustained_load = true,
+            "shortage" => self.shortage = Some(words.one_of(&Shortage::ALL, Shortage::keyword)?),
             "load" => self.load = words.workload()?,
             "fault-ms" => self.fault_ms = words.value()?,
             "healthy-quorum" => self.healthy_quorum = true,
@@ -490,8 +531,26 @@ impl Plan {
         {
             return Err("a plan with SOFAJRaft members cannot lose data or a quorum".to_owned());
         }
-        if self.groups > 0 && (self.groups < 2 || self.nodes < 3 || !self.real_transport) {
-            return Err("`groups` needs two groups, three nodes and `wire`".to_owned());
+        self.check_groups_and_events()
+    }
+
+    fn check_groups_and_events(&self) -> Result<(), String> {
+        if self.quiet_groups >= self.groups {
+            return Err(format!("{} `groups` leave none that is not quiet", self.groups));
+        }
+        if self.thresholds.iter().any(|(_, value)| *value == 0) {
+            return Err("a threshold must be at least 1".to_owned());
+        }
+        let changes_members = self.events.iter().any(|it| matches!(it.action, Action::Members(..)));
+        let is_group_fixed = self.learners + self.non_members == 0 && !changes_members;
+        if self.sustained_load && !(is_group_fixed && self.nodes >= 3 && self.sofajraft.is_empty())
+        {
+            return Err(
+                "`sustained-load` needs three or more nodes that all stay voters".to_owned()
+            );
+        }
+        if self.shortage.is_some() && !self.sustained_load {
+            return Err("`shortage` needs `sustained-load`".to_owned());
         }
         let is_out_of_range = |node: usize| node >= self.nodes;
         for Event { action, .. } in &self.events {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jraft_core::LogId;
 use jraft_core::status::NodeReport;
 
-use super::{await_or_fail, restart_down_nodes};
+use crate::sim::group::SimGroup;
 use crate::sim::world::World;
 
 /// A ready node must have the entries that were committed this many election timeouts ago. The
@@ -19,9 +19,9 @@ const MAX_LAG_TIMEOUTS: u64 = 5;
 pub(super) struct Signals(Vec<Option<NodeReport>>);
 
 impl Signals {
-    pub(super) fn read(world: &World) -> Self {
+    pub(super) fn read(world: &World, group: &SimGroup) -> Self {
         let report = |node| {
-            let handle = world.observer.node(node).filter(|_| !world.executor.is_paused(node))?;
+            let handle = group.node(node).filter(|_| !world.executor.is_paused(node))?;
             Some(handle.report())
         };
         Self((0..world.voter_count()).map(report).collect())
@@ -48,16 +48,16 @@ impl Signals {
 
     /// Fails the run if an unusable voter is ready or counts toward the failure tolerance
     /// (`readiness`). `defect` returns why a voter is unusable, or `None` if the voter is usable.
-    pub(super) fn check(&self, world: &World, defect: impl Fn(usize) -> Option<String>) {
+    pub(super) fn check(&self, group: &SimGroup, defect: impl Fn(usize) -> Option<String>) {
         if let Some((node, defect)) =
             self.ready_nodes().find_map(|node| Some((node, defect(node)?)))
         {
-            return world.executor.fail(format!("readiness: node {node} is ready, but {defect}"));
+            return group.fail(format!("readiness: node {node} is ready, but {defect}"));
         }
         let usable_count = (0..self.0.len()).filter(|&node| defect(node).is_none()).count();
         let tolerance = self.failure_tolerance();
         if tolerance > usable_count.saturating_sub(self.quorum()) {
-            world.executor.fail(format!(
+            group.fail(format!(
                 "readiness: the failure tolerance is {tolerance}, but only {usable_count} of {} \
                  voters are usable",
                 self.0.len()
@@ -67,17 +67,22 @@ impl Signals {
 }
 
 /// Returns the last committed entry.
-pub(super) fn last_commit(world: &World) -> LogId {
-    world.observer.checker.lock().facts.committed.last().map_or(LogId::NONE, |entry| entry.id)
+pub(super) fn last_commit(group: &SimGroup) -> LogId {
+    group.checker.lock().facts.committed.last().map_or(LogId::NONE, |entry| entry.id)
+}
+
+/// Returns the last committed entry of each group.
+pub(super) fn last_commits(world: &World) -> Vec<LogId> {
+    world.groups.iter().map(|group| last_commit(group)).collect()
 }
 
 /// Returns a description of the problem if `node` has not persisted the committed entry `id`.
-pub(super) fn lacks_entry(world: &World, node: usize, id: LogId) -> Option<String> {
-    let has_entry = world.observer.checker.lock().facts.counts_as_durable(node, id);
+pub(super) fn lacks_entry(group: &SimGroup, node: usize, id: LogId) -> Option<String> {
+    let has_entry = group.checker.lock().facts.counts_as_durable(node, id);
     (!has_entry).then(|| format!("it lacks entry {}, which committed long ago", id.index))
 }
 
-/// Runs until the signals permit stopping `node`, and checks them meanwhile. `old_commit` must have
+/// Runs until the signals permit stopping `node`, and checks them meanwhile. Each of `old_commits`, by group, must have
 /// committed at least `MAX_LAG_TIMEOUTS` election timeouts ago. Calls `on_poll` regularly.
 ///
 /// Returns `false` on timeout, which is not a violation: a member may be unable to catch up while
@@ -85,11 +90,11 @@ pub(super) fn lacks_entry(world: &World, node: usize, id: LogId) -> Option<Strin
 pub(super) fn await_permission(
     world: &Arc<World>,
     node: usize,
-    old_commit: LogId,
+    old_commits: Vec<LogId>,
     on_poll: impl Fn(&Arc<World>),
 ) -> bool {
     let max_lag = MAX_LAG_TIMEOUTS * world.max_election_timeout().as_nanos() as u64;
-    let mut required = old_commit;
+    let mut required = old_commits;
     let mut commits = VecDeque::new();
     let mut next_read_at = 0;
     let started_at = world.executor.now();
@@ -101,13 +106,15 @@ pub(super) fn await_permission(
         }
         // Reports are expensive, so read them less often the longer the wait lasts.
         next_read_at = now + (now - started_at) / 4;
-        commits.push_back((now, last_commit(world)));
-        while let Some((_, id)) = commits.pop_front_if(|(at, _)| *at + max_lag <= now) {
-            required = id;
+        commits.push_back((now, last_commits(world)));
+        while let Some((_, ids)) = commits.pop_front_if(|(at, _)| *at + max_lag <= now) {
+            required = ids;
         }
-        let signals = Signals::read(world);
-        signals.check(world, |node| lacks_entry(world, node, required));
-        signals.permit_stopping(node)
+        world.all_groups(|group| {
+            let signals = Signals::read(world, group);
+            signals.check(group, |node| lacks_entry(group, node, required[group.number]));
+            signals.permit_stopping(node)
+        })
     }) && world.executor.violation().is_none()
 }
 
@@ -121,22 +128,18 @@ pub(super) fn check_all_healthy(world: &Arc<World>) {
     let voters = (0..world.voter_count()).filter(|&node| !world.failed_to_start(node)).count();
     let mut next_read_at = 0;
     let is_healthy = |world: &Arc<World>| {
-        restart_down_nodes(world);
+        world.restart_down_nodes();
         if world.executor.now() < next_read_at {
             return false;
         }
         next_read_at = world.executor.now() + world.max_election_timeout().as_nanos() as u64 / 4;
-        let signals = Signals::read(world);
-        signals.ready_nodes().count() == voters
-            && signals.failure_tolerance() == voters.saturating_sub(signals.quorum())
+        world.all_groups(|group| {
+            let signals = Signals::read(world, group);
+            signals.ready_nodes().count() == voters
+                && signals.failure_tolerance() == voters.saturating_sub(signals.quorum())
+        })
     };
-    await_or_fail(world, world.election_and_commit_limit_nanos(), is_healthy, || {
-        let reports = Signals::read(world).0.into_iter().flatten();
-        let checks =
-            reports.map(|report| format!("{}: {:?}", report.status.id, report.failed_checks));
-        let checks = checks.collect::<Vec<_>>().join("; ");
-        format!(
-            "failure_tolerance: the group has converged, but is not reported as healthy: {checks}"
-        )
+    world.await_or_fail(world.election_and_commit_limit_nanos(), is_healthy, || {
+        "failure_tolerance: a group has converged, but is not reported as healthy".to_owned()
     });
 }

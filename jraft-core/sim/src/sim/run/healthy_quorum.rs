@@ -22,12 +22,13 @@ use std::sync::Arc;
 use jraft_core::status::Role;
 use jraft_core::{LogId, LogIndex, Term};
 
-use super::health::{Signals, await_permission, lacks_entry, last_commit};
-use super::{await_or_fail, describe_world, is_converged};
+use super::convergence::is_converged;
+use super::health::{Signals, await_permission, lacks_entry, last_commit, last_commits};
 use crate::checks::Observation;
-use crate::sim::observer::columns::LineKind;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::{CrashMode, Workload};
 use crate::sim::rng::SimRng;
+use crate::sim::timeline::columns::LineKind;
 use crate::sim::world::World;
 
 /// A leader counts as stable after leading for this many election timeouts. A leader without a
@@ -112,7 +113,7 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
     }
     // Skip it too if no entry is committed: the group still has to bootstrap, which needs the votes
     // of all members, not only of a quorum.
-    if world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_none() {
+    if !world.all_groups(|group| group.checker.lock().facts.committed_at(LogIndex(1)).is_some()) {
         return;
     }
     // `chance` takes a probability per mille. The names of the random streams in this file ("idle
@@ -121,17 +122,17 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
         SimRng::new(world.executor.seed, "idle core").chance(500) && await_convergence(world);
     let quorum = HealthyQuorum::generate(world, is_idle);
     if quorum.is_none() || !is_idle || world.executor.violation().is_some() {
-        world.history.set_clients_paused(false);
+        world.set_clients_paused(false);
     }
     let Some(mut quorum) = quorum else { return };
     quorum.start_phase(world);
     if !quorum.await_start(world) || !quorum.await_stable_leader(world) {
         return;
     }
-    let old_commit = last_commit(world);
+    let old_commits = last_commits(world);
     if quorum.check_leader_serves(world, load) {
         if world.plan().rolling_restart {
-            quorum.stop_member_when_permitted(world, old_commit);
+            quorum.stop_member_when_permitted(world, old_commits);
         }
         quorum.heal_outsiders(world);
     }
@@ -140,7 +141,7 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
 /// Heals all nodes, pauses the clients, and returns whether the logs converge. A failure to
 /// converge is not reported here, because the last phase of the run checks convergence again.
 fn await_convergence(world: &Arc<World>) -> bool {
-    world.history.set_clients_paused(true);
+    world.set_clients_paused(true);
     world.heal_network();
     let heal_all =
         |world: &Arc<World>| (0..world.nodes.len()).for_each(|node| world.heal_node(node));
@@ -148,7 +149,7 @@ fn await_convergence(world: &Arc<World>) -> bool {
     world.run_until(world.executor.now() + rpc_timeout(world), |_| false);
     world.run_until(world.executor.now() + world.election_and_commit_limit_nanos(), |world| {
         heal_all(world);
-        is_converged(world)
+        world.all_groups(|group| is_converged(world, group))
     })
 }
 
@@ -164,8 +165,9 @@ impl HealthyQuorum {
         let voters = world.voter_count();
         let quorum_size = voters / 2 + 1;
         let mut rng = SimRng::new(world.executor.seed, "core");
-        let is_intact =
-            |node: &usize| !world.failed_to_start(*node) && !*world.nodes[*node].is_corrupt.lock();
+        let is_intact = |node: &usize| {
+            !world.failed_to_start(*node) && !world.nodes[*node].may_find_corruption()
+        };
         let mut members: Vec<usize> = (0..voters).filter(is_intact).collect();
         if members.len() < quorum_size {
             return None;
@@ -177,7 +179,7 @@ impl HealthyQuorum {
             rng.within(quorum_size as u64, max_size as u64) as usize
         };
         // Often make the leader an outsider, since those runs find the most bugs.
-        let leader = Self::leader(world).map(|(leader, _)| leader);
+        let leader = Self::leader(world, &world.groups[0]).map(|(leader, _)| leader);
         let excluded_leader = leader.filter(|_| members.len() > size && rng.chance(400));
         members.retain(|&node| Some(node) != excluded_leader);
         while members.len() > size {
@@ -273,14 +275,14 @@ impl HealthyQuorum {
             self.restart_down_nodes(world);
             self.members.iter().all(|&node| world.is_healthy(node))
         };
-        await_or_fail(world, RESTART_TIMEOUT_NANOS, is_started, || {
+        world.await_or_fail(RESTART_TIMEOUT_NANOS, is_started, || {
             "progress: the healthy quorum did not start".to_owned()
         })
     }
 
     /// Returns the leader that a majority follows, and its term.
-    fn leader(world: &World) -> Option<(usize, Term)> {
-        let status = |node: usize| world.observer.node(node).map(|node| node.status());
+    fn leader(world: &World, group: &SimGroup) -> Option<(usize, Term)> {
+        let status = |node: usize| group.node(node).map(|node| node.status());
         let statuses: Vec<_> = (0..world.voter_count()).map(status).collect();
         let is_leader = |node: &usize| {
             let Some(node_status) = statuses[*node].as_ref() else { return false };
@@ -297,27 +299,30 @@ impl HealthyQuorum {
 
     /// Waits for a stable leader, and for all requests from before the phase to time out.
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
-        world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
-        let must_keep_leading = Self::leader(world).is_some_and(|(leader, _)| {
-            self.members.contains(&leader) && !world.might_transfer_for_priority(leader)
-        });
-        if self.is_idle && must_keep_leading {
-            // The group was healthy before, so this leader must not change from now on.
-            world.observer.observe(&Observation::StableLeader);
+        world.observe(&Observation::HealthyQuorum { members: &self.members });
+        for group in &world.groups {
+            let must_keep_leading = Self::leader(world, group).is_some_and(|(leader, _)| {
+                self.members.contains(&leader) && !world.might_transfer_for_priority(leader)
+            });
+            if self.is_idle && must_keep_leading {
+                // The group was healthy before, so this leader must not change from now on.
+                group.observe(&Observation::StableLeader);
+            }
         }
         let election_timeout = world.max_election_timeout().as_nanos() as u64;
         let rpc_timeout = if self.is_idle { 0 } else { rpc_timeout(world) };
         let started_at = world.executor.now();
-        let mut last_leader = None;
+        let mut last_leaders = None;
         let mut stable_since = started_at;
         let is_stable = |world: &Arc<World>| {
             self.restart_down_nodes(world);
             // A leader with a stalled disk must step down.
             let is_eligible =
                 |leader: &(usize, Term)| self.outage(leader.0) != Some(Outage::DiskStalled);
-            let (now, leader) = (world.executor.now(), Self::leader(world).filter(is_eligible));
-            if leader.is_none() || leader != last_leader {
-                (last_leader, stable_since) = (leader, now);
+            let leaders = world.groups.iter().map(|it| Self::leader(world, it).filter(is_eligible));
+            let (now, leaders) = (world.executor.now(), leaders.collect::<Option<Vec<_>>>());
+            if leaders.is_none() || leaders != last_leaders {
+                (last_leaders, stable_since) = (leaders, now);
             }
             now - stable_since >= STABLE_TIMEOUTS * election_timeout
                 && now - started_at >= rpc_timeout
@@ -325,7 +330,7 @@ impl HealthyQuorum {
         let timeout = world.election_and_commit_limit_nanos()
             + STABLE_TIMEOUTS * election_timeout
             + self::rpc_timeout(world);
-        await_or_fail(world, timeout, is_stable, || {
+        world.await_or_fail(timeout, is_stable, || {
             let millis = timeout / 1_000_000;
             format!(
                 "election_termination: the healthy quorum {:?} elected no stable leader within \
@@ -339,10 +344,14 @@ impl HealthyQuorum {
     /// check (`election_termination`) verifies that the leader does not change. Then checks that
     /// the leader serves clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Workload) -> bool {
-        let may_transfer =
-            Self::leader(world).is_none_or(|(leader, _)| world.might_transfer_for_priority(leader));
-        if !may_transfer {
-            world.observer.observe(&Observation::StableLeader);
+        let mut may_transfer = false;
+        for group in &world.groups {
+            match Self::leader(world, group) {
+                Some((leader, _)) if !world.might_transfer_for_priority(leader) => {
+                    group.observe(&Observation::StableLeader)
+                }
+                _ => may_transfer = true,
+            }
         }
         let timeout = world.max_election_timeout().as_nanos() as u64;
         let observation_time = OBSERVED_TIMEOUTS * timeout;
@@ -354,63 +363,66 @@ impl HealthyQuorum {
         // each member in turn, so allow three attempts, plus one for each outsider.
         let attempts =
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
-        let (_, max_think_micros) = load.think_time;
+        let (_, max_think_micros) =
+            if world.plan().quiet_groups > 0 { load.quiet() } else { load }.think_time;
         let client_time = attempts * (load.timeout_ms * 1_000_000 + max_think_micros * 1000);
         // Allow extra time for a failed leadership transfer, since the target may be an outsider
         // that is unable to lead.
         let client_time =
             if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
         self.observe_and_check_signals(world, observation_time);
-        world.history.set_clients_paused(false);
-        let replies_before = world.history.counts().succeeded;
-        world.run_until(world.executor.now() + client_time, |_| false);
-        if world.executor.violation().is_some() {
-            return false;
+        world.set_clients_paused(false);
+        let replies = |group: &Arc<SimGroup>| group.history.counts().succeeded;
+        let replies_before: Vec<u64> = world.groups.iter().map(replies).collect();
+        world.run_for(client_time);
+        for (group, before) in world.groups.iter().zip(replies_before) {
+            if replies(group) == before {
+                let (state, members) = (group.describe(), &self.members);
+                group.fail(format!(
+                    "progress: the healthy quorum {members:?} served no client: {state}"
+                ));
+            }
         }
-        if world.history.counts().succeeded == replies_before {
-            let (state, members) = (describe_world(world), &self.members);
-            world.executor.fail(format!(
-                "progress: the healthy quorum {members:?} served no client: {state}"
-            ));
-            return false;
-        }
-        true
+        world.is_ok()
     }
 
     /// Runs for `nanos`, and then checks the health signals (`readiness`).
     fn observe_and_check_signals(&self, world: &Arc<World>, nanos: u64) {
-        let (started_at, old_commit) = (world.executor.now(), last_commit(world));
-        let leader = Self::leader(world);
-        world.run_until(started_at + nanos, |_| false);
-        // The signals can be briefly out of date after a leader change, or after the arrival of a
-        // message that a fault has delayed.
-        let is_settled = leader == Self::leader(world)
-            && world.observer.checker.lock().facts.last_delayed_arrival <= started_at;
-        let Some((leader, _)) = leader.filter(|_| is_settled) else { return };
-        Signals::read(world).check(world, |node| {
-            // Only the leader can detect that a follower's responses are lost. It notifies the
-            // follower, unless one of the two runs SOFAJRaft.
-            let is_notified =
-                [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
-            let is_connected =
-                self.can_send(leader, node) && (self.can_send(node, leader) || !is_notified);
-            if node != leader && (!is_connected || world.observer.node(node).is_none()) {
-                return Some("it is not connected to the leader".to_owned());
-            }
-            lacks_entry(world, node, old_commit)
-        });
+        let (started_at, old_commits) = (world.executor.now(), last_commits(world));
+        let leaders: Vec<_> = world.groups.iter().map(|group| Self::leader(world, group)).collect();
+        world.run_for(nanos);
+        for (group, leader) in world.groups.iter().zip(leaders) {
+            // The signals can be briefly out of date after a leader change, or after the arrival of
+            // a message that a fault has delayed.
+            let is_settled =
+                leader == Self::leader(world, group) && world.last_delayed_arrival() <= started_at;
+            let Some((leader, _)) = leader.filter(|_| is_settled) else { continue };
+            Signals::read(world, group).check(group, |node| {
+                // Only the leader can detect that a follower's responses are lost. It notifies the
+                // follower, unless one of the two runs SOFAJRaft.
+                let is_notified =
+                    [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
+                let is_connected =
+                    self.can_send(leader, node) && (self.can_send(node, leader) || !is_notified);
+                if node != leader && (!is_connected || group.node(node).is_none()) {
+                    return Some("it is not connected to the leader".to_owned());
+                }
+                lacks_entry(group, node, old_commits[group.number])
+            });
+        }
     }
 
     /// Heals most outsiders at once, and kills a member of the quorum as soon as the health signals
-    /// permit it. The group must then commit an entry (`failure_tolerance`). `old_commit` was
+    /// permit it. The group must then commit an entry (`failure_tolerance`). `old_commits` were
     /// committed before the observation of the stable leader began.
-    fn stop_member_when_permitted(&mut self, world: &Arc<World>, old_commit: LogId) {
+    fn stop_member_when_permitted(&mut self, world: &Arc<World>, old_commits: Vec<LogId>) {
         let mut rng = SimRng::new(world.executor.seed, "rolling restart victim");
         let victim = rng.choose(&self.members);
         // Some outsiders stay down or stalled. No signal can reveal a stalled disk that has had
         // nothing to write, or a broken link between two followers.
         let (remaining, healed) = self.outages.iter().partition::<Vec<_>, _>(|&&(node, outage)| {
-            let is_lagging = lacks_entry(world, node, old_commit).is_some();
+            let is_lagging = world
+                .all_groups(|group| lacks_entry(group, node, old_commits[group.number]).is_some());
             (outage == Outage::Down || outage == Outage::DiskStalled && is_lagging)
                 && rng.chance(300)
         });
@@ -418,22 +430,22 @@ impl HealthyQuorum {
         self.members.extend(healed.iter().map(|&(node, _)| node));
         self.cut_links(world);
         healed.iter().for_each(|&(node, _)| world.heal_node(node));
-        world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
-        if !await_permission(world, victim, old_commit, |world| self.restart_down_nodes(world)) {
+        world.observe(&Observation::HealthyQuorum { members: &self.members });
+        if !await_permission(world, victim, old_commits, |world| self.restart_down_nodes(world)) {
             return;
         }
         world.fault_counts.lock().increment("rolling restart");
         world.crash(victim, CrashMode::Kill);
         self.members.retain(|&node| node != victim);
         self.outages.push((victim, Outage::Down));
-        world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
-        let before = last_commit(world);
+        world.observe(&Observation::HealthyQuorum { members: &self.members });
+        let before = last_commits(world);
         let has_committed = |world: &Arc<World>| {
             self.restart_down_nodes(world);
-            last_commit(world) != before
+            world.all_groups(|group| last_commit(group) != before[group.number])
         };
         let timeout = world.election_and_commit_limit_nanos() + rpc_timeout(world);
-        await_or_fail(world, timeout, has_committed, || {
+        world.await_or_fail(timeout, has_committed, || {
             format!(
                 "failure_tolerance: the signals permitted stopping node {victim}, but nothing \
                  commits without it"
@@ -451,7 +463,7 @@ impl HealthyQuorum {
             self.members.push(node);
             self.cut_links(world);
             world.heal_node(node);
-            world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
+            world.observe(&Observation::HealthyQuorum { members: &self.members });
             let delay = self.rng.within(0, 2 * election_timeout);
             world.run_until(world.executor.now() + delay, |world| {
                 self.restart_down_nodes(world);

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use jraft_core::status::Role;
 use jraft_core::{Configuration, Term};
 
-use super::{await_or_fail, describe_world};
 use crate::checks::Observation;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::CrashMode;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
@@ -21,12 +21,13 @@ use crate::sim::world::World;
 /// restarting the killed members.
 const ELECTION_TIMEOUTS_TO_WAIT: u64 = 10;
 /// The time allowed for persisting the forced configuration.
-const PERSIST_NANOS: u64 = 5_000_000;
+const PERSIST_NANOS: u64 = 10_000_000;
 
 /// Runs the phase, unless the plan's number of survivors is 0. The group must have converged.
 pub(crate) fn run(world: &Arc<World>) {
     let (voters, survivor_count) = (world.voter_count(), world.plan().survivors);
-    let has_corrupt_node = (0..world.nodes.len()).any(|node| world.failed_to_start(node));
+    let has_corrupt_node = (0..world.nodes.len())
+        .any(|node| world.failed_to_start(node) || world.nodes[node].may_find_corruption());
     if survivor_count == 0 || has_corrupt_node || world.executor.violation().is_some() {
         return;
     }
@@ -36,35 +37,40 @@ pub(crate) fn run(world: &Arc<World>) {
     let others = (0..world.nodes.len()).filter(|node| !survivors.contains(node));
     others.for_each(|node| world.crash(node, CrashMode::Kill));
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
-    world.observer.observe(&Observation::ForcedConfiguration);
-    survivors.iter().for_each(|&node| world.force_configuration(node, survivors));
+    world.observe(&Observation::ForcedConfiguration);
+    let voters_left = survivors.iter().map(|&node| world.peers()[node].clone()).collect();
+    let conf = Configuration::new(voters_left, Vec::new());
+    for group in &world.groups {
+        for &node in survivors {
+            let conf = conf.clone();
+            group.call(node, async |handle| drop(handle.reset_peers(conf).await));
+        }
+    }
     world.run_until(world.executor.now() + PERSIST_NANOS, /* is_done */ |_| false);
     // The forced configuration must survive a restart.
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
     survivors.iter().for_each(|&node| world.ensure_running(node));
-    let has_leader = |world: &Arc<World>| converged_leader(world, survivors).is_some();
-    if !await_or_fail(world, 2 * world.election_and_commit_limit_nanos(), has_leader, || {
+    let has_leader =
+        |world: &Arc<World>| world.all_groups(|group| converged_leader(group, survivors).is_some());
+    if !world.await_or_fail(2 * world.election_and_commit_limit_nanos(), has_leader, || {
         "progress: the survivors did not recover".to_owned()
     }) {
         return;
     }
     // Count this phase in the run's statistics of injected faults.
     world.fault_counts.lock().increment("quorum lost");
-    let leader_before = converged_leader(world, survivors);
+    let leaders: Vec<_> = world.groups.iter().map(|it| converged_leader(it, survivors)).collect();
     // Restart the largest possible minority of the old configuration.
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.ensure_running(node));
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
-    // A voluntary leadership transfer to a member of higher priority is not a violation.
-    let leader_may_change =
-        leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));
-    if converged_leader(world, survivors) != leader_before
-        && !leader_may_change
-        && world.executor.violation().is_none()
-    {
-        let state = describe_world(world);
-        world.executor.fail(format!(
-            "election_termination: a removed member deposed the leader of the survivors: {state}"
-        ));
+    for (group, leader_before) in world.groups.iter().zip(leaders) {
+        // A voluntary leadership transfer to a member of higher priority is not a violation.
+        let leader_may_change =
+            leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));
+        if converged_leader(group, survivors) != leader_before && !leader_may_change {
+            let state = group.describe();
+            group.fail(format!("election_termination: a removed member deposed the leader of the survivors: {state}"));
+        }
     }
 }
 
@@ -75,9 +81,8 @@ fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
 
 /// Returns the leader and its term if `nodes` are the only voters, and their logs are equal and
 /// fully committed.
-fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
-    let optional_statuses =
-        nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
+fn converged_leader(group: &SimGroup, nodes: &[usize]) -> Option<(usize, Term)> {
+    let optional_statuses = nodes.iter().map(|&node| Some((node, group.node(node)?.status())));
     let statuses: Vec<_> = optional_statuses.collect::<Option<_>>()?;
     let (leader, leader_status) =
         statuses.iter().find(|(_, status)| status.role == Role::Leader)?;
@@ -88,17 +93,4 @@ fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
             && status.committed == leader_status.last_log.index
     });
     is_converged.then_some((*leader, leader_status.term))
-}
-
-impl World {
-    /// Forces the configuration of `node` to `survivors`.
-    fn force_configuration(&self, node: usize, survivors: &[usize]) {
-        let Some((pid, handle)) = self.executor.pid(node).zip(self.observer.node(node)) else {
-            return;
-        };
-        let survivors = survivors.iter().map(|&node| self.peers()[node].clone()).collect();
-        let conf = Configuration::new(survivors, Vec::new());
-        let task = async move { drop(handle.reset_peers(conf).await) };
-        self.executor.spawn(Some(pid), "caller", Box::pin(task));
-    }
 }

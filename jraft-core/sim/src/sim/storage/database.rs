@@ -38,8 +38,13 @@ struct Storage<S> {
     replies: BTreeMap<LogIndex, Bytes>,
     /// The contents that match the data directory, if the current ones may not.
     remedy: Option<Contents<S>>,
+    /// The contents of the volume that is not mounted, until anything is written in its place.
+    unmounted: Option<Volume<S>>,
     rng: SimRng,
 }
+
+/// The durable contents, the later transactions and the replies of a database.
+type Volume<S> = (Contents<S>, VecDeque<Contents<S>>, BTreeMap<LogIndex, Bytes>);
 
 impl<S: Clone + Default> SimDatabase<S> {
     /// Creates an empty database. `seed` and `name` determine what crashes lose.
@@ -51,6 +56,7 @@ impl<S: Clone + Default> SimDatabase<S> {
             stale_copies: Vec::new(),
             replies: BTreeMap::new(),
             remedy: None,
+            unmounted: None,
             rng: SimRng::new(seed, name),
         })))
     }
@@ -74,17 +80,33 @@ impl<S: Clone + Default> SimDatabase<S> {
         storage.replace(copy.unwrap_or_default());
     }
 
+    /// Hides the contents until [`Self::remount`], as if the database's volume were not mounted.
+    pub fn unmount(&self) {
+        let mut storage = self.0.lock();
+        let volume = (storage.durable.clone(), storage.unsynced.clone(), storage.replies.clone());
+        storage.replace(Contents::default());
+        storage.unmounted = Some(volume);
+    }
+
+    /// Returns whether [`Self::remount`] would restore the contents.
+    pub fn is_unmounted(&self) -> bool {
+        self.0.lock().unmounted.is_some()
+    }
+
+    /// Undoes [`Self::unmount`], unless the member has written a new database meanwhile.
+    pub fn remount(&self) {
+        let mut storage = self.0.lock();
+        if let Some(volume) = storage.unmounted.take() {
+            (storage.durable, storage.unsynced, storage.replies) = volume;
+        }
+    }
+
     /// Replaces the contents with those of another database. If the node then refuses to start, the
     /// operator undoes that.
     pub fn swap_in(&self, contents: Contents<S>) {
         let mut storage = self.0.lock();
         storage.remedy = storage.remedy.take().or_else(|| Some(storage.durable.clone()));
         storage.replace(contents);
-    }
-
-    /// Records that the data directory may be replaced by one that needs `matching`.
-    pub fn allow_refusal(&self, matching: Contents<S>) {
-        self.0.lock().remedy = Some(matching);
     }
 
     /// Records that the data directory was replaced by one that needs `matching`. In half of the
@@ -116,7 +138,7 @@ impl<S: Clone + Default> SimDatabase<S> {
 
 impl<S: Clone> Storage<S> {
     fn replace(&mut self, contents: Contents<S>) {
-        self.durable = contents;
+        (self.durable, self.unmounted) = (contents, None);
         self.stale_copies.clear();
         self.truncate(0);
     }
@@ -181,7 +203,10 @@ impl<S: Clone + Default + Send + 'static> Connection<S> {
 
     /// Commits a transaction without syncing it.
     pub fn commit(&self, position: Position, state: S) {
-        self.write(|storage| storage.unsynced.push_back(Contents { position, state }));
+        self.write(|storage| {
+            storage.unmounted = None;
+            storage.unsynced.push_back(Contents { position, state });
+        });
     }
 
     /// Deletes the position and all rows, which is the first transaction of a snapshot load.

@@ -4,7 +4,7 @@
 //! from the simulated disk, so it also detects a log that reports an fsync too early.
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
@@ -13,24 +13,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_core::storage::{
     LogEngine, LogEntry, LogReader, LogStorage, LogUsage, OpenedLog, RaftMeta, RaftMetaStorage,
-    ReadLimit, StorageError, SyncCallback,
+    ReadLimit, Recovered, StorageError, SyncCallback,
 };
-use jraft_core::{GroupId, LogIndex, Term};
+use jraft_core::{GroupId, LogId, LogIndex, Term};
 use jraft_storage::sim_disk::SimDisk;
 use jraft_storage::{DataDir, DataDirEngine, WalOptions};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::checks::Observation;
 use crate::checks::disk_log::DiskLog;
-use crate::checks::record::{DurabilityTracker, Fingerprint};
+use crate::checks::record::{DATA_DIR, DurabilityTracker, Fingerprint};
 use crate::sim::executor::env::{Sleep, process_env};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::fault::armed::ArmedFaults;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::rng::KeyedRng;
-
-/// The data directory of each node, on its own disk.
-pub const DATA_DIR: &str = "/data";
 
 /// The disk latency of a node, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,18 +62,12 @@ const AFTER_LOG_SYNC: u64 = 0x10a;
 pub struct StorageContext {
     /// The executor.
     pub executor: Arc<Executor>,
-    /// Receives storage events.
-    pub observer: Arc<Observer>,
     /// The process.
     pub pid: ProcessId,
     /// The disk of the process.
     pub disk: SimDisk,
-    /// Tracks what was written and what is durable.
-    pub durability: Arc<Mutex<DurabilityTracker>>,
     /// The disk latency, which can change while the node runs.
     pub latency: Arc<Mutex<DiskLatency>>,
-    /// The log segment size.
-    pub segment_bytes: u64,
     /// The faults that are scheduled on this node. The storage consults them to distinguish
     /// injected read errors from unexpected ones.
     pub armed_faults: Arc<Mutex<ArmedFaults>>,
@@ -91,21 +82,6 @@ impl StorageContext {
         let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
         self.executor.sleep(Some(self.pid.node), Duration::from_micros(micros))
     }
-
-    /// Records that the log returns `error` to the node, which must not use the log again.
-    fn on_fatal_error(&self, error: &StorageError, has_failed: &AtomicBool) {
-        if self.executor.is_alive(self.pid) {
-            let mut durability = self.durability.lock();
-            durability.on_log_failed();
-            durability.on_result_returned_to_node(&Err(error.clone()));
-            has_failed.store(true, Ordering::Relaxed);
-        }
-    }
-}
-
-/// Returns the log directory.
-pub fn log_dir() -> PathBuf {
-    Path::new(DATA_DIR).join("log")
 }
 
 /// The work queue of a simulated disk thread.
@@ -141,84 +117,118 @@ impl<T> JobQueue<T> {
     }
 }
 
-/// The log engine of a process.
-pub struct SimLogEngine {
+/// The log of a process, as its engine, its disk thread and the writers of its groups share it.
+pub struct SimWal {
     context: StorageContext,
-    wal: Arc<Mutex<DataDirEngine>>,
-    /// Whether the disk thread has been started. The first `open` starts it.
-    has_thread: bool,
+    engine: Mutex<DataDirEngine>,
+    /// The groups that this process has opened.
+    opened: Mutex<Vec<Arc<SimGroup>>>,
     /// The fsync requests that are queued for the disk thread.
-    syncs: Arc<JobQueue<(SyncCallback, Writes)>>,
+    syncs: JobQueue<(SyncCallback, Writes)>,
     /// The writes since the last fsync request.
-    unsynced: Arc<Mutex<Writes>>,
-    /// Whether a failed write or fsync has been reported to the node.
-    has_failed: Arc<AtomicBool>,
+    unsynced: Mutex<Writes>,
+    /// Whether a failed write or fsync has been reported to the process.
+    has_failed: AtomicBool,
 }
 
-impl SimLogEngine {
-    /// Creates an engine, which opens the data directory when the first group is opened.
-    pub fn new(context: StorageContext) -> Self {
-        let options = WalOptions { segment_bytes: context.segment_bytes, ..WalOptions::default() };
+impl SimWal {
+    /// Creates a log, which opens the data directory when the first group is opened.
+    pub fn new(context: StorageContext, options: WalOptions) -> Arc<Self> {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let env = process_env(&context.executor, context.pid, log.clone());
-        let wal =
-            DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA_DIR), options, log);
-        // Segment files are preallocated on a worker thread of `env`.
-        let wal = wal.preallocate_on(env);
-        let wal = Arc::new(Mutex::new(wal));
-        let (syncs, unsynced, has_failed) = Default::default();
-        Self { context, wal, has_thread: false, syncs, unsynced, has_failed }
+        let disk = Arc::new(context.disk.clone());
+        let engine = DataDirEngine::new(disk, Path::new(DATA_DIR), options, log);
+        Arc::new(Self {
+            context,
+            // Segment files are preallocated on a worker thread of `env`.
+            engine: Mutex::new(engine.preallocate_on(env)),
+            opened: Mutex::default(),
+            syncs: JobQueue::default(),
+            unsynced: Mutex::default(),
+            has_failed: AtomicBool::new(false),
+        })
     }
 
     /// Returns the data directory.
     pub fn dir(&self) -> DataDir {
-        self.wal.lock().dir()
+        self.engine.lock().dir()
     }
 
-    fn open_and_read(&self, group: &GroupId) -> Result<(OpenedLog, DiskLog), StorageError> {
-        let opened = self.wal.lock().open(group)?;
-        let (first, last) = (opened.recovered.first, opened.recovered.last);
-        let log = DiskLog::new(first, read_all(&*opened.reader, first, last)?);
+    /// Returns the size of the log.
+    pub fn usage(&self) -> LogUsage {
+        self.engine.lock().usage()
+    }
+
+    /// Calls `record` with the tracker of each opened group, unless the process has ended.
+    fn track_all(&self, record: impl Fn(&mut DurabilityTracker)) {
+        if self.context.executor.is_alive(self.context.pid) {
+            for group in &*self.opened.lock() {
+                record(&mut group.members[self.context.pid.node].durability.lock());
+            }
+        }
+    }
+
+    /// Records that the log returns `error` to the process, which must not use the log again.
+    fn on_fatal_error(&self, error: &StorageError) {
+        self.track_all(|durability| {
+            durability.on_log_failed();
+            durability.on_result_returned_to_node(&Err(error.clone()));
+            self.has_failed.store(true, Ordering::Relaxed);
+        });
+    }
+
+    /// Runs the disk thread. One fsync completes all requests that were waiting for it.
+    async fn run_syncs(self: Arc<Self>) {
+        let context = &self.context;
+        for sync_count in 1.. {
+            let callbacks = self.syncs.take_all().await;
+            let writes = Writes {
+                log: callbacks.iter().any(|(_, writes)| writes.log),
+                meta: callbacks.iter().any(|(_, writes)| writes.meta),
+            };
+            let latency = writes.latency(*context.latency.lock());
+            context.simulate_latency(BEFORE_LOG_SYNC, sync_count, latency).await;
+            let (result, op_number) =
+                run_to_completion(&context.disk, |done| self.engine.lock().sync(done));
+            if !context.executor.is_alive(context.pid) {
+                return;
+            }
+            self.track_all(|durability| durability.on_log_synced(op_number, &result));
+            context.simulate_latency(AFTER_LOG_SYNC, sync_count, latency).await;
+            self.track_all(|durability| durability.on_result_returned_to_node(&result));
+            for (done, _) in callbacks {
+                done.finish(result.clone());
+            }
+            self.has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
+        }
+    }
+
+    /// Opens the log of `group`, and returns it with its entries.
+    fn open_and_read(&self, group: &SimGroup) -> Result<(OpenedLog, DiskLog), StorageError> {
+        let opened = self.engine.lock().open(&group.id)?;
+        let Recovered { first, last, terms, .. } = &opened.recovered;
+        if !self.context.armed_faults.lock().has_latent_corruption {
+            let log = DiskLog::new(*first, read_all(&*opened.reader, *first, *last)?);
+            return Ok((opened, log));
+        }
+        // Reading would reveal the corruption, which the member must find by itself.
+        let durability = group.members[self.context.pid.node].durability.lock();
+        let written = (first.0..=last.0).map(LogIndex).map(|index| {
+            let term = terms.iter().rfind(|(start, _)| *start <= index).map(|(_, term)| *term);
+            let id = LogId::new(index, term.unwrap_or_default());
+            durability.written_entry(id).unwrap_or(Fingerprint { id, hash: 0 })
+        });
+        let log = DiskLog::new(*first, written.collect());
         Ok((opened, log))
-    }
-
-    fn start_thread(&self) {
-        let (wal, syncs, has_failed) =
-            (self.wal.clone(), self.syncs.clone(), self.has_failed.clone());
-        let task = Box::pin(run_syncs(self.context.clone(), wal, syncs, has_failed));
-        self.context.executor.spawn(Some(self.context.pid), "log disk", task);
     }
 }
 
-/// Runs the disk thread. One fsync completes all requests that were waiting for it.
-async fn run_syncs(
-    context: StorageContext,
-    wal: Arc<Mutex<DataDirEngine>>,
-    jobs: Arc<JobQueue<(SyncCallback, Writes)>>,
-    has_failed: Arc<AtomicBool>,
-) {
-    let mut sync_count = 0;
-    loop {
-        let callbacks = jobs.take_all().await;
-        sync_count += 1;
-        let writes = Writes {
-            log: callbacks.iter().any(|(_, writes)| writes.log),
-            meta: callbacks.iter().any(|(_, writes)| writes.meta),
-        };
-        let latency = writes.latency(*context.latency.lock());
-        context.simulate_latency(BEFORE_LOG_SYNC, sync_count, latency).await;
-        let (result, op_number) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
-        if !context.executor.is_alive(context.pid) {
-            return;
-        }
-        context.durability.lock().on_log_synced(op_number, &result);
-        context.simulate_latency(AFTER_LOG_SYNC, sync_count, latency).await;
-        context.durability.lock().on_result_returned_to_node(&result);
-        for (done, _) in callbacks {
-            done.finish(result.clone());
-        }
-        has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
-    }
+/// The log engine of a process.
+pub struct SimLogEngine {
+    /// The log.
+    pub wal: Arc<SimWal>,
+    /// All groups of the run.
+    pub groups: Vec<Arc<SimGroup>>,
 }
 
 /// Runs a storage operation by calling `start` with a completion token. The real storage always
@@ -239,72 +249,76 @@ fn run_to_completion(
 }
 
 impl LogEngine for SimLogEngine {
-    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
+    fn open(&mut self, id: &GroupId) -> Result<OpenedLog, StorageError> {
+        let (wal, context) = (&self.wal, &self.wal.context);
+        let group = self.groups.iter().find(|group| group.id == *id).expect("a simulated group");
+        let is_stored = || Some(wal.engine.lock().groups().ok()?.contains(id));
+        group.on_log_opening(context.pid.node, is_stored);
         // The log verifies old entries only when they are read, and repairs them when the group is
         // opened again. The checks need all entries, so do both now.
-        let (mut opened, recovered_log) = match self.open_and_read(group) {
-            Err(StorageError::Corrupt { .. }) => self.open_and_read(group)?,
+        let (mut opened, recovered_log) = match wal.open_and_read(group) {
+            Err(StorageError::Corrupt { .. }) => wal.open_and_read(group)?,
             result => result?,
         };
-        if !std::mem::replace(&mut self.has_thread, true) {
-            self.start_thread();
+        let mut groups = wal.opened.lock();
+        if groups.is_empty() {
+            let task = Box::pin(Arc::clone(wal).run_syncs());
+            context.executor.spawn(Some(context.pid), "log disk", task);
         }
+        groups.retain(|other| other.number != group.number);
+        groups.push(Arc::clone(group));
+        drop(groups);
+
         let meta = opened.storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
-        let (context, recovered) = (&self.context, &opened.recovered);
-        let (op, mut durability) = (context.disk.last_op_number(), context.durability.lock());
+        let (recovered, op) = (&opened.recovered, context.disk.last_op_number());
+        let mut durability = group.members[context.pid.node].durability.lock();
         match &recovered.data_loss {
             Some(loss) => durability.on_log_opened_with_loss(&recovered_log, loss, op),
             None => durability.on_log_opened(&recovered_log, op),
         }
         durability.on_meta_loaded(meta.as_ref(), recovered.data_loss.is_some(), op);
+        durability.snapshot_dir = wal.dir().snapshot_dir(id).unwrap_or_default();
         drop(durability);
+
         // If the log is empty, its last term is known only if it was never compacted.
         let last_term = recovered.terms.last().map(|&(_, term)| term);
         let last_term =
             last_term.or_else(|| (recovered.first == LogIndex(1)).then_some(Term::ZERO));
-        opened.storage = Box::new(SimLog {
-            inner: opened.storage,
-            context: self.context.clone(),
-            last_term,
-            unsynced: Arc::clone(&self.unsynced),
-            has_failed: Arc::clone(&self.has_failed),
-        });
+        let (wal, group) = (Arc::clone(wal), Arc::clone(group));
+        opened.storage = Box::new(SimLog { inner: opened.storage, wal, group, last_term });
         Ok(opened)
     }
 
+    fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        self.wal.engine.lock().remove(group)
+    }
+
     fn sync(&mut self, done: SyncCallback) {
-        self.syncs.push((done, std::mem::take(&mut *self.unsynced.lock())));
+        self.wal.syncs.push((done, std::mem::take(&mut *self.wal.unsynced.lock())));
     }
 
     fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
-        let result = self.wal.lock().maintain();
-        if let Err(error) = &result {
-            self.context.on_fatal_error(error, &self.has_failed);
-        }
-        result
+        let result = self.wal.engine.lock().maintain();
+        result.inspect_err(|error| self.wal.on_fatal_error(error))
     }
 
     fn usage(&self) -> LogUsage {
-        self.wal.lock().usage()
+        self.wal.usage()
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
-        let result = self.wal.lock().flush();
-        if self.context.executor.is_alive(self.context.pid) {
-            self.context
-                .durability
-                .lock()
-                .on_log_flushed(self.context.disk.last_op_number(), &result);
-        }
+        let result = self.wal.engine.lock().flush();
+        let op = self.wal.context.disk.last_op_number();
+        self.wal.track_all(|durability| durability.on_log_flushed(op, &result));
         result
     }
 
     fn check_files(&mut self) -> Result<(), StorageError> {
-        self.wal.lock().check_files()
+        self.wal.engine.lock().check_files()
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
-        self.wal.lock().close()
+        self.wal.engine.lock().close()
     }
 }
 
@@ -327,33 +341,39 @@ fn read_all(
 
 struct SimLog {
     inner: Box<dyn LogStorage>,
-    context: StorageContext,
+    wal: Arc<SimWal>,
+    group: Arc<SimGroup>,
     /// The term of the last entry, if known.
     last_term: Option<Term>,
-    unsynced: Arc<Mutex<Writes>>,
-    has_failed: Arc<AtomicBool>,
 }
 
 impl SimLog {
+    fn node(&self) -> usize {
+        self.wal.context.pid.node
+    }
+
+    fn durability(&self) -> MutexGuard<'_, DurabilityTracker> {
+        self.group.members[self.node()].durability.lock()
+    }
     /// Records the `result` of a change to the entries, and returns it. A failed write may be
     /// partially on disk, but never counts as durable.
     fn record_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
-        self.unsynced.lock().log = true;
+        self.wal.unsynced.lock().log = true;
         match &result {
             Ok(()) => {}
             Err(StorageError::Full { appended, .. }) => {
-                if self.context.executor.is_alive(self.context.pid) {
-                    self.context.durability.lock().on_disk_full(*appended);
+                if self.wal.context.executor.is_alive(self.wal.context.pid) {
+                    self.durability().on_disk_full(*appended);
                 }
             }
-            Err(error) => self.context.on_fatal_error(error, &self.has_failed),
+            Err(error) => self.wal.on_fatal_error(error),
         }
         result
     }
 
     fn check_not_failed(&self) {
-        if self.has_failed.load(Ordering::Relaxed) {
-            self.context.executor.fail("fail_stop: the log was used after a failure");
+        if self.wal.has_failed.load(Ordering::Relaxed) {
+            self.group.fail("fail_stop: the log was used after a failure");
         }
     }
 }
@@ -366,16 +386,16 @@ impl RaftMetaStorage for SimLog {
     fn save_meta(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
         self.check_not_failed();
         let meta = RaftMeta::decode(bytes)?;
-        self.context.observer.observe(&Observation::SavesMeta { node: self.context.pid.node });
-        self.unsynced.lock().meta = true;
+        self.group.observe(&Observation::SavesMeta { node: self.node() });
+        self.wal.unsynced.lock().meta = true;
         let result = self.inner.save_meta(bytes);
         match &result {
             Err(error) if error.is_full() => return result,
-            Err(error) => self.context.on_fatal_error(error, &self.has_failed),
+            Err(error) => self.wal.on_fatal_error(error),
             Ok(()) => {}
         }
         // A write that has failed, or was interrupted by a crash, may be on the disk too.
-        self.context.durability.lock().on_meta_written(&meta);
+        self.durability().on_meta_written(&meta);
         result
     }
 }
@@ -383,9 +403,9 @@ impl RaftMetaStorage for SimLog {
 impl LogStorage for SimLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         self.check_not_failed();
-        let (node, prev_term) = (self.context.pid.node, self.last_term);
-        self.context.observer.observe(&Observation::Appends { node, prev_term, entries });
-        self.context.durability.lock().on_log_appended(entries);
+        let (node, prev_term) = (self.node(), self.last_term);
+        self.group.observe(&Observation::Appends { node, prev_term, entries });
+        self.durability().on_log_appended(entries);
         let result = self.inner.append(entries);
         let appended_entries = if let Err(StorageError::Full { appended, .. }) = &result {
             &entries[..*appended]
@@ -397,27 +417,27 @@ impl LogStorage for SimLog {
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        let node = self.context.pid.node;
-        self.context.observer.observe(&Observation::Compacts { node, first_kept });
-        self.context.durability.lock().on_log_compacted(first_kept);
+        let node = self.node();
+        self.group.observe(&Observation::Compacts { node, first_kept });
+        self.durability().on_log_compacted(first_kept);
         let result = self.inner.truncate_prefix(first_kept);
         self.record_result(result)
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
-        let node = self.context.pid.node;
-        self.context.observer.observe(&Observation::Truncates { node, last_kept });
+        let node = self.node();
+        self.group.observe(&Observation::Truncates { node, last_kept });
         self.last_term = None;
-        self.context.durability.lock().on_log_truncated(last_kept);
+        self.durability().on_log_truncated(last_kept);
         let result = self.inner.truncate_suffix(last_kept);
         self.record_result(result)
     }
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
-        let node = self.context.pid.node;
-        self.context.observer.observe(&Observation::Resets { node, next });
+        let node = self.node();
+        self.group.observe(&Observation::Resets { node, next });
         self.last_term = None;
-        self.context.durability.lock().on_log_reset(next);
+        self.durability().on_log_reset(next);
         let result = self.inner.reset(next);
         self.record_result(result)
     }

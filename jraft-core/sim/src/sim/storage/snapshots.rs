@@ -2,54 +2,49 @@
 //! the invariant checks.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
+use jraft_core::Position;
 use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_core::storage::StorageError;
-use jraft_core::{GroupId, Position};
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
-use super::database::{Contents, SimDatabase};
-use super::log::{DATA_DIR, StorageContext};
+use super::database::Contents;
+use super::log::StorageContext;
 use crate::checks::Observation;
 use crate::checks::record::DurabilityTracker;
-use crate::sim::workload::machine::MachineState;
+use crate::sim::group::{Member, SimGroup};
+use crate::sim::workload::state::MachineState;
 
 /// The file of a checkpoint that holds the position of the database.
 const CHECKPOINT_FILE: &str = "jraft.checkpoint";
-
-/// Returns the snapshot directory.
-pub fn snapshot_dir() -> PathBuf {
-    Path::new(DATA_DIR).join("snapshot")
-}
 
 /// The snapshot storage of a simulated process.
 pub struct SimSnapshots {
     inner: FileSnapshotStorage,
     context: StorageContext,
-    database: SimDatabase<MachineState>,
+    group: Arc<SimGroup>,
 }
 
 impl SimSnapshots {
     /// Creates the storage of `group`.
-    pub fn new(
-        context: StorageContext,
-        database: SimDatabase<MachineState>,
-        dir: &DataDir,
-        group: &GroupId,
-    ) -> Self {
+    pub fn new(context: StorageContext, group: &Arc<SimGroup>, dir: &DataDir) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        Self { inner: dir.snapshots(group, log), context, database }
+        Self { inner: dir.snapshots(&group.id, log), context, group: Arc::clone(group) }
+    }
+
+    fn member(&self) -> &Member {
+        &self.group.members[self.context.pid.node]
     }
 
     fn observe_kind(&self, table: &SnapshotTable) {
         let (node, last) = (self.context.pid.node, table.last.id.index);
         let is_checkpoint = table.is_checkpoint();
-        self.context.observer.observe(&Observation::HasSnapshot { node, last, is_checkpoint });
+        self.group.observe(&Observation::HasSnapshot { node, last, is_checkpoint });
     }
 
     /// Returns the state that a checkpoint refers to, which must be durable in the database
@@ -57,9 +52,10 @@ impl SimSnapshots {
     fn state_of_checkpoint(&self, files: &dyn SnapshotFiles) -> io::Result<MachineState> {
         let recorded = Position::from_bytes(&read_file(files, CHECKPOINT_FILE)?)
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let (node, Contents { position, state }) = (self.context.pid.node, self.database.durable());
+        let (node, Contents { position, state }) =
+            (self.context.pid.node, self.member().database.durable());
         if position != recorded {
-            self.context.executor.fail(format!(
+            self.group.fail(format!(
                 "durable_checkpoint: node {node} has a checkpoint of {recorded}, but its database \
                  has persisted {position}"
             ));
@@ -81,7 +77,7 @@ impl SimSnapshots {
         match state {
             Ok(machine_state) => {
                 let state_hash = machine_state.hash();
-                self.context.observer.observe(&Observation::Publishes {
+                self.group.observe(&Observation::Publishes {
                     node,
                     last,
                     state_hash,
@@ -93,7 +89,7 @@ impl SimSnapshots {
             Err(error) => {
                 let message =
                     format!("snapshot_content: node {node} has an unreadable snapshot: {error}");
-                self.context.executor.fail(message);
+                self.group.fail(message);
             }
         }
     }
@@ -140,17 +136,18 @@ impl SnapshotStorage for SimSnapshots {
         let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
         opened.newest.iter().for_each(|newest| self.observe_kind(newest.table()));
         let last_disk_op = self.context.disk.last_op_number();
-        self.context.durability.lock().on_snapshot_opened(last.unwrap_or_default(), last_disk_op);
+        self.member().durability.lock().on_snapshot_opened(last.unwrap_or_default(), last_disk_op);
         Ok(opened)
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let (inner, durability) = (self.inner.create()?, Arc::clone(&self.context.durability));
+        let (inner, durability) = (self.inner.create()?, Arc::clone(&self.member().durability));
         Ok(Box::new(SimDraft { inner, durability }))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let (inner, durability) = (self.inner.resume(files)?, Arc::clone(&self.context.durability));
+        let (inner, durability) =
+            (self.inner.resume(files)?, Arc::clone(&self.member().durability));
         Ok(Box::new(SimDraft { inner, durability }))
     }
 
@@ -163,7 +160,7 @@ impl SnapshotStorage for SimSnapshots {
         if self.context.executor.is_alive(self.context.pid) {
             self.check_published(&*files, is_from_leader);
             let last_disk_op = self.context.disk.last_op_number();
-            self.context.durability.lock().on_snapshot_published(last_disk_op);
+            self.member().durability.lock().on_snapshot_published(last_disk_op);
         }
         Ok(files)
     }

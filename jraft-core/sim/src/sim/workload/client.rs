@@ -1,5 +1,5 @@
 //! Simulated clients. Each sends one operation at a time to the presumed leader, and records the
-//! outcome in the [`History`].
+//! outcome in the history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +10,11 @@ use jraft_core::task::{Outcome, Task};
 use tokio::sync::oneshot;
 
 use super::command::{Call, Command, Output};
-use super::history::History;
-use super::machine::MachineState;
+use super::state::MachineState;
 use crate::checks::linear::Completion;
 use crate::sim::executor::ProcessId;
-use crate::sim::observer::Observer;
-use crate::sim::plan::Workload;
+use crate::sim::group::SimGroup;
+use crate::sim::plan::{Callback, Workload};
 use crate::sim::rng::SimRng;
 
 /// The think time is a client's pause between operations, and is drawn from a range. After the
@@ -25,63 +24,53 @@ use crate::sim::rng::SimRng;
 const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.
-pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
+pub fn start(group: &Arc<SimGroup>, load: Workload) {
     // If the application under test has its own clients (`app/sessions.rs`), start only one client
     // here. That client only reads.
-    let clients = if app_has_own_clients(observer) { 1 } else { load.clients };
-    history.add_running_clients(clients);
+    let clients = if app_has_own_clients(group) { 1 } else { load.clients };
+    group.history.add_running_clients(clients);
     for number in 0..clients {
         let client = Client {
-            observer: Arc::clone(observer),
-            history: Arc::clone(history),
+            group: Arc::clone(group),
             load,
             client_id: number as u32,
-            rng: SimRng::new(observer.executor.seed, &format!("client {number}")),
-            command_rng: SimRng::new(
-                observer.executor.seed,
-                &format!("commands of client {number}"),
-            ),
+            rng: SimRng::new(group.seed, &format!("client {number}")),
+            command_rng: SimRng::new(group.seed, &format!("commands of client {number}")),
             target: 0,
             last_read: None,
             last_call_failed: false,
             write_count: 0,
         };
-        observer.executor.spawn(/* pid */ None, "client", Box::pin(client.run()));
+        group.executor.spawn(/* pid */ None, "client", Box::pin(client.run()));
     }
 }
 
 /// Returns whether the application under test has its own clients.
-fn app_has_own_clients(observer: &Observer) -> bool {
-    observer
+fn app_has_own_clients(group: &SimGroup) -> bool {
+    group
         .app_checker
         .get()
         .is_some_and(|app_checker| app_checker.spec().command_generator.is_none())
 }
 
 /// Proposes an operation to node `to` without waiting for the outcome, and returns the operation's
-/// number in the history.
-pub fn submit(
-    observer: &Arc<Observer>,
-    history: &Arc<History>,
-    to: usize,
-    call: Call,
-    padding: u64,
-) -> u64 {
+/// number in the group.history.
+pub fn submit(group: &Arc<SimGroup>, to: usize, call: Call, padding: u64) -> u64 {
     // Each operation gets a client number of its own, above those of the regular clients.
-    let client = 1000 + history.counts().started as u32;
-    let number = history.begin(client, /* key */ 0, call, observer.executor.now());
+    let client = 1000 + group.history.counts().started as u32;
+    let number = group.history.begin(client, /* key */ 0, call, group.executor.now());
     let command = Command { number, key: 0, call }.encode(padding);
-    let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));
+    let shared_group = Arc::clone(group);
     let on_outcome = move |outcome| {
-        shared_history.end(number, outcome_to_completion(&shared_observer, number, outcome))
+        shared_group.history.end(number, outcome_to_completion(&shared_group, number, outcome))
     };
-    let Some(node) = observer.node(to) else {
-        history.end(number, Completion::Failed);
+    let Some(node) = group.node(to) else {
+        group.history.end(number, Completion::Failed);
         return number;
     };
-    let pid = observer.executor.pid(to);
-    match node.apply(build_task(observer, history, pid, number, command, on_outcome)) {
-        Ok(()) => history.record_acceptance(number, pid),
+    let pid = group.executor.pid(to);
+    match node.apply(build_task(group, pid, number, command, on_outcome)) {
+        Ok(()) => group.history.record_acceptance(number, pid),
         Err(rejected_task) => rejected_task.run_callback(),
     }
     number
@@ -93,32 +82,35 @@ pub fn submit(
 /// A simulated crash drops the task, which can still run the callback. That call is ignored,
 /// because a real crashed process would report nothing.
 fn build_task(
-    observer: &Arc<Observer>,
-    history: &Arc<History>,
+    group: &Arc<SimGroup>,
     pid: Option<ProcessId>,
     number: u64,
     command: Bytes,
     on_outcome: impl FnOnce(Outcome) + Send + 'static,
 ) -> Task {
-    let (history, observer, executor) =
-        (Arc::clone(history), Arc::clone(observer), Arc::clone(&observer.executor));
+    let group = Arc::clone(group);
     Task::new(command).done(move |outcome| {
-        if pid.is_some_and(|pid| !executor.is_alive(pid)) {
+        pid.inspect(|pid| group.block_if_stalled(*pid, Callback::Completion));
+        if pid.is_some_and(|pid| !group.executor.is_alive(pid)) {
             return;
         }
-        if history.increment_callback_runs(number) > 1 {
-            executor.fail(format!("task_completion: the callback of operation {number} ran twice"));
+        if group.history.increment_callback_runs(number) > 1 {
+            group.fail(format!("task_completion: the callback of operation {number} ran twice"));
         }
-        history.count_outcome(&outcome);
+        group.history.count_outcome(&outcome);
         match &outcome {
             // If the client has timed out and recorded an unknown outcome, change it to a failure.
-            Outcome::Rejected(_) => history.record_late_rejection(number),
+            Outcome::Rejected(_) => group.history.record_late_rejection(number),
             // A state machine or storage error justifies any unknown outcome.
             Outcome::Unknown(status)
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {
-                if let Some(error) = history.unknown_outcome_violation(number, pid, &observer) {
-                    executor.fail(format!("task_completion: {error}: {status}"));
+                let facts = &group.checker.lock().facts;
+                let check = |pid: ProcessId| {
+                    group.history.unknown_outcome_violation(number, pid.node, facts)
+                };
+                if let Some(error) = pid.and_then(check) {
+                    group.fail(format!("task_completion: {error}: {status}"));
                 }
             }
             Outcome::Committed(_) => {}
@@ -129,15 +121,15 @@ fn build_task(
 
 /// Converts a task's outcome for the history, and checks that a reply belongs to operation
 /// `number`.
-fn outcome_to_completion(observer: &Observer, number: u64, outcome: Outcome) -> Completion<Output> {
+fn outcome_to_completion(group: &SimGroup, number: u64, outcome: Outcome) -> Completion<Output> {
     match outcome {
         Outcome::Committed(mut committed) => match committed.reply.take::<(u64, Output)>() {
             Some((reply_number, response)) if reply_number == number => {
-                Completion::Returned { at: observer.executor.now(), response }
+                Completion::Returned { at: group.executor.now(), response }
             }
             other => {
                 let reply_number = other.map(|(reply_number, _)| reply_number);
-                observer.executor.fail(format!(
+                group.fail(format!(
                     "at_most_once: operation {number} received the reply to operation \
                      {reply_number:?}"
                 ));
@@ -150,8 +142,7 @@ fn outcome_to_completion(observer: &Observer, number: u64, outcome: Outcome) -> 
 }
 
 pub(crate) struct Client {
-    pub(crate) observer: Arc<Observer>,
-    pub(crate) history: Arc<History>,
+    pub(crate) group: Arc<SimGroup>,
     /// The workload parameters.
     pub(crate) load: Workload,
     pub(crate) client_id: u32,
@@ -170,10 +161,10 @@ pub(crate) struct Client {
 
 impl Client {
     async fn run(mut self) {
-        while !self.history.are_clients_stopped() {
+        while !self.group.history.are_clients_stopped() {
             let think_time = self.think_time();
-            self.observer.executor.sleep(/* node */ None, think_time).await;
-            if self.history.are_clients_paused() {
+            self.group.executor.sleep(/* node */ None, think_time).await;
+            if self.group.history.are_clients_paused() {
                 continue;
             }
             let key = self.rng.below(self.load.keys);
@@ -182,20 +173,20 @@ impl Client {
         }
         // At the end, read every register and counter to expose lost writes (`durability`). Adding
         // 0 reads a counter.
-        if self.observer.app_checker.get().is_some() {
+        if self.group.app_checker.get().is_some() {
             self.retry_until_success(/* key */ 0, Call::AppRead).await;
         }
         for key in 0..self.load.keys {
             self.retry_until_success(key, Call::Read).await;
             self.retry_until_success(key, Call::Add(0)).await;
         }
-        self.history.client_finished();
+        self.group.history.client_finished();
     }
 
     /// Returns the think time before the next operation.
     fn think_time(&mut self) -> Duration {
         let (mut from, mut to) = self.load.think_time;
-        if self.history.are_clients_throttled() {
+        if self.group.history.are_clients_throttled() {
             (from, to) = (from.max(THROTTLED_THINK_MICROS.0), to.max(THROTTLED_THINK_MICROS.1));
         }
         Duration::from_micros(self.rng.within(from, to))
@@ -205,8 +196,8 @@ impl Client {
     /// state (`AppRead`) with a probability of 200 per mille, and otherwise one of its commands
     /// (`App`). If the application has its own clients, every call is a read.
     fn generate_call(&mut self) -> Call {
-        if self.observer.app_checker.get().is_some() {
-            let is_read = self.rng.chance(200) || app_has_own_clients(&self.observer);
+        if self.group.app_checker.get().is_some() {
+            let is_read = self.rng.chance(200) || app_has_own_clients(&self.group);
             return if is_read { Call::AppRead } else { Call::App };
         }
         match self.rng.below(10) {
@@ -231,33 +222,31 @@ impl Client {
             if self.perform(key, call).await {
                 return;
             }
-            self.observer.executor.sleep(None, Duration::from_millis(50)).await;
+            self.group.executor.sleep(None, Duration::from_millis(50)).await;
         }
-        self.observer
-            .executor
-            .fail(format!("progress: client {} received no reply", self.client_id));
+        self.group.fail(format!("progress: client {} received no reply", self.client_id));
     }
 
     /// Reads with ReadIndex, and returns whether the read succeeded. Half of the reads go to a
     /// random node, and the others to the presumed leader. After a failed call, the next read
     /// always goes to the presumed leader, since other nodes may be partitioned.
     async fn read(&mut self, key: u64, call: Call) -> bool {
-        let nodes = self.observer.checker.lock().facts.peers.len();
+        let nodes = self.group.checker.lock().facts.peers.len();
         // Probabilities are given in thousandths.
         let uses_any_node = !self.last_call_failed && self.rng.chance(500);
         let node = if uses_any_node { self.rng.index(nodes) } else { self.target };
-        let number = self.history.begin(self.client_id, key, call, self.observer.executor.now());
-        let machine_state = read_index(&self.observer, node, self.load.timeout_ms).await;
+        let number = self.group.history.begin(self.client_id, key, call, self.group.executor.now());
+        let machine_state = read_index(&self.group, node, self.load.timeout_ms).await;
         let response = machine_state.and_then(|machine_state| machine_state.read(key, call));
         self.last_call_failed = response.is_none();
         if let Some(Output::Value(value)) = response {
             self.last_read = value;
         }
-        let now = self.observer.executor.now();
+        let now = self.group.executor.now();
         // A failed read has no effect, so its outcome is never unknown.
         let completion = response
             .map_or(Completion::Failed, |response| Completion::Returned { at: now, response });
-        self.history.end(number, completion);
+        self.group.history.end(number, completion);
         if self.last_call_failed && node == self.target {
             self.switch_target();
         }
@@ -271,15 +260,15 @@ impl Client {
         if call == Call::AppRead || self.load.read_index && is_read {
             return self.read(key, call).await;
         }
-        let observer = Arc::clone(&self.observer);
-        // The observer has a request tracker only if the group forwards proposals.
-        if let Some(request_tracker) = &observer.request_tracker {
+        let group = Arc::clone(&self.group);
+        // The group has a request tracker only if it forwards proposals.
+        if let Some(request_tracker) = &group.request_tracker {
             return self.perform_forwarded(request_tracker, key, call).await;
         }
-        let executor = &observer.executor;
-        let number = self.history.begin(self.client_id, key, call, executor.now());
-        let Some(node) = self.observer.node(self.target) else {
-            self.history.end(number, Completion::Failed);
+        let executor = &group.executor;
+        let number = self.group.history.begin(self.client_id, key, call, executor.now());
+        let Some(node) = self.group.node(self.target) else {
+            self.group.history.end(number, Completion::Failed);
             self.switch_target();
             return false;
         };
@@ -288,16 +277,13 @@ impl Client {
         let command = Command { number, key, call }.encode(self.load.payload);
         // Sending fails if the client has timed out and dropped the receiver.
         let on_outcome = |outcome| drop(sender.send(outcome));
-        let pid = self.observer.executor.pid(self.target);
-        if node
-            .apply(build_task(&self.observer, &self.history, pid, number, command, on_outcome))
-            .is_err()
-        {
-            self.history.end(number, Completion::Failed);
+        let pid = self.group.executor.pid(self.target);
+        if node.apply(build_task(&self.group, pid, number, command, on_outcome)).is_err() {
+            self.group.history.end(number, Completion::Failed);
             self.switch_target();
             return false;
         }
-        self.history.record_acceptance(number, pid);
+        self.group.history.record_acceptance(number, pid);
         let deadline = executor.sleep(None, Duration::from_millis(self.load.timeout_ms));
         let outcome = tokio::select! {
             biased;
@@ -305,13 +291,13 @@ impl Client {
             () = deadline => None,
         };
         let completion = outcome.map_or(Completion::Unknown, |outcome| {
-            outcome_to_completion(&self.observer, number, outcome)
+            outcome_to_completion(&self.group, number, outcome)
         });
         if let Completion::Returned { response: Output::Value(value), .. } = completion {
             self.last_read = value;
         }
         let has_succeeded = matches!(completion, Completion::Returned { .. });
-        self.history.end(number, completion);
+        self.group.history.end(number, completion);
         if !has_succeeded {
             self.switch_target();
         }
@@ -321,14 +307,14 @@ impl Client {
     /// Switches to the leader known to the current target, or to a random node. In a group that
     /// forwards proposals, switches to the next member instead.
     fn switch_target(&mut self) {
-        let forwards_proposals = self.observer.request_tracker.is_some();
+        let forwards_proposals = self.group.request_tracker.is_some();
         if forwards_proposals {
             return self.switch_to_next_member();
         }
-        let nodes = self.observer.checker.lock().facts.peers.len();
-        let leader_hint = self.observer.node(self.target).and_then(|node| node.leader());
+        let nodes = self.group.checker.lock().facts.peers.len();
+        let leader_hint = self.group.node(self.target).and_then(|node| node.leader());
         let leader_hint =
-            leader_hint.and_then(|peer| self.observer.checker.lock().facts.node_index(&peer));
+            leader_hint.and_then(|peer| self.group.checker.lock().facts.node_index(&peer));
         // Follow the hint 90% of the time.
         let hinted_leader =
             leader_hint.filter(|&leader_hint| leader_hint != self.target && self.rng.chance(900));
@@ -338,18 +324,18 @@ impl Client {
 
 /// Returns the state machine's state on `node` after a successful ReadIndex. A state on disk is
 /// read through `read`, because it is incomplete during a snapshot load.
-async fn read_index(
-    observer: &Arc<Observer>,
-    node: usize,
-    timeout_ms: u64,
-) -> Option<MachineState> {
-    let (pid, handle) = (observer.executor.pid(node)?, observer.node(node)?);
-    let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));
-    let is_on_disk = observer.checker.lock().facts.is_on_disk;
-    let weak_observer = Arc::downgrade(observer);
-    let copy_state = move || weak_observer.upgrade()?.machine_state(pid);
+async fn read_index(group: &Arc<SimGroup>, node: usize, timeout_ms: u64) -> Option<MachineState> {
+    let (pid, handle) = (group.executor.pid(node)?, group.node(node)?);
+    let deadline = group.executor.sleep(None, Duration::from_millis(timeout_ms));
+    let is_on_disk = group.checker.lock().facts.is_on_disk;
+    let weak_group = Arc::downgrade(group);
+    let copy_state = move || {
+        let group = weak_group.upgrade()?;
+        group.block_if_stalled(pid, Callback::Read);
+        group.machine_state(pid)
+    };
     let read = async {
-        match observer.forwarder(node) {
+        match group.forwarder(node) {
             _ if !is_on_disk => handle.read_index().await.map(|_| copy_state()),
             Some((_, member)) => member.read(copy_state).await,
             None => handle.read(copy_state).await,

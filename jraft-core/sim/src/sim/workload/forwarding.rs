@@ -13,13 +13,12 @@ use tokio::sync::oneshot;
 
 use super::client::Client;
 use super::command::{Call, Command, Output};
-use super::history::History;
 use super::requests::{Attempt, RequestTracker};
 use crate::checks::linear::Completion;
 use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::app::checker::AppChecker;
 use crate::sim::executor::ProcessId;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 
 /// The maximum number of attempts per request.
 const MAX_ATTEMPTS: u32 = 6;
@@ -47,7 +46,7 @@ impl Client {
         key: u64,
         call: Call,
     ) -> bool {
-        let number = self.history.begin(self.client_id, key, call, self.observer.executor.now());
+        let number = self.group.history.begin(self.client_id, key, call, self.group.executor.now());
         let command = self.encode_command(Command { number, key, call });
         // `chance` takes a probability per mille.
         let id = self.rng.chance(600).then(|| self.new_request_id());
@@ -55,20 +54,19 @@ impl Client {
         for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
             match self.attempt(requests, number, id, &command).await {
                 AttemptOutcome::Succeeded(response) => {
-                    completion =
-                        Completion::Returned { at: self.observer.executor.now(), response };
+                    completion = Completion::Returned { at: self.group.executor.now(), response };
                     break;
                 }
                 AttemptOutcome::Rejected => {}
                 AttemptOutcome::Unknown => completion = Completion::Unknown,
             }
             self.switch_to_next_member();
-            if self.history.are_clients_paused() {
+            if self.group.history.are_clients_paused() {
                 break;
             }
             self.wait_before_retry().await;
         }
-        self.history.end(number, completion);
+        self.group.history.end(number, completion);
         let Completion::Returned { response, .. } = completion else { return false };
         if let Output::Value(value) = response {
             self.last_read = value;
@@ -86,7 +84,7 @@ impl Client {
     }
 
     fn encode_command(&mut self, command: Command) -> Bytes {
-        let spec = self.observer.app_checker.get().map(|checker| checker.spec_of(self.target));
+        let spec = self.group.app_checker.get().map(|checker| checker.spec_of(self.target));
         match spec.and_then(|spec| spec.command_generator.as_ref()) {
             Some(generate) => command.encode_with_app_command(&generate(&mut self.command_rng)),
             None => command.encode(self.load.payload),
@@ -101,12 +99,12 @@ impl Client {
         let mut others = (1..=member_count).map(|steps| (self.target + steps) % member_count);
         let next = (self.target + 1) % member_count;
         let knows_leader =
-            |node: usize| self.observer.node(node).and_then(|node| node.leader()).is_some();
+            |node: usize| self.group.node(node).and_then(|node| node.leader()).is_some();
         self.target = others.find(|&node| knows_leader(node)).unwrap_or(next);
     }
 
     fn member_count(&self) -> usize {
-        self.observer.checker.lock().facts.peers.len()
+        self.group.checker.lock().facts.peers.len()
     }
 
     /// Waits before a retry. Some waits are long enough for members to restart or load a snapshot.
@@ -114,8 +112,8 @@ impl Client {
     /// faults and throttles the clients.
     async fn wait_before_retry(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
-        let millis = if self.history.are_clients_throttled() { 10 } else { millis };
-        self.observer.executor.sleep(/* node */ None, Duration::from_millis(millis)).await;
+        let millis = if self.group.history.are_clients_throttled() { 10 } else { millis };
+        self.group.executor.sleep(/* node */ None, Duration::from_millis(millis)).await;
     }
 
     /// Generates a request ID, either through a member's API or on the client. Some of the client's
@@ -123,7 +121,7 @@ impl Client {
     /// was created.
     fn new_request_id(&mut self) -> RequestId {
         let member_id =
-            self.observer.forwarder(self.target).map(|(_, member)| member.new_request_id());
+            self.group.forwarder(self.target).map(|(_, member)| member.new_request_id());
         if let Some(id) = member_id.filter(|_| self.rng.chance(300)) {
             return id;
         }
@@ -131,7 +129,7 @@ impl Client {
         // The group time can be far from the correct time, so the client takes the time for its ID
         // from a member.
         let correct_time =
-            (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000;
+            (START_WALL_NANOS.cast_unsigned() + self.group.executor.now()) / 1_000_000;
         let wall_time = member_id.map_or(correct_time, |id| id.created_at().0) - age;
         let random_bits = u128::from(self.rng.below(u64::MAX));
         // UUIDv7: 48 bits of time, the version, random bits, the variant, random bits.
@@ -148,20 +146,20 @@ impl Client {
         id: Option<RequestId>,
         command: &Bytes,
     ) -> AttemptOutcome {
-        let executor = Arc::clone(&self.observer.executor);
-        let Some((pid, member)) = self.observer.forwarder(self.target) else {
+        let executor = Arc::clone(&self.group.executor);
+        let Some((pid, member)) = self.group.forwarder(self.target) else {
             return AttemptOutcome::Rejected;
         };
         let attempt = requests.begin(number, id, pid, executor.now());
         // If the command cannot be decoded, the leader or a state machine reports that.
-        let spec = self.observer.app_checker.get().map(AppChecker::spec);
+        let spec = self.group.app_checker.get().map(AppChecker::spec);
         let version = spec.and_then(|spec| (spec.required_version)(command).ok()).unwrap_or(1);
         let proposal = member.propose_requiring_version(id, command, version);
         let (sender, outcome) = oneshot::channel();
-        let (observer, history) = (Arc::clone(&self.observer), Arc::clone(&self.history));
+        let group = Arc::clone(&self.group);
         let task = async move {
             let result = proposal.with_index().await;
-            let checker = AttemptChecker { observer, history, attempt, pid, number, member };
+            let checker = AttemptChecker { group, attempt, pid, number, member };
             // The receiver is gone if the client has timed out.
             let _ = sender.send(checker.check(result).await);
         };
@@ -178,8 +176,7 @@ impl Client {
 
 /// Checks the result that a member returns for one attempt.
 pub(crate) struct AttemptChecker {
-    pub(crate) observer: Arc<Observer>,
-    pub(crate) history: Arc<History>,
+    pub(crate) group: Arc<SimGroup>,
     pub(crate) attempt: Attempt,
     pub(crate) pid: ProcessId,
     /// The number of the operation in `history`.
@@ -189,8 +186,8 @@ pub(crate) struct AttemptChecker {
 
 impl AttemptChecker {
     pub(crate) async fn check(self, result: Result<(Bytes, LogIndex), Error>) -> AttemptOutcome {
-        let executor = &self.observer.executor;
-        let Some(requests) = &self.observer.request_tracker else { return AttemptOutcome::Unknown };
+        let executor = &self.group.executor;
+        let Some(requests) = &self.group.request_tracker else { return AttemptOutcome::Unknown };
         let (verdict, outcome) = match result {
             Ok((reply, index)) => match Output::decode(&reply) {
                 Some((reply_number, output)) if reply_number == self.number => (
@@ -212,7 +209,7 @@ impl AttemptChecker {
                 if all_rejected == Ok(true) {
                     // Every attempt was rejected. If the client has already timed out, the history
                     // lists the operation's outcome as unknown, so change it to failed.
-                    self.history.record_late_rejection(self.number);
+                    self.group.history.record_late_rejection(self.number);
                 }
                 (all_rejected.map(drop), AttemptOutcome::Rejected)
             }
@@ -237,7 +234,7 @@ impl AttemptChecker {
         };
         requests.end_attempt(self.attempt);
         if let Err(error) = verdict {
-            executor.fail(format!("{error} (node {})", self.pid.node));
+            self.group.fail(format!("{error} (node {})", self.pid.node));
         }
         outcome
     }
@@ -246,7 +243,7 @@ impl AttemptChecker {
     /// nanoseconds. There is no minimum if the member's clock has jumped, since a jump can expire
     /// its timeout early.
     fn min_wait_nanos(&self) -> u64 {
-        let checker = self.observer.checker.lock();
+        let checker = self.group.checker.lock();
         let has_jumped = checker.facts.nodes[self.pid.node].clock_jumped_at.is_some();
         let millis = checker.facts.options.request_timeout_ms;
         if has_jumped { 0 } else { millis * 1_000_000 * MIN_TIMEOUT_PERCENT / 100 }

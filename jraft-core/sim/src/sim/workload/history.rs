@@ -9,13 +9,13 @@ use tokio::sync::Notify;
 
 use super::command::{Call, Output};
 use super::requests::RequestTracker;
+use crate::checks::facts::Facts;
 use crate::checks::linear::{
     Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict,
     check_counter, check_registers,
 };
 use crate::sim::app::order::{LoggedOperation, check_order};
 use crate::sim::executor::ProcessId;
-use crate::sim::observer::Observer;
 
 /// One operation.
 #[derive(Clone, Debug)]
@@ -42,6 +42,15 @@ pub struct OperationCounts {
     pub failed: u64,
     /// Operations that may have had an effect, including unfinished ones.
     pub unknown: u64,
+}
+
+impl std::ops::AddAssign for OperationCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.started += other.started;
+        self.succeeded += other.succeeded;
+        self.failed += other.failed;
+        self.unknown += other.unknown;
+    }
 }
 
 /// The state of one operation.
@@ -231,12 +240,11 @@ impl History {
     pub(crate) fn unknown_outcome_violation(
         &self,
         number: u64,
-        pid: Option<ProcessId>,
-        observer: &Observer,
+        node: usize,
+        facts: &Facts,
     ) -> Option<String> {
         let invoked = self.ops.lock()[number as usize].invoked;
-        let node = pid?.node;
-        let facts = &observer.checker.lock().facts;
+
         let since = facts.nodes[node].leader_since.filter(|&since| since < invoked)?;
         Some(format!(
             "node {node} reported operation {number} as unknown, but has been leader \

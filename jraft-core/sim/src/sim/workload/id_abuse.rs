@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use jraft_core::{Error, RaftError, Rejection, RequestId};
 
 use super::command::{Call, Command};
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
 
@@ -27,7 +27,7 @@ const BATCH_LEN: u64 = 20;
 const BATCHES_PER_FLOOD: u64 = 11;
 
 struct Abuser {
-    observer: Arc<Observer>,
+    group: Arc<SimGroup>,
     nodes: usize,
     rng: SimRng,
     next_number: u64,
@@ -36,15 +36,15 @@ struct Abuser {
 }
 
 /// Starts the client, which runs until the fault phase ends.
-pub(crate) fn start(observer: &Arc<Observer>, plan: &Plan) {
+pub(crate) fn start(group: &Arc<SimGroup>, plan: &Plan) {
     let mut abuser = Abuser {
-        observer: Arc::clone(observer),
+        group: Arc::clone(group),
         nodes: plan.nodes,
-        rng: SimRng::new(plan.seed, "request ID abuser"),
+        rng: SimRng::new(group.seed, "request ID abuser"),
         next_number: FIRST_NUMBER,
         applied: Vec::new(),
     };
-    let end = observer.executor.sleep(/* node */ None, Duration::from_millis(plan.fault_ms));
+    let end = group.executor.sleep(/* node */ None, Duration::from_millis(plan.fault_ms));
     let task = async move {
         tokio::select! {
             biased;
@@ -52,7 +52,7 @@ pub(crate) fn start(observer: &Arc<Observer>, plan: &Plan) {
             () = abuser.run() => {}
         }
     };
-    observer.executor.spawn(/* pid */ None, "client", Box::pin(task));
+    group.executor.spawn(/* pid */ None, "client", Box::pin(task));
 }
 
 impl Abuser {
@@ -73,18 +73,18 @@ impl Abuser {
     }
 
     fn sleep(&self, millis: u64) -> impl Future<Output = ()> + use<> {
-        self.observer.executor.sleep(/* node */ None, Duration::from_millis(millis))
+        self.group.executor.sleep(/* node */ None, Duration::from_millis(millis))
     }
 
     async fn send_batch(&mut self, lead_ms: u64) {
         self.sleep(10).await;
         let node = self.rng.index(self.nodes);
-        let Some((_, member)) = self.observer.forwarder(node) else { return };
+        let Some((_, member)) = self.group.forwarder(node) else { return };
         let time = member.new_request_id().created_at().0 + lead_ms;
         let numbers = self.next_number..self.next_number + BATCH_LEN;
         self.next_number = numbers.end;
         let requests: Vec<_> = numbers.map(|number| (request_id(time, number), number)).collect();
-        let send = |&(id, number)| propose(&self.observer, node, id, number);
+        let send = |&(id, number)| propose(&self.group, node, id, number);
         let results = join_all(requests.iter().map(send)).await;
         let is_applied = |(_, result): &(_, Option<Result<(), _>>)| matches!(result, Some(Ok(())));
         let first_applied = requests.into_iter().zip(results).find(is_applied);
@@ -102,7 +102,7 @@ impl Abuser {
         let is_reordered = self.rng.chance(700);
         // The rotated number is also above those of all other operations.
         let number = if is_reordered { number.rotate_left(8) } else { number };
-        let result = propose(&self.observer, node, id, number).await;
+        let result = propose(&self.group, node, id, number).await;
         let problem = match result {
             Some(Ok(())) if is_reordered => "succeeded with another command",
             Some(Err(Error::Rejected(Rejection::RequestIdReused { .. }))) if !is_reordered => {
@@ -110,9 +110,7 @@ impl Abuser {
             }
             _ => return,
         };
-        self.observer
-            .executor
-            .fail(format!("request_id_abuse: request {id} {problem} (node {node})"));
+        self.group.fail(format!("request_id_abuse: request {id} {problem} (node {node})"));
     }
 }
 
@@ -126,13 +124,13 @@ fn request_id(time_ms: u64, number: u64) -> RequestId {
 /// although it is too far ahead of the group time. Returns `None` if the node is down or does not
 /// respond.
 async fn propose(
-    observer: &Observer,
+    group: &SimGroup,
     node: usize,
     id: RequestId,
     number: u64,
 ) -> Option<Result<(), Error>> {
-    let (executor, requests) = (&observer.executor, observer.request_tracker.as_ref()?);
-    let (pid, member) = observer.forwarder(node)?;
+    let (executor, requests) = (&group.executor, group.request_tracker.as_ref()?);
+    let (pid, member) = group.forwarder(node)?;
     let command = Command { number, key: 0, call: Call::Read };
     // The tracker counts the IDs, to know whether the dedup table can be full.
     requests.end_attempt(requests.begin(number, Some(id), pid, executor.now()));
@@ -146,7 +144,7 @@ async fn propose(
         && status.is(RaftError::ESTALE)
         && lead_ms > MAX_EVICTED_LEAD_MS
     {
-        executor.fail(format!(
+        group.fail(format!(
             "request_id_abuse: an ID that is {lead_ms} ms ahead was evicted: {status}"
         ));
     }

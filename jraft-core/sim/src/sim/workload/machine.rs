@@ -1,206 +1,36 @@
-//! The state machine of simulated nodes: numbered registers and counters, and optionally the
-//! application under test.
+//! The state machine of simulated members, which optionally runs the application under test.
 
 mod on_disk;
 
-use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::LogEntry;
 use jraft_core::{
     ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, LogId, LogIndex,
     Position, StateMachine, SyncState,
 };
+use parking_lot::Mutex;
 
-use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
+use super::command::{COMMAND_BYTES, Call, Command, Output};
+use super::state::MachineState;
 use crate::checks::Observation;
 use crate::checks::record::Fingerprint;
-use crate::sim::app::checker::{
-    AppChecker, AppState, AppUnderTest, RequiredVersionFn, Step, hash_bytes,
-};
+use crate::sim::app::checker::{AppChecker, AppUnderTest, RequiredVersionFn, Step, hash_bytes};
 use crate::sim::app::sessions::ClientFn;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics::INJECTED_PANIC;
 use crate::sim::fault::armed::ArmedFaults;
-use crate::sim::observer::Observer;
-use crate::sim::observer::columns::LineKind;
-use crate::sim::rng::Digest;
+use crate::sim::group::SimGroup;
+use crate::sim::plan::Callback;
 use crate::sim::storage::database::Connection;
-
-/// The replicated state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MachineState {
-    registers: BTreeMap<u64, u64>,
-    counters: BTreeMap<u64, u64>,
-    /// A hash of all applied commands, in order.
-    pub commands_hash: u64,
-    /// A timer that is used only in groups that forward proposals.
-    pub alarm: Alarm,
-    /// The state of the application under test.
-    pub app_state: AppState,
-    /// The number of calls of `on_time`, if the state is on disk.
-    time_updates: u64,
-}
-
-/// A timer that runs on group time, the clock that the group replicates through its log.
-/// `Call::Add` sets the timer. It exists to exercise `ForwardingStateMachine::wake_at`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Alarm {
-    /// The deadline in milliseconds; 0 if the alarm is not set.
-    deadline: u64,
-    /// The number of times it has fired.
-    fire_count: u64,
-}
-
-/// The time from a `Call::Add` command until the alarm fires.
-const ALARM_DELAY: Duration = Duration::from_millis(250);
-
-impl Alarm {
-    /// Returns whether the alarm is pending.
-    pub const fn is_set(self) -> bool {
-        self.deadline > 0
-    }
-
-    const fn advance_time(&mut self, time: GroupTime) {
-        if self.is_set() && self.deadline <= time.0 {
-            (self.deadline, self.fire_count) = (0, self.fire_count + 1);
-        }
-    }
-
-    fn set(&mut self, time: GroupTime) {
-        if !self.is_set() {
-            self.deadline = (time + ALARM_DELAY).0;
-        }
-    }
-}
-
-impl MachineState {
-    /// Executes a read-only call. Returns `None` for other calls.
-    pub fn read(&self, key: u64, call: Call) -> Option<Output> {
-        match call {
-            Call::Read => Some(Output::Value(self.registers.get(&key).copied())),
-            Call::Add(0) => Some(Output::Total(self.counters.get(&key).copied().unwrap_or(0))),
-            Call::AppRead => Some(Output::AppliedIndex(self.app_state.last_index)),
-            _ => None,
-        }
-    }
-
-    fn execute(&mut self, command: &Command) -> Output {
-        match command.call {
-            Call::Write(value) => {
-                self.registers.insert(command.key, value);
-                Output::Written
-            }
-            Call::Read => Output::Value(self.registers.get(&command.key).copied()),
-            Call::CompareAndSet(expected, value) => {
-                let is_match = self.registers.get(&command.key).copied() == expected;
-                if is_match {
-                    self.registers.insert(command.key, value);
-                }
-                Output::Swapped(is_match)
-            }
-            Call::Add(count) => {
-                let counter = self.counters.entry(command.key).or_default();
-                *counter += count;
-                Output::Total(*counter)
-            }
-            Call::App | Call::AppRead => Output::AppliedIndex(self.app_state.last_index),
-        }
-    }
-}
-
-/// The names of the files in a snapshot. Those under `more/` exercise subdirectories.
-const REGISTERS: &str = "registers";
-const COUNTERS: &str = "more/counters";
-/// The file with the remaining fields.
-const SCALARS: &str = "more/history";
-/// The name of the file with filler bytes, which are derived from the state so that snapshots vary
-/// in size.
-const PADDING: &str = "ballast";
-
-impl MachineState {
-    /// Hashes the part of the state that only commands change. The application's state is excluded
-    /// because it also changes with time; `app/checker.rs` compares it separately.
-    pub fn hash(&self) -> u64 {
-        let mut digest = Digest(self.commands_hash);
-        for map in [&self.registers, &self.counters] {
-            digest.add(map.len() as u64);
-            map.iter().flat_map(|(key, value)| [key, value]).for_each(|word| digest.add(*word));
-        }
-        digest.0
-    }
-
-    fn padding(&self) -> Vec<u8> {
-        const LENGTHS: [usize; 4] = [0, 100, 900, 6_000];
-        let length = LENGTHS[self.commands_hash as usize % LENGTHS.len()];
-        self.commands_hash.to_le_bytes().into_iter().cycle().take(length).collect()
-    }
-
-    fn save(&self, files: &mut SnapshotWriter<'_>) -> io::Result<()> {
-        files.write(PADDING, &self.padding())?;
-        files.write(REGISTERS, &encode_map(&self.registers))?;
-        files.write(COUNTERS, &encode_map(&self.counters))?;
-        let Self { alarm, app_state, .. } = self;
-        let mut words = vec![self.commands_hash];
-        let optional = [
-            [alarm.deadline, alarm.fire_count],
-            [app_state.last_index, app_state.hash],
-            [self.time_updates, 0],
-        ];
-        let count = optional.iter().rposition(|pair| *pair != [0, 0]).map_or(0, |last| last + 1);
-        words.extend(optional[..count].as_flattened());
-        files.write(SCALARS, &encode_words(words))
-    }
-
-    /// Loads the state from a snapshot. `read` returns the contents of a snapshot file.
-    ///
-    /// # Errors
-    /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
-    pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
-        let bytes = read(SCALARS)?;
-        // `save` omits trailing fields that have their default values. The file then has too few
-        // words, and the missing fields default to zero.
-        let [commands_hash] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
-        let [_, deadline, fire_count] = decode_words(&bytes).unwrap_or_default();
-        let [_, _, _, last_index, app_hash] = decode_words(&bytes).unwrap_or_default();
-        let [_, _, _, _, _, time_updates] = decode_words(&bytes).unwrap_or_default();
-        let machine_state = Self {
-            registers: decode_map(&read(REGISTERS)?),
-            counters: decode_map(&read(COUNTERS)?),
-            commands_hash,
-            alarm: Alarm { deadline, fire_count },
-            app_state: AppState { last_index, hash: app_hash },
-            time_updates,
-        };
-        if read(PADDING)? == machine_state.padding() {
-            Ok(machine_state)
-        } else {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "the padding does not match the state"))
-        }
-    }
-}
-
-fn encode_map(map: &BTreeMap<u64, u64>) -> Vec<u8> {
-    encode_words(map.iter().flat_map(|(key, value)| [*key, *value]))
-}
-
-fn encode_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {
-    words.into_iter().flat_map(u64::to_le_bytes).collect()
-}
-
-fn decode_map(bytes: &[u8]) -> BTreeMap<u64, u64> {
-    let word = |bytes: &[u8]| bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
-    bytes.chunks(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect()
-}
+use crate::sim::timeline::columns::LineKind;
 
 /// The state machine of one process.
 pub struct SimStateMachine {
-    observer: Arc<Observer>,
+    group: Arc<SimGroup>,
     pid: ProcessId,
     machine_state: MachineState,
     /// This process's instance of the application under test.
@@ -213,24 +43,23 @@ pub struct SimStateMachine {
     has_sync_failed: Arc<AtomicBool>,
     /// The index of the last loaded snapshot.
     loaded_snapshot_index: Option<LogIndex>,
-    /// A copy of the state for readers and checks, updated after every batch.
-    published_state: Arc<parking_lot::Mutex<MachineState>>,
+    /// Shared with the closures of this state machine, and dropped with the last of them.
+    writer: Arc<()>,
     /// The faults scheduled for this node, which include failures of `on_apply`.
-    armed_faults: Arc<parking_lot::Mutex<ArmedFaults>>,
+    armed_faults: Arc<Mutex<ArmedFaults>>,
 }
 
 impl SimStateMachine {
     /// Creates an empty state machine.
     pub fn new(
-        observer: Arc<Observer>,
+        group: Arc<SimGroup>,
         pid: ProcessId,
-        (app, database): (Option<Box<dyn AppUnderTest>>, Option<Connection<MachineState>>),
-        published_state: Arc<parking_lot::Mutex<MachineState>>,
-        armed_faults: Arc<parking_lot::Mutex<ArmedFaults>>,
+        app: Option<Box<dyn AppUnderTest>>,
+        database: Option<Connection<MachineState>>,
+        armed_faults: Arc<Mutex<ArmedFaults>>,
     ) -> Self {
-        *published_state.lock() = MachineState::default();
         Self {
-            observer,
+            group,
             pid,
             machine_state: MachineState::default(),
             app,
@@ -238,7 +67,7 @@ impl SimStateMachine {
             unstored_time: None,
             has_sync_failed: Arc::default(),
             loaded_snapshot_index: None,
-            published_state,
+            writer: Arc::default(),
             armed_faults,
         }
     }
@@ -246,16 +75,33 @@ impl SimStateMachine {
     /// Returns the version of this process's application, and the function that determines which
     /// version a command requires.
     pub fn versions(&self) -> (u32, RequiredVersionFn) {
-        match self.observer.app_checker.get().map(|checker| checker.spec_of(self.pid.node)) {
+        match self.group.app_checker.get().map(|checker| checker.spec_of(self.pid.node)) {
             Some(spec) => (spec.version, spec.required_version),
             None => (1, |_| Ok(1)),
         }
     }
 
+    /// Shows the state to readers and checks.
+    fn publish(&self, state: &MachineState) {
+        if self.group.executor.is_alive(self.pid) {
+            self.group.members[self.pid.node].machine_state.lock().clone_from(state);
+        }
+    }
+
+    /// Returns a function that blocks while `callback` is stalled. It counts as a writer of the
+    /// state until it is called or dropped, so it suits the closures that outlive a callback.
+    fn stall_point(&self, callback: Callback) -> impl FnOnce() + Send + use<> {
+        let (group, pid, writer) = (Arc::clone(&self.group), self.pid, Arc::clone(&self.writer));
+        move || {
+            group.block_if_stalled(pid, callback);
+            drop(writer);
+        }
+    }
+
     /// Adds a line to the timeline.
     fn record_event(&self, kind: LineKind, text: impl FnOnce() -> String) {
-        self.observer.timeline.record_event(
-            self.observer.executor.now(),
+        self.group.timeline.record_event(
+            self.group.executor.now(),
             Some(self.pid.node),
             kind,
             text,
@@ -279,20 +125,19 @@ impl SimStateMachine {
     /// Passes `step`, a command or a time update, to the application under test. Returns its reply,
     /// or `None` if there is no application.
     fn step_app(&mut self, step: &Step) -> Result<Option<Bytes>, ApplyError> {
-        let (Some(app), Some(app_checker)) = (&mut self.app, self.observer.app_checker.get())
-        else {
+        let (Some(app), Some(app_checker)) = (&mut self.app, self.group.app_checker.get()) else {
             return Ok(None);
         };
         // A crashed process runs until its current poll returns. It must not advance the checker's
         // reference instance of the application, against which all other instances are compared.
-        if !self.observer.executor.is_alive(self.pid) {
+        if !self.group.executor.is_alive(self.pid) {
             return Err(ApplyError::new("the process is dead"));
         }
         let (app_reply, app_state) = app_checker.step(&mut **app, step).map_err(|error| {
             self.record_event(LineKind::Violation, || {
                 format!("violation {}", app_checker.describe(step))
             });
-            self.observer.executor.fail(format!("{error} ({})", self.describe()));
+            self.group.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
         if let Step::Command(context, command, _) = step {
@@ -317,7 +162,7 @@ impl SimStateMachine {
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
         let has_own_clients =
             |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
-        match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(has_own_clients)) {
+        match app_reply.filter(|_| self.group.app_checker.get().is_some_and(has_own_clients)) {
             Some(app_reply) => [output.encode(number), app_reply].concat().into(),
             None => output.encode(number),
         }
@@ -325,12 +170,12 @@ impl SimStateMachine {
 
     /// Records that a forwarded client request was applied.
     fn record_applied(&self, request: u64, id: LogId, output: Output) {
-        if let Some(requests) = &self.observer.request_tracker
-            && self.observer.executor.is_alive(self.pid)
+        if let Some(requests) = &self.group.request_tracker
+            && self.group.executor.is_alive(self.pid)
             && let Err(error) =
-                requests.record_apply(request, id, output, self.observer.executor.now())
+                requests.record_apply(request, id, output, self.group.executor.now())
         {
-            self.observer.executor.fail(format!("{error} (node {})", self.pid.node));
+            self.group.fail(format!("{error} (node {})", self.pid.node));
         }
     }
 
@@ -338,11 +183,11 @@ impl SimStateMachine {
     /// `request` is the number of the entry's command, if the time is delivered with one.
     fn advance_time(&mut self, at: LogId, time: GroupTime, request: Option<u64>) {
         self.machine_state.alarm.advance_time(time);
-        if self.observer.executor.is_alive(self.pid) {
-            let requests = self.observer.request_tracker.as_ref();
+        if self.group.executor.is_alive(self.pid) {
+            let requests = self.group.request_tracker.as_ref();
             let sent_at = requests.and_then(|requests| requests.sent_at(request?));
             let node = self.pid.node;
-            self.observer.observe(&Observation::TimeDelivered { node, at, time, sent_at });
+            self.group.observe(&Observation::TimeDelivered { node, at, time, sent_at });
         }
     }
 
@@ -362,11 +207,11 @@ impl SimStateMachine {
         let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
         self.machine_state.commands_hash =
             self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
-        if self.observer.executor.is_alive(self.pid) {
+        if self.group.executor.is_alive(self.pid) {
             let (node, state_hash) = (self.pid.node, self.machine_state.hash());
-            self.observer.observe(&Observation::Applies { node, fingerprint, state_hash });
+            self.group.observe(&Observation::Applies { node, fingerprint, state_hash });
         }
-        let forwards_proposals = self.observer.request_tracker.is_some();
+        let forwards_proposals = self.group.request_tracker.is_some();
         if !forwards_proposals {
             entry.reply((command.number, output));
             return Ok(());
@@ -388,6 +233,9 @@ impl SimStateMachine {
 
 impl StateMachine for SimStateMachine {
     fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        self.group.register_writer(self.pid, &self.writer);
+        self.publish(&self.machine_state);
+        self.group.block_if_stalled(self.pid, Callback::Open);
         self.open_database()
     }
 
@@ -418,31 +266,35 @@ impl StateMachine for SimStateMachine {
                 self.commit(entries.position());
             }
         }
+        self.group.block_if_stalled(self.pid, Callback::Apply);
         self.commit(position(entries));
         Ok(())
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         self.check_time_is_stored("on_snapshot_save");
-        let machine_state = self.machine_state.clone();
-        let Some(app) = &mut self.app else {
-            return Some(SaveSnapshot::new(move |files| Ok(machine_state.save(files)?)));
+        self.group.block_if_stalled(self.pid, Callback::Capture);
+        let (machine_state, stall) = (self.machine_state.clone(), self.stall_point(Callback::Save));
+        let app_snapshot = match &mut self.app {
+            Some(app) => Some(app.machine().on_snapshot_save()?),
+            None => None,
         };
-        let app_snapshot = app.machine().on_snapshot_save()?;
         Some(SaveSnapshot::new(move |files| {
+            stall();
             machine_state.save(files)?;
-            app_snapshot.run(files)
+            app_snapshot.map_or(Ok(()), |snapshot| snapshot.run(files))
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         if let Some(database) = &self.database {
             database.clear();
-            *self.published_state.lock() = MachineState::default();
+            self.publish(&MachineState::default());
         }
+        self.group.block_if_stalled(self.pid, Callback::Load);
         self.machine_state = MachineState::load(|name| snapshot.read(name))?;
         self.loaded_snapshot_index = Some(snapshot.last().index);
-        if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
+        if let Some((app, app_checker)) = self.app.as_mut().zip(self.group.app_checker.get()) {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
             let check_result = app_checker.check_snapshot(&mut **app, last);
@@ -453,15 +305,15 @@ impl StateMachine for SimStateMachine {
                 self.record_event(LineKind::Violation, || {
                     format!("violation after loading the snapshot at index {last}")
                 });
-                self.observer.executor.fail(format!("{error} ({})", self.describe()));
+                self.group.fail(format!("{error} ({})", self.describe()));
             }
         }
-        if self.observer.executor.is_alive(self.pid) {
+        if self.group.executor.is_alive(self.pid) {
             let (node, last, state_hash) =
                 (self.pid.node, snapshot.last(), self.machine_state.hash());
-            self.observer.observe(&Observation::LoadsSnapshot { node, last, state_hash });
-            if let Some(requests) = &self.observer.request_tracker {
-                requests.record_snapshot_load(node, self.observer.executor.now());
+            self.group.observe(&Observation::LoadsSnapshot { node, last, state_hash });
+            if let Some(requests) = &self.group.request_tracker {
+                requests.record_snapshot_load(node, self.group.executor.now());
             }
         }
         self.commit(snapshot.position());
@@ -472,7 +324,7 @@ impl StateMachine for SimStateMachine {
 impl ForwardingStateMachine for SimStateMachine {
     fn on_time(&mut self, context: &ApplyContext) {
         self.check_time_is_stored("on_time");
-        if let Some(requests) = &self.observer.request_tracker {
+        if let Some(requests) = &self.group.request_tracker {
             requests.record_group_time(context.time);
         }
         self.advance_time(context.id, context.time, /* request */ None);
@@ -482,7 +334,7 @@ impl ForwardingStateMachine for SimStateMachine {
             self.machine_state.time_updates += 1;
             self.unstored_time = Some(*context);
         } else {
-            self.published_state.lock().clone_from(&self.machine_state);
+            self.publish(&self.machine_state);
         }
     }
 
@@ -495,49 +347,5 @@ impl ForwardingStateMachine for SimStateMachine {
             return app.wake_at();
         }
         self.machine_state.alarm.is_set().then_some(GroupTime(self.machine_state.alarm.deadline))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn state_round_trips_through_snapshot_files() {
-        let mut files = BTreeMap::new();
-        let machine_state = MachineState {
-            registers: BTreeMap::from([(1, u64::MAX), (300, 0)]),
-            counters: BTreeMap::from([(2, 1 << 40)]),
-            commands_hash: 0x1234_5678_9abc_def3,
-            alarm: Alarm { deadline: 9, fire_count: 1 },
-            app_state: AppState { last_index: 5, hash: 6 },
-            time_updates: 7,
-        };
-        files.insert(REGISTERS, encode_map(&machine_state.registers));
-        files.insert(COUNTERS, encode_map(&machine_state.counters));
-        files.insert(SCALARS, encode_words([machine_state.commands_hash, 9, 1, 5, 6, 7]));
-        files.insert(PADDING, machine_state.padding());
-        let load =
-            |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));
-        assert_eq!(load(&files).unwrap(), machine_state);
-        assert_ne!(
-            MachineState { commands_hash: 0, ..machine_state.clone() }.hash(),
-            machine_state.hash()
-        );
-        files.insert(PADDING, b"short".to_vec());
-        assert!(load(&files).is_err());
-    }
-
-    #[test]
-    fn compare_and_set_requires_expected_value() {
-        let mut machine_state = MachineState::default();
-        let mut execute = |call| machine_state.execute(&Command { number: 0, key: 1, call });
-        assert_eq!(execute(Call::CompareAndSet(Some(1), 2)), Output::Swapped(false));
-        assert_eq!(execute(Call::CompareAndSet(None, 2)), Output::Swapped(true));
-        assert_eq!(execute(Call::Read), Output::Value(Some(2)));
-        assert_eq!(
-            (execute(Call::Add(2)), execute(Call::Add(3))),
-            (Output::Total(2), Output::Total(5))
-        );
     }
 }

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use super::command::{Call, Command};
 use super::forwarding::AttemptChecker;
-use super::history::History;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
 
@@ -20,47 +19,38 @@ const FIRST_NUMBER: u64 = 1 << 41;
 const PAUSES_MICROS: [u64; 6] = [0, 0, 100, 1_000, 20_000, 150_000];
 
 /// Starts the client, which runs until the fault phase ends.
-pub(crate) fn start(observer: &Arc<Observer>, history: &Arc<History>, plan: &Plan) {
-    let (executor, nodes) = (Arc::clone(&observer.executor), plan.nodes);
-    let (observer, history) = (Arc::clone(observer), Arc::clone(history));
-    let mut rng = SimRng::new(plan.seed, "pipelining client");
+pub(crate) fn start(group: &Arc<SimGroup>, plan: &Plan) {
+    let (executor, nodes) = (Arc::clone(&group.executor), plan.nodes);
+    let group = Arc::clone(group);
+    let mut rng = SimRng::new(group.seed, "pipelining client");
     let task = async move {
         let mut node = rng.index(nodes);
-        for number in (FIRST_NUMBER..).take_while(|_| !history.are_clients_throttled()) {
+        for number in (FIRST_NUMBER..).take_while(|_| !group.history.are_clients_throttled()) {
             let has_id = rng.chance(300);
-            if !propose(&observer, &history, node, number, has_id) || rng.chance(10) {
+            if !propose(&group, node, number, has_id) || rng.chance(10) {
                 node = rng.index(nodes);
             }
             let pause = Duration::from_micros(rng.choose(&PAUSES_MICROS));
-            observer.executor.sleep(/* node */ None, pause).await;
+            group.executor.sleep(/* node */ None, pause).await;
         }
     };
     executor.spawn(/* pid */ None, "client", Box::pin(task));
 }
 
 /// Proposes a command, and spawns a task that checks its result. Returns `false` if `node` is down.
-fn propose(
-    observer: &Arc<Observer>,
-    history: &Arc<History>,
-    node: usize,
-    number: u64,
-    has_id: bool,
-) -> bool {
-    let (Some(requests), Some((pid, member))) =
-        (&observer.request_tracker, observer.forwarder(node))
+fn propose(group: &Arc<SimGroup>, node: usize, number: u64, has_id: bool) -> bool {
+    let (Some(requests), Some((pid, member))) = (&group.request_tracker, group.forwarder(node))
     else {
         return false;
     };
     let id = has_id.then(|| member.new_request_id());
     let command = Command { number, key: 0, call: Call::Read }.encode(/* padding */ 0);
-    let attempt = requests.begin(number, id, pid, observer.executor.now());
+    let attempt = requests.begin(number, id, pid, group.executor.now());
     let proposal = member.propose_requiring_version(id, &command, /* version */ 1);
-    let (observer, history) = (Arc::clone(observer), Arc::clone(history));
-    let executor = Arc::clone(&observer.executor);
-    let checker = AttemptChecker { observer, history, attempt, pid, number, member };
+    let checker = AttemptChecker { group: Arc::clone(group), attempt, pid, number, member };
     let task = async move {
         checker.check(proposal.with_index().await).await;
     };
-    executor.spawn(Some(pid), "request", Box::pin(task));
+    group.executor.spawn(Some(pid), "request", Box::pin(task));
     true
 }

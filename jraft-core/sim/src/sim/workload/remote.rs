@@ -15,16 +15,14 @@ use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::task::RawHandle;
 use jraft_core::{Error, RaftError, RaftGroupService, Rejection, RequestId, Runtime, Status};
-use parking_lot::Mutex;
 
 use super::command::{Call, Command, Output};
-use super::history::History;
-use super::machine::MachineState;
+
 use super::requests::RequestTracker;
 use crate::checks::linear::Completion;
 use crate::sim::executor::env::client_env;
+use crate::sim::group::SimGroup;
 use crate::sim::net::message::MessageNet;
-use crate::sim::observer::Observer;
 use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
 
@@ -39,8 +37,11 @@ const FLOOD_LEN: u64 = 210;
 /// The number of the first command of a flood. It is above the numbers in the history.
 const FIRST_FLOOD_NUMBER: u64 = 1 << 42;
 
+/// The number of commands that are sent to a leader with a full disk.
+const FULL_DISK_CALLS: u64 = 10;
+
 /// The commands and queries of the simulated state machine.
-struct SimApi;
+pub(super) struct SimApi;
 
 impl Api for SimApi {
     type Command = Command;
@@ -52,62 +53,57 @@ impl Api for SimApi {
 }
 
 /// Serves remote clients on `node`.
-pub(crate) fn serve(
-    service: &RaftGroupService<RawHandle>,
-    observer: &Arc<Observer>,
-    node: usize,
-    state: Arc<Mutex<MachineState>>,
-) {
-    let observer = Arc::downgrade(observer);
+pub(crate) fn serve(service: &RaftGroupService<RawHandle>, group: &Arc<SimGroup>, node: usize) {
+    let (group, queried_group) = (Arc::downgrade(group), Arc::downgrade(group));
     let allow = move |_: Option<&_>, request: Request<'_, SimApi>| {
-        if let (Request::Command(command), Some(observer)) = (request, observer.upgrade()) {
-            observer.request_tracker.iter().for_each(|it| it.record_arrival(command.number, node));
+        if let (Request::Command(command), Some(group)) = (request, group.upgrade()) {
+            group.request_tracker.iter().for_each(|it| it.record_arrival(command.number, node));
         }
         true
     };
-    let query = move |(key, call)| ready(Ok(state.lock().read(key, call)));
-    service.serve::<SimApi, _>(allow, query).expect("a process must call `serve` only once");
+    let query = move |(key, call)| {
+        let read = |group: Arc<SimGroup>| group.members[node].machine_state.lock().read(key, call);
+        ready(Ok(queried_group.upgrade().and_then(read)))
+    };
+    service.serve::<SimApi, _>(allow, query).expect("a member must call `serve` only once");
 }
 
-/// Starts the remote clients of a run. `addresses` lists the nodes.
-pub(crate) fn start(
-    observer: &Arc<Observer>,
-    history: &Arc<History>,
-    net: &Arc<MessageNet>,
-    plan: &Plan,
-    (group, addresses): (&str, &str),
-) {
-    history.add_running_clients(plan.remote_clients as u64);
+/// Starts the remote clients of a group.
+pub(crate) fn start(group: &Arc<SimGroup>, net: &Arc<MessageNet>, plan: &Plan) {
+    group.history.add_running_clients(plan.remote_clients as u64);
     for number in 0..plan.remote_clients as u64 {
-        let mut rng = SimRng::new(plan.seed, &format!("remote client {number}"));
-        let (seed, rate_percent) = (rng.below(u64::MAX), rng.choose(&[50, 100, 100, 200]));
-        // Any time between 1970 and 2100.
-        let wall_start = Duration::from_secs(rng.below(4_100_000_000));
-        let env = client_env(&observer.executor, seed, rate_percent, wall_start);
-        let transport = net.remote_client(rng.index(plan.nodes), &env);
-        let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
-        let timeout = Duration::from_millis(rng.choose(&[1_000, 1_000, 3_000]));
-        let group = Client::with_rpc_client(&runtime, transport, addresses)
-            .and_then(|client| client.timeout(timeout).group(group))
-            .expect("the addresses and the group name must be valid");
-        let client = RemoteClient {
-            observer: Arc::clone(observer),
-            history: Arc::clone(history),
-            group,
-            number,
-            keys: plan.load.keys,
-            timeout_nanos: timeout.as_nanos() as u64 * 100 / rate_percent,
-            has_steady_time: plan.has_accurate_clocks(),
-        };
+        let mut rng = SimRng::new(group.seed, &format!("remote client {number}"));
+        let client = RemoteClient::new(group, net, plan, number, &mut rng);
         let flood_at = rng.chance(200).then(|| Duration::from_millis(rng.below(plan.fault_ms)));
-        observer.executor.spawn(/* pid */ None, "client", Box::pin(client.run(flood_at)));
+        group.executor.spawn(/* pid */ None, "client", Box::pin(client.run(flood_at)));
     }
 }
 
+/// Starts a remote client that checks what a leader with a full disk responds (`full_disk`).
+pub(crate) fn start_full_disk_client(group: &Arc<SimGroup>, net: &Arc<MessageNet>, plan: &Plan) {
+    let mut rng = SimRng::new(group.seed, "client of full disks");
+    let client = RemoteClient::new(group, net, plan, plan.remote_clients as u64, &mut rng);
+    group.history.add_running_clients(1);
+    group.executor.spawn(/* pid */ None, "client", Box::pin(client.call_full_leader()));
+}
+
+/// Returns a client with wrong clocks, and its timeout in nanoseconds of simulated time.
+pub(super) fn connect(group: &SimGroup, net: &Arc<MessageNet>, rng: &mut SimRng) -> (Client, u64) {
+    let (seed, rate_percent) = (rng.below(u64::MAX), rng.choose(&[50, 100, 100, 200]));
+    // Any time between 1970 and 2100.
+    let wall_start = Duration::from_secs(rng.below(4_100_000_000));
+    let env = client_env(&group.executor, seed, rate_percent, wall_start);
+    let transport = net.remote_client(rng.index(group.members.len()), &env);
+    let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
+    let timeout = Duration::from_millis(rng.choose(&[1_000, 1_000, 3_000]));
+    let client = Client::with_rpc_client(&runtime, transport, &net.addresses());
+    let client = client.expect("the addresses must be valid").timeout(timeout);
+    (client, timeout.as_nanos() as u64 * 100 / rate_percent)
+}
+
 struct RemoteClient {
-    observer: Arc<Observer>,
-    history: Arc<History>,
-    group: GroupClient<SimApi>,
+    group: Arc<SimGroup>,
+    client: GroupClient<SimApi>,
     number: u64,
     keys: u64,
     /// The timeout of a call, in simulated time.
@@ -117,19 +113,63 @@ struct RemoteClient {
 }
 
 impl RemoteClient {
+    fn new(
+        group: &Arc<SimGroup>,
+        net: &Arc<MessageNet>,
+        plan: &Plan,
+        number: u64,
+        rng: &mut SimRng,
+    ) -> Self {
+        let (client, timeout_nanos) = connect(group, net, rng);
+        Self {
+            group: Arc::clone(group),
+            client: client.group(group.id.as_str()).expect("the name of a group must be valid"),
+            number,
+            keys: plan.load.keys,
+            timeout_nanos,
+            has_steady_time: plan.has_accurate_clocks(),
+        }
+    }
+
+    /// Sends commands and queries together. While the leader's disk stays full, each command must
+    /// be rejected, and each query must succeed.
+    async fn call_full_leader(self) {
+        let full_leader = || {
+            let status = self.group.node(self.group.leaders().next()?)?.status();
+            status.disk_full.is_some().then_some(status.last_log)
+        };
+        let first = FIRST_FLOOD_NUMBER + self.number * FLOOD_LEN;
+        for number in first..first + FULL_DISK_CALLS {
+            self.sleep(Duration::from_millis(300)).await;
+            let before = full_leader();
+            let command = self.send(Command { number, key: 0, call: Call::Read }, None);
+            let (completion, answer) =
+                tokio::join!(biased; command, self.client.query((0, Call::Read)));
+            if before.is_none() || before != full_leader() {
+                continue;
+            }
+            self.group.fault_counts.lock().increment("call to a full leader");
+            if completion != Completion::Failed || answer.is_err() {
+                self.fail(format!(
+                    "full_disk: command {number} ended as {completion:?}, and a query as {answer:?}"
+                ));
+            }
+        }
+        self.group.history.client_finished();
+    }
     /// Calls the group during the fault phase. Once all faults have ended, a command and a query
     /// must succeed (`progress`).
     async fn run(self, flood_at: Option<Duration>) {
         let callers = (0..CALLERS).map(|caller| FIRST_CALLER + self.number * CALLERS + caller);
         let callers = join_all(callers.map(|caller| self.run_caller(caller as u32)));
         tokio::join!(callers, self.flood(flood_at));
-        self.history.stopped().await;
+        self.group.history.stopped().await;
         let caller = (FIRST_CALLER + self.number * CALLERS) as u32;
         for _ in 0..30 {
             if self.propose(caller, 0, Call::Add(1), None).await
                 && self.query(caller, 0, Call::Add(0)).await
             {
-                return self.history.client_finished();
+                return self.group.history.client_finished();
             }
             self.sleep(Duration::from_millis(50)).await;
         }
@@ -137,15 +177,15 @@ impl RemoteClient {
     }
 
     async fn run_caller(&self, caller: u32) {
-        let mut rng = SimRng::new(self.observer.executor.seed, &format!("caller {caller}"));
-        for count in (1..).take_while(|_| !self.history.are_clients_throttled()) {
+        let mut rng = SimRng::new(self.group.seed, &format!("caller {caller}"));
+        for count in (1..).take_while(|_| !self.group.history.are_clients_throttled()) {
             let (key, unique_value) = (rng.below(self.keys), u64::from(caller) << 32 | count);
             let read = rng.choose(&[Call::Read, Call::Add(0)]);
             let write = rng.choose(&[Call::Write(unique_value), Call::Add(1)]);
             match rng.below(20) {
                 0..=5 => drop(self.query(caller, key, read).await),
                 6..=7 => {
-                    if let Ok(id) = self.group.new_request_id().await {
+                    if let Ok(id) = self.client.new_request_id().await {
                         self.propose(caller, key, write, Some(id)).await;
                     }
                 }
@@ -173,18 +213,18 @@ impl RemoteClient {
 
     /// Runs a query as an operation of the history, and returns whether it succeeded.
     async fn query(&self, caller: u32, key: u64, call: Call) -> bool {
-        let number = self.history.begin(caller, key, call, self.now());
-        let answer = self.group.query((key, call)).await.ok().flatten();
+        let number = self.group.history.begin(caller, key, call, self.now());
+        let answer = self.client.query((key, call)).await.ok().flatten();
         let returned = |response| Completion::Returned { at: self.now(), response };
-        self.history.end(number, answer.map_or(Completion::Failed, returned));
+        self.group.history.end(number, answer.map_or(Completion::Failed, returned));
         answer.is_some()
     }
 
     /// Proposes a command as an operation of the history, and returns whether it succeeded.
     async fn propose(&self, caller: u32, key: u64, call: Call, id: Option<RequestId>) -> bool {
-        let number = self.history.begin(caller, key, call, self.now());
+        let number = self.group.history.begin(caller, key, call, self.now());
         let completion = self.send(Command { number, key, call }, id).await;
-        self.history.end(number, completion);
+        self.group.history.end(number, completion);
         matches!(completion, Completion::Returned { .. })
     }
 
@@ -193,8 +233,8 @@ impl RemoteClient {
         let (number, started_at, requests) = (command.number, self.now(), self.requests());
         requests.begin_remote(number, id, started_at);
         let result = match id {
-            Some(id) => self.group.propose_once(id, command).await,
-            None => self.group.propose(command).await,
+            Some(id) => self.client.propose_once(id, command).await,
+            None => self.client.propose(command).await,
         };
         let (verdict, completion) = match result {
             Ok((reply_number, response)) if reply_number == number => (
@@ -238,18 +278,18 @@ impl RemoteClient {
     }
 
     fn requests(&self) -> &RequestTracker {
-        self.observer.request_tracker.as_ref().expect("remote clients need a forwarding group")
+        self.group.request_tracker.as_ref().expect("remote clients need a forwarding group")
     }
 
     fn now(&self) -> u64 {
-        self.observer.executor.now()
+        self.group.executor.now()
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
-        self.observer.executor.sleep(/* node */ None, duration)
+        self.group.executor.sleep(/* node */ None, duration)
     }
 
     fn fail(&self, violation: String) {
-        self.observer.executor.fail(violation);
+        self.group.fail(violation);
     }
 }

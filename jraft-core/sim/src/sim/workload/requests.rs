@@ -1,7 +1,7 @@
 //! Tracks the requests of a group whose members forward proposals. Each request must be applied at
 //! most once (`at_most_once`), must not be applied if it was rejected (`rejection`), and must
 //! return the same reply to every attempt (`same_reply`). An unknown outcome must have a documented
-//! reason (`definite_outcome`). The commands of one process must be applied in the order of the
+//! reason (`definite_outcome`). The commands of one member must be applied in the order of the
 //! calls (`call_order`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,8 @@ use parking_lot::Mutex;
 use super::command::Output;
 use crate::checks::coverage::Coverage;
 use crate::sim::executor::ProcessId;
+use crate::sim::plan::options::DEDUP_CAPACITY;
 
-/// The capacity of the library's deduplication table and of its session table in a simulation.
-const DEDUP_CAPACITY: usize = 200;
 /// The age at which the deduplication table may evict an ID even if the table is not full.
 const DEDUP_RETENTION: Duration = Duration::from_secs(600);
 
@@ -44,8 +43,12 @@ struct TrackerState {
     healthy_since: Option<u64>,
     /// The highest group time that a state machine has received.
     max_group_time: GroupTime,
-    /// The last applied call of each process.
-    last_applied: BTreeMap<ProcessId, AppliedCall>,
+    /// The last applied call of each instance of a member, by node and [`Attempt::instance`].
+    last_applied: BTreeMap<(usize, u64), AppliedCall>,
+    /// How often the member on each node has stopped.
+    stop_counts: BTreeMap<usize, u64>,
+    /// Whether the members may evict request IDs and replies for lack of memory.
+    is_memory_limited: bool,
     /// The number of commands that remote clients have proposed in sessions.
     session_commands: usize,
     /// The counters that concern forwarding and remote clients.
@@ -89,12 +92,24 @@ pub struct Attempt {
     /// The attempt number, which is unique across all requests.
     number: u64,
     pid: ProcessId,
+    /// How often the member had stopped before.
+    instance: u64,
     started_at: u64,
 }
 
 type CheckResult = Result<(), String>;
 
 impl RequestTracker {
+    /// Creates a tracker. With `is_memory_limited`, any request ID or reply may be evicted.
+    pub fn new(is_memory_limited: bool) -> Self {
+        Self(Mutex::new(TrackerState { is_memory_limited, ..TrackerState::default() }))
+    }
+
+    /// Records that the member on `node` has stopped. Its next instance has an order of its own.
+    pub fn record_stop(&self, node: usize) {
+        *self.0.lock().stop_counts.entry(node).or_default() += 1;
+    }
+
     /// Returns the operation number for `id`, calling `assign_number` on the first use of the ID.
     pub fn operation_number(&self, id: RequestId, assign_number: impl FnOnce() -> u64) -> u64 {
         *self.0.lock().by_id.entry(id).or_insert_with(assign_number)
@@ -106,7 +121,9 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         state.last_attempt_number += 1;
         state.attempts_in_flight.insert(state.last_attempt_number, (pid, request));
-        let attempt = Attempt { request, number: state.last_attempt_number, pid, started_at: now };
+        let (number, instance) =
+            (state.last_attempt_number, state.stop_counts.get(&pid.node).copied().unwrap_or(0));
+        let attempt = Attempt { request, number, pid, instance, started_at: now };
         state.begin(request, id, now).candidates.push(attempt);
         attempt
     }
@@ -224,7 +241,8 @@ impl RequestTracker {
     /// (`same_reply`).
     pub fn check_missing_reply(&self, request: u64, at: LogIndex) -> CheckResult {
         let applied = self.applied_entry_id(request).map(|entry| entry.index);
-        if applied == Some(at) && self.0.lock().missing_replies.contains(&at) {
+        let state = self.0.lock();
+        if applied == Some(at) && (state.is_memory_limited || state.missing_replies.contains(&at)) {
             return Ok(());
         }
         Err(format!("same_reply: the reply to request {request} at index {at} was evicted"))
@@ -350,7 +368,7 @@ impl RequestTracker {
             return state.may_be_evicted(id);
         }
         state.coverage.calls_of_evicted_sessions += 1;
-        state.session_commands > DEDUP_CAPACITY
+        state.session_commands > DEDUP_CAPACITY || state.is_memory_limited
     }
 }
 
@@ -365,13 +383,18 @@ impl TrackerState {
     }
 
     fn may_be_evicted(&self, id: RequestId) -> bool {
-        self.id_count > DEDUP_CAPACITY || self.max_group_time - id.created_at() >= DEDUP_RETENTION
+        self.is_memory_limited
+            || self.id_count > DEDUP_CAPACITY
+            || self.max_group_time - id.created_at() >= DEDUP_RETENTION
     }
 
     /// Checks that no later call of the same process was applied before `call` (`call_order`).
     fn check_call_order(&mut self, call: AppliedCall) -> CheckResult {
         let AppliedCall { attempt, entry, .. } = call;
-        let Some(previous) = self.last_applied.insert(attempt.pid, call) else { return Ok(()) };
+        let Some(previous) = self.last_applied.insert((attempt.pid.node, attempt.instance), call)
+        else {
+            return Ok(());
+        };
         if previous.attempt.number > attempt.number {
             return Err(format!(
                 "call_order: node {} proposed request {} before {}, but they are applied at \

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jraft_core::status::Role;
 use jraft_core::task::RawHandle;
 
-use super::history::History;
 use crate::sim::executor::ProcessId;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::rng::SimRng;
 
 /// The interval at which the watcher checks the progress of the group, in milliseconds.
@@ -20,39 +20,36 @@ const TICK_MS: u64 = 100;
 const MAX_READ_ATTEMPT_MS: u64 = 2_000 + 2_000 + 2_500;
 
 struct Watcher {
-    observer: Arc<Observer>,
+    group: Arc<SimGroup>,
     pid: ProcessId,
     member: RawHandle,
 }
 
 /// Starts the watcher of process `pid`.
-pub(crate) fn start(
-    observer: &Arc<Observer>,
-    history: &Arc<History>,
-    pid: ProcessId,
-    member: &RawHandle,
-) {
-    let watcher = Watcher { observer: Arc::clone(observer), pid, member: member.clone() };
-    let history = Arc::clone(history);
+pub(crate) fn start(group: &Arc<SimGroup>, pid: ProcessId, member: &RawHandle) {
+    let watcher = Watcher { group: Arc::clone(group), pid, member: member.clone() };
+
     let name = format!("watcher of node {} in process {}", pid.node, pid.epoch);
-    let mut rng = SimRng::new(observer.executor.seed, &name);
+    let mut rng = SimRng::new(group.seed, &name);
     let task = async move {
-        let executor = &watcher.observer.executor;
+        let SimGroup { executor, history, .. } = &*watcher.group;
         // The first watch starts together with the process, before the log is replayed.
-        while !history.are_clients_stopped() {
+        while !history.are_clients_stopped()
+            && watcher.member.node().status().role < Role::ShuttingDown
+        {
             let verdict = tokio::select! {
                 biased;
                 () = history.stopped() => return,
                 verdict = watcher.watch(&mut rng) => verdict,
             };
             if let Err(error) = verdict {
-                return executor.fail(format!("{error} (node {})", pid.node));
+                return watcher.group.fail(format!("{error} (node {})", pid.node));
             }
             let pause = Duration::from_millis(rng.choose(&[10, 100, 500]));
             executor.sleep(Some(pid.node), pause).await;
         }
     };
-    observer.executor.spawn(Some(pid), "watcher", Box::pin(task));
+    group.executor.spawn(Some(pid), "watcher", Box::pin(task));
 }
 
 impl Watcher {
@@ -71,10 +68,10 @@ impl Watcher {
         tokio::select! {
             biased;
             _ = watch => {}
-            () = self.observer.executor.sleep(Some(self.pid.node), drop_after) => {}
+            () = self.group.executor.sleep(Some(self.pid.node), drop_after) => {}
             error = self.overdue(target) => return Err(error),
         }
-        if !self.observer.executor.is_alive(self.pid) {
+        if !self.group.executor.is_alive(self.pid) {
             return Ok(());
         }
         if Arc::strong_count(&oldest_seen) > 1 {
@@ -104,7 +101,7 @@ impl Watcher {
         let mut waited_ms = 0;
         while waited_ms <= limit_ms {
             let tick = Duration::from_millis(TICK_MS);
-            self.observer.executor.sleep(Some(self.pid.node), tick).await;
+            self.group.executor.sleep(Some(self.pid.node), tick).await;
             if self.committed() >= target && self.keeps_committed_entries() {
                 waited_ms += TICK_MS;
             }
@@ -116,11 +113,11 @@ impl Watcher {
     }
 
     fn committed(&self) -> u64 {
-        self.observer.checker.lock().facts.committed.len() as u64
+        self.group.checker.lock().facts.committed.len() as u64
     }
 
     fn keeps_committed_entries(&self) -> bool {
-        let facts = &self.observer.checker.lock().facts;
+        let facts = &self.group.checker.lock().facts;
         facts.guarantees_durability() && !facts.was_conf_forced
     }
 }

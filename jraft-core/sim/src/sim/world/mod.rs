@@ -1,121 +1,122 @@
-//! The simulated world: nodes with disks and clocks on a network. `lifecycle.rs` starts, stops and
-//! crashes the nodes.
+//! The simulated world: nodes with disks and clocks on a network, and the groups that run on them.
+//! `lifecycle.rs` starts, stops and crashes the nodes and their members.
 
+mod budgets;
 mod lifecycle;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{Configuration, NodeOptions, PeerId};
+use jraft_core::{Configuration, NodeOptions, PeerId, sim};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
-use self::service::Service;
+use self::budgets::Budgets;
+use self::service::Process;
 use super::executor::clock::NodeClock;
-use super::executor::{Executor, ProcessId, StepOutcome};
+use super::executor::{Executor, ProcessId, StepOutcome, current_process, panics};
 use super::fault::armed::{ArmedFaults, FaultCounts, FaultListener, disk_hook};
-use super::fault::foreign_group::ServerRef;
-use super::fault::stale_backup::Backup;
+use super::group::{Member, SimGroup, disk_seed};
 use super::net::bandwidth::Bandwidth;
 use super::net::bytes::ByteNet;
 use super::net::links::{Links, NetProfile};
 use super::net::message::MessageNet;
-use super::observer::Observer;
-use super::observer::columns::LineKind;
-use super::observer::timeline::Timeline;
-use super::plan::options::options_for_checks;
+use super::net::observed::ServerRef;
+use super::plan::options::{options_for_checks, thresholds};
 use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
-use super::storage::database::SimDatabase;
+use super::storage::database::Contents;
 use super::storage::log::DiskLatency;
-use super::workload::history::History;
-use super::workload::machine::MachineState;
-use super::workload::requests::RequestTracker;
-use crate::checks::Checker;
+use super::timeline::Timeline;
+use super::timeline::columns::LineKind;
+use super::workload::state::MachineState;
+use crate::checks::Observation;
 use crate::checks::confs::Confs;
 use crate::checks::facts::{Facts, MAX_ACCURATE_DRIFT};
 use crate::checks::progress::election_timeouts_until_commit;
-use crate::checks::record::DurabilityTracker;
+use crate::checks::record::{DiskCopy, DurabilityTracker};
 use crate::checks::time_rate::START_WALL_NANOS;
 
-/// The parts of a node that outlive its processes.
+/// The parts of a node that outlive its processes, and that its groups share.
 pub struct SimNode {
     /// The disk. Each process gets a new handle.
     pub disk: SimDisk,
-    /// The database, in a plan whose state machines are on disk.
-    pub(crate) database: SimDatabase<MachineState>,
     /// The disk on which an application under test keeps its own database.
     app_disk: SimDisk,
-    /// A record of what the node wrote and what is durable, against which recovery is checked.
-    pub durability: Arc<Mutex<DurabilityTracker>>,
     /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
     /// The faults that are scheduled to occur at a later disk operation, `on_apply` call or crash
     /// point. A crash point is a named place in the code at which the simulator can crash a node.
     pub armed_faults: Arc<Mutex<ArmedFaults>>,
-    /// A copy of the state machine's state, for clients and checks to read.
-    pub machine_state: Arc<Mutex<MachineState>>,
-    /// The node's running Raft service, or `None` while the node is down.
-    service: Mutex<Option<Service>>,
+    /// The running process. `None` while the node is down or shutting down.
+    process: Mutex<Option<Process>>,
     /// The error with which the node failed to start on a corrupt disk.
     pub(crate) start_error: Mutex<Option<String>>,
-    /// Whether the simulator has corrupted the disk.
+    /// Whether the simulator has corrupted the disk since all members last started.
     pub(crate) is_corrupt: Mutex<bool>,
+    /// How often a latent corruption has made the process exit.
+    pub(crate) exits_on_corruption: Mutex<u32>,
     /// A backup of the disk.
     pub(crate) backup: Mutex<Option<Backup>>,
     /// The request handler, for injecting requests from outside the group.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
 
-/// One simulated group and its environment.
+/// A copy of a node's disk.
+pub(crate) struct Backup {
+    pub(crate) disk: SimDisk,
+    /// The members, by group.
+    pub(crate) members: Vec<MemberBackup>,
+}
+
+/// What a [`Backup`] holds of one member.
+pub(crate) struct MemberBackup {
+    pub(crate) database: Contents<MachineState>,
+    /// The checker's record of what the disk contains.
+    pub(crate) tracked_contents: DiskCopy,
+    /// The persisted configuration.
+    pub(crate) conf: jraft_core::members::ConfigurationEntry,
+}
+
+/// The groups of a run and their environment.
 pub struct World {
     /// The executor.
     pub executor: Arc<Executor>,
-    /// Passes events to the checks.
-    pub observer: Arc<Observer>,
+    /// The groups. There is at least one.
+    pub groups: Vec<Arc<SimGroup>>,
+    /// The events of all groups.
+    pub timeline: Timeline,
     /// The network that delivers whole messages. It also holds the state of the links.
     pub net: Arc<MessageNet>,
     /// The network that delivers byte streams. It uses the same links as `net`.
     pub(crate) byte_net: Arc<ByteNet>,
     /// The nodes.
     pub nodes: Vec<SimNode>,
-    /// The client operations.
-    pub history: Arc<History>,
     /// Injected faults by kind.
     pub fault_counts: Mutex<FaultCounts>,
-    /// The processes that crashed.
+    /// The processes that ended without a complete shutdown.
     pub crashed: Mutex<BTreeSet<ProcessId>>,
     /// The number of times that each crash point was reached.
     pub crash_point_hits: Mutex<BTreeMap<&'static str, u64>>,
     plan: Plan,
     options: NodeOptions,
     peers: Vec<PeerId>,
-    /// Services of crashed processes. They are dropped only after the current executor step,
-    /// because a crash can be triggered from within the process's own code, which is then still
-    /// running.
-    dead_services: Mutex<Vec<Service>>,
-    /// Whether a process has died since `drop_dead_processes` last ran.
-    has_dead_process: Mutex<bool>,
-    /// The last node whose disk was wiped, and its incarnation (the random ID of its data
-    /// directory) before the wipe.
-    pub(crate) last_wiped: Mutex<Option<(usize, u64)>>,
-    /// The last node whose database was replaced, until it is known to be repaired.
-    pub(crate) unrepaired_database: Mutex<Option<usize>>,
-    /// Each membership request holds a clone while it is in flight.
-    pub(crate) membership_requests: Arc<()>,
+    /// The nodes whose processes have ended, with what remains of those. They are dropped only
+    /// after the current executor step, because a crash can be triggered from within the process's
+    /// own code, which is then still running.
+    dead_processes: Mutex<Vec<(usize, Option<Process>)>>,
     /// The last node whose disk was corrupted.
     pub(crate) last_corrupted: Mutex<Option<usize>>,
+    budgets: Mutex<Budgets>,
 }
 
 /// The addresses of the nodes.
 const ADDRESSES: [&str; 7] = ["a:1", "b:1", "c:1", "d:1", "e:1", "f:1", "g:1"];
-
-/// The group name.
-pub(crate) const GROUP: &str = "sim";
 
 /// Returns the peer IDs of a plan's nodes, including their priorities.
 fn peer_ids(plan: &Plan) -> Result<Vec<PeerId>, String> {
@@ -137,23 +138,58 @@ fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
 
 impl SimNode {
     fn new(plan: &Plan, node: usize) -> Self {
-        // `0xd15c` is an arbitrary key that selects a separate random stream.
-        let seed = KeyedRng::new(plan.seed, 0xd15c).with(node as u64).number();
-        let disk = SimDisk::new(seed);
+        let seed = disk_seed(plan.seed, node);
         Self {
-            durability: Arc::new(Mutex::new(DurabilityTracker::new(disk.clone()))),
-            disk,
-            database: SimDatabase::new(seed, "database"),
+            disk: SimDisk::new(seed),
             app_disk: SimDisk::new(seed),
             latency: Arc::new(Mutex::new(plan.disk)),
             armed_faults: Arc::default(),
-            machine_state: Arc::default(),
-            service: Mutex::new(None),
+            process: Mutex::new(None),
             start_error: Mutex::new(None),
             is_corrupt: Mutex::new(false),
+            exits_on_corruption: Mutex::new(0),
             backup: Mutex::new(None),
             server: Arc::default(),
         }
+    }
+
+    /// Returns whether a corrupt file may make the node fail or lose data.
+    pub(crate) fn may_find_corruption(&self) -> bool {
+        *self.is_corrupt.lock() || self.armed_faults.lock().has_latent_corruption
+    }
+}
+
+/// While this guard exists, the library's hooks on this thread call into the simulator, and
+/// blocking on a lock panics. Blocking would deadlock, because only one thread runs at a time.
+pub struct HookGuard;
+
+impl HookGuard {
+    /// Connects this thread to `world`.
+    pub fn install(world: &Arc<World>) -> Self {
+        panics::install_hook();
+        panics::take();
+        install_hooks(Arc::downgrade(world), thresholds(&world.plan));
+        let (weak_world, thresholds) = (Arc::downgrade(world), thresholds(&world.plan));
+        let prepare = move || install_hooks(weak_world.clone(), thresholds.clone());
+        world.executor.prepare_thread.get_or_init(|| Box::new(prepare));
+        Self
+    }
+}
+
+fn install_hooks(world: Weak<World>, thresholds: Vec<(String, u64)>) {
+    sim::set_point_hook(Some(Rc::new(move |name| {
+        let Some((world, pid)) = world.upgrade().zip(current_process()) else { return };
+        world.on_crash_point_reached(pid, name);
+    })));
+    sim::set_thresholds(thresholds);
+    sim::set_strict(true);
+}
+
+impl Drop for HookGuard {
+    fn drop(&mut self) {
+        sim::set_point_hook(None);
+        sim::set_thresholds(Vec::new());
+        sim::set_strict(false);
     }
 }
 
@@ -199,37 +235,37 @@ impl World {
                 }
             });
         }
-        let trackers = nodes.iter().map(|node| Arc::clone(&node.durability)).collect();
-        let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
-        facts.has_inaccurate_clock = plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
-        facts.is_on_disk = plan.on_disk;
-        facts.confs = Confs::new(initial_conf(plan, &peers));
-        let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::off() };
-
-        let requests = plan.forwarding.then(RequestTracker::default);
-        let observer =
-            Observer::new(Arc::clone(&executor), Checker::new(facts), timeline, requests);
+        let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::default() };
+        let group = |number| {
+            let tracker =
+                |node: &SimNode| Arc::new(DurabilityTracker::new(node.disk.clone()).into());
+            let trackers = nodes.iter().map(tracker).collect();
+            let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
+            facts.has_inaccurate_clock =
+                plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
+            facts.is_on_disk = plan.on_disk;
+            facts.confs = Confs::new(initial_conf(plan, &peers));
+            SimGroup::new(plan, number, &executor, facts, &timeline)
+        };
+        let groups = (0..plan.groups).map(group).collect();
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
         let net = MessageNet::new(&executor, peers.clone(), links);
         let byte_net = ByteNet::new(&executor, peers.clone(), &net);
         let world = Arc::new(Self {
             executor,
-            observer,
+            groups,
+            timeline,
             net,
             byte_net,
             nodes,
-            history: Arc::default(),
             fault_counts: Mutex::default(),
             crashed: Mutex::default(),
             crash_point_hits: Mutex::default(),
             plan: plan.clone(),
+            budgets: Mutex::new(Budgets::new(plan, &options)),
             options,
             peers,
-            dead_services: Mutex::default(),
-            has_dead_process: Mutex::new(false),
-            last_wiped: Mutex::default(),
-            unrepaired_database: Mutex::default(),
-            membership_requests: Arc::default(),
+            dead_processes: Mutex::default(),
             last_corrupted: Mutex::default(),
         });
         world.install_disk_hooks();
@@ -242,15 +278,52 @@ impl World {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
             sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed_faults), listener)));
-            let (armed_faults, durability) =
-                (Arc::clone(&sim_node.armed_faults), Arc::clone(&sim_node.durability));
+            let armed_faults = Arc::clone(&sim_node.armed_faults);
+            let trackers: Vec<_> =
+                self.members(node).map(|it| Arc::clone(&it.durability)).collect();
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
-                let must_fail = armed_faults.lock().on_read();
-                // The recovery check treats an unreadable sector like disk corruption.
-                must_fail.then(|| durability.lock().mark_corrupt());
-                must_fail.then_some(ErrorKind::Other)
+                armed_faults.lock().on_read().then(|| {
+                    // The recovery check treats an unreadable sector like disk corruption.
+                    trackers.iter().for_each(|tracker| tracker.lock().mark_corrupt());
+                    ErrorKind::Other
+                })
             })));
         }
+    }
+
+    /// Returns the members on `node`, by group.
+    pub(crate) fn members(&self, node: usize) -> impl Iterator<Item = &Member> {
+        self.groups.iter().map(move |group| &group.members[node])
+    }
+
+    /// Returns whether `condition` holds for every group.
+    pub(crate) fn all_groups(&self, mut condition: impl FnMut(&SimGroup) -> bool) -> bool {
+        self.groups.iter().all(|group| condition(group))
+    }
+
+    /// Passes an event to the checks of every group.
+    pub(crate) fn observe(&self, observation: &Observation<'_>) {
+        self.groups.iter().for_each(|group| group.observe(observation));
+    }
+
+    /// Changes what the checks of every group know.
+    pub(crate) fn update_facts(&self, change: impl Fn(&mut Facts)) {
+        self.groups.iter().for_each(|group| change(&mut group.checker.lock().facts));
+    }
+
+    /// Returns when the last message that a fault has delayed arrives.
+    pub(crate) fn last_delayed_arrival(&self) -> u64 {
+        self.groups[0].checker.lock().facts.last_delayed_arrival
+    }
+
+    /// Pauses or resumes the clients of all groups.
+    pub(crate) fn set_clients_paused(&self, is_paused: bool) {
+        self.groups.iter().for_each(|group| group.history.set_clients_paused(is_paused));
+    }
+
+    /// Returns whether no invariant has been violated.
+    pub(crate) fn is_ok(&self) -> bool {
+        self.executor.violation().is_none()
     }
 
     /// Changes the network behaviour.
@@ -285,7 +358,7 @@ impl World {
         kind: LineKind,
         text: impl FnOnce() -> String,
     ) {
-        self.observer.timeline.record_event(self.executor.now(), node, kind, text);
+        self.timeline.record_event(self.executor.now(), node, kind, text);
     }
 
     /// Returns the peer IDs, by node.
@@ -314,54 +387,57 @@ impl World {
     /// Runs one executor step, without advancing the simulated time past `limit`, and checks the
     /// invariants of the node that ran. Returns `false` after a violation, or if nothing is left to
     /// run.
-    pub fn step(&self, limit: u64) -> bool {
+    pub fn step(self: &Arc<Self>, limit: u64) -> bool {
         let step = self.executor.step(limit);
         if let StepOutcome::Polled(Some(pid)) = step
             && self.executor.is_alive(pid)
         {
-            self.observer.check_node(pid.node);
-            let sim_node = &self.nodes[pid.node];
-            // A node may recover wrong data from a corrupt disk. That is a violation only if the
-            // node then starts with that data, so this step does not report it.
-            let is_corrupt = *sim_node.is_corrupt.lock();
-            let violation =
-                if is_corrupt { None } else { sim_node.durability.lock().take_violation() };
-            if let Some(violation) = violation {
-                self.executor.fail(format!("{violation} (node {})", pid.node));
-            }
-            self.check_error_state_is_expected(pid.node);
+            self.groups.iter().for_each(|group| self.check_member(group, pid.node));
+            self.check_budgets();
         }
-        if std::mem::take(&mut *self.has_dead_process.lock()) {
+        if !self.dead_processes.lock().is_empty() {
             self.drop_dead_processes();
         }
-        step != StepOutcome::Idle && self.executor.violation().is_none()
+        step != StepOutcome::Idle && self.is_ok()
     }
 
-    /// Checks that a node enters the error state only after a disk fault.
-    fn check_error_state_is_expected(&self, node: usize) {
-        if self.observer.checker.lock().facts.nodes[node].role != Role::Error {
-            return;
+    fn check_member(self: &Arc<Self>, group: &SimGroup, node: usize) {
+        group.check_node(node);
+        // A node may recover wrong data from a corrupt disk. That is a violation only if the node
+        // then starts with that data, so this step does not report it.
+        if !*self.nodes[node].is_corrupt.lock() {
+            let violation = group.members[node].durability.lock().take_violation();
+            violation.into_iter().for_each(|text| group.fail(format!("{text} (node {node})")));
         }
+        if group.checker.lock().facts.nodes[node].role == Role::Error
+            && let Some(handle) = group.node(node)
+        {
+            self.on_member_failed(group, node, &handle.status());
+        }
+    }
+
+    /// Checks that a member has entered the error state only after a disk fault. Ends its process
+    /// if the plan says so.
+    fn on_member_failed(self: &Arc<Self>, group: &SimGroup, node: usize, status: &NodeStatus) {
         let sim_node = &self.nodes[node];
         // Check whether a fault was injected, not whether the storage reported an error: a storage
         // error without an injected fault is a bug.
-        let has_fault =
-            sim_node.armed_faults.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
-        if !has_fault && let Some(handle) = self.observer.node(node) {
-            let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
-            self.executor
-                .fail(format!("progress: node {node} failed without an injected fault: {reason}"));
+        let has_disk_fault = sim_node.armed_faults.lock().has_disk_fault();
+        if !has_disk_fault && !sim_node.may_find_corruption() {
+            let reason = status.error.as_ref().map(ToString::to_string).unwrap_or_default();
+            group.fail(format!("progress: node {node} failed without an injected fault: {reason}"));
+        } else if self.plan.exit_on_error {
+            self.exit_on_error(node);
         }
     }
 
     /// Checks that a state machine halts only after an injected failure or read error.
-    fn check_halt_is_expected(&self, node: usize, status: &NodeStatus) {
+    fn check_halt_is_expected(&self, group: &SimGroup, node: usize, status: &NodeStatus) {
         if let Some(halted) = &status.halted
             && !self.nodes[node].armed_faults.lock().may_have_halted_state_machine()
         {
             let reason = &halted.reason;
-            self.executor
-                .fail(format!("progress: the state machine of node {node} halted: {reason}"));
+            group.fail(format!("progress: the state machine of node {node} halted: {reason}"));
         }
     }
 
@@ -388,17 +464,51 @@ impl World {
         false
     }
 
+    /// Runs for `nanos` nanoseconds, unless there is or has been a violation.
+    pub(crate) fn run_for(self: &Arc<Self>, nanos: u64) {
+        if self.is_ok() {
+            self.run_until(self.executor.now() + nanos, |_| false);
+        }
+    }
+
+    /// Runs until `condition` returns `true`. After `timeout` nanoseconds, reports `error` as a
+    /// violation. Returns `false` if there is a violation.
+    pub(crate) fn await_or_fail(
+        self: &Arc<Self>,
+        timeout: u64,
+        mut condition: impl FnMut(&Arc<Self>) -> bool,
+        error: impl FnOnce() -> String,
+    ) -> bool {
+        // `run_until` also returns when nothing is left to run.
+        let deadline = self.executor.now() + timeout;
+        let is_done = self.is_ok() && (self.run_until(deadline, &mut condition) || condition(self));
+        if !is_done && self.is_ok() {
+            self.executor.fail(format!("{}: {}", error(), self.describe()));
+        }
+        self.is_ok()
+    }
+
+    /// Describes the state of all members and clients, for a violation message.
+    pub fn describe(&self) -> String {
+        match &self.groups[..] {
+            [group] => group.describe(),
+            groups => groups
+                .iter()
+                .map(|it| format!("\n  group {}: {}", it.number, it.describe()))
+                .collect(),
+        }
+    }
+
     /// Drops the tasks and services of dead processes. Their destructors must not write to disk
     /// (`killed_process`).
     fn drop_dead_processes(&self) {
         let rejected_ops_after_crash =
             || self.nodes.iter().map(|node| node.disk.rejected_ops_after_crash()).sum::<u64>();
+        let dead_processes = std::mem::take(&mut *self.dead_processes.lock());
+        // The blocked callbacks of a dead process return, and have no effect.
+        dead_processes.iter().for_each(|(node, _)| self.update_stalls(*node));
         let before = rejected_ops_after_crash();
-        let (futures, dead_services) = (
-            self.executor.take_tasks_of_dead_processes(),
-            std::mem::take(&mut *self.dead_services.lock()),
-        );
-        drop((futures, dead_services));
+        drop((self.executor.take_tasks_of_dead_processes(), dead_processes));
         if rejected_ops_after_crash() != before {
             self.executor.fail("killed_process: a destructor of a dead process wrote to its disk");
         }
@@ -408,12 +518,13 @@ impl World {
     pub fn tear_down(&self) {
         for node in 0..self.nodes.len() {
             self.executor.stop(node);
-            self.observer.unregister_node(node);
-            let service = self.nodes[node].service.lock().take();
+            self.executor.set_stall_count(node, 0);
+            self.groups.iter().for_each(|group| group.unregister_node(node));
+            let process = self.nodes[node].process.lock().take();
             self.nodes[node].disk.set_hook(None);
-            drop(service);
+            drop(process);
         }
-        drop(std::mem::take(&mut *self.dead_services.lock()));
+        drop(std::mem::take(&mut *self.dead_processes.lock()));
         self.net.held_messages.lock().clear();
         for Bandwidth { uplink, downlink } in &self.net.bandwidth {
             uplink.clear();

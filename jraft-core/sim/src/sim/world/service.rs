@@ -1,19 +1,30 @@
-//! The Raft service of a simulated process, with or without proposal forwarding.
+//! A simulated process, and the Raft services of its members.
 
 use std::sync::Arc;
 
 use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
+use jraft_core::storage::{SharedLogEngine, StorageError};
 use jraft_core::task::RawHandle;
-use jraft_core::{RaftGroupBuilder, RaftGroupService, StartError};
-use parking_lot::Mutex;
+use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
 
 use crate::sim::app::sessions::{self, ClientFn};
 use crate::sim::executor::ProcessId;
-use crate::sim::observer::Observer;
+use crate::sim::group::SimGroup;
 use crate::sim::plan::Plan;
-use crate::sim::workload::history::History;
-use crate::sim::workload::machine::{MachineState, SimStateMachine};
+use crate::sim::storage::log::SimWal;
+use crate::sim::workload::machine::SimStateMachine;
 use crate::sim::workload::{remote, watcher};
+
+/// What the members of a process share, and their services.
+pub(super) struct Process {
+    pub(super) runtime: Runtime,
+    pub(super) engine: SharedLogEngine,
+    pub(super) wal: Arc<SimWal>,
+    /// The service of each group. `None` while it is being started or restarted.
+    pub(super) services: Vec<Option<Service>>,
+    /// Whether every member has started at least once.
+    pub(super) has_booted: bool,
+}
 
 /// A running service.
 pub(crate) enum Service {
@@ -40,25 +51,25 @@ impl Service {
 
     /// Makes a forwarding service available to the simulator's built-in clients, and starts the
     /// clients that the application under test supplies. Does nothing for a plain service.
-    pub(crate) fn attach_clients(
-        &self,
-        observer: &Arc<Observer>,
-        history: &Arc<History>,
-        pid: ProcessId,
-        plan: &Plan,
-        machine_state: &Arc<Mutex<MachineState>>,
-    ) {
+    pub(crate) fn attach_clients(&self, group: &Arc<SimGroup>, pid: ProcessId, plan: &Plan) {
         let Self::Forwarding(service, client_fn) = self else { return };
         if let Some(client_fn) = client_fn {
-            sessions::start_clients(observer, history, pid, service.handle(), client_fn, plan);
+            sessions::start_clients(group, pid, service.handle(), client_fn, plan);
         }
         if plan.watchers {
-            watcher::start(observer, history, pid, service.handle());
+            watcher::start(group, pid, service.handle());
         }
         if plan.remote_clients > 0 {
-            remote::serve(service, observer, pid.node, Arc::clone(machine_state));
+            remote::serve(service, group, pid.node);
         }
-        observer.set_forwarder(pid, service.handle().clone());
+        group.set_forwarder(pid, service.handle().clone());
+    }
+
+    pub(crate) async fn destroy(self) -> Result<(), StorageError> {
+        match self {
+            Self::Plain(service) => service.destroy().await,
+            Self::Forwarding(service, _) => service.destroy().await,
+        }
     }
 
     pub(crate) async fn shutdown(self) -> Result<(), jraft_core::Status> {
@@ -72,11 +83,11 @@ impl Service {
 /// A request processor that ignores its requests. It exists only because the simulator needs the
 /// `Node` before the service starts. The simulator registers a processor factory, which receives
 /// the `Node` and must return some processor.
-pub(crate) struct NoopProcessor;
+pub(crate) struct NoopProcessor(pub(super) String);
 
 impl UserProcessor for NoopProcessor {
     fn request_name(&self) -> &str {
-        "nothing"
+        &self.0
     }
 
     fn access(&self) -> Access {

@@ -14,12 +14,13 @@ use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
 use parking_lot::Mutex;
 
 use super::ledger::{Ledger, Version, Versions};
+use crate::checks::record::DATA_DIR;
 use crate::sim::app::on_disk::AppService;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::env::process_env;
+use crate::sim::group::GROUP;
 use crate::sim::storage::database::SimDatabase;
-use crate::sim::storage::log::DATA_DIR;
-use crate::sim::world::{GROUP, World};
+use crate::sim::world::World;
 
 /// The minimum election timeout. The maximum is twice as long.
 pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
@@ -143,9 +144,9 @@ impl Cluster {
         pid: ProcessId,
         volume: &Volume,
     ) -> Result<AppService<Ledger>, Error> {
-        let World { executor, observer, net, .. } = &*self.world;
+        let World { executor, timeline, net, .. } = &*self.world;
         let disk = volume.disk.current_handle();
-        let env = process_env(executor, pid, observer.timeline.logger(executor, pid.node));
+        let env = process_env(executor, pid, timeline.logger(executor, pid.node));
         let mut options = jraft_spi::RuntimeOptions::default();
         options.wal_segment_bytes = SEGMENT_BYTES;
         let runtime = Runtime::builder().options(options).rpc_factory(net.factory(pid, &env));

@@ -16,8 +16,8 @@ use jraft_core::{Configuration, Node, PeerId};
 
 use self::cluster::{Backup, Cluster, ELECTION_TIMEOUT_MS, Volume};
 use crate::checks::time_rate::START_WALL_NANOS;
-use crate::sim::observer::columns::LineKind;
 use crate::sim::rng::SimRng;
+use crate::sim::timeline::columns::LineKind;
 use crate::sim::world::World;
 
 /// The maximum number of members. More would make the phase slower, and add no new cases.

@@ -12,6 +12,7 @@ use jraft_core::{ApplyError, LogIndex, Position, SyncState};
 use super::{MachineState, SimStateMachine};
 use crate::checks::Observation;
 use crate::sim::app::checker::hash_bytes;
+use crate::sim::plan::Callback;
 use crate::sim::rng::KeyedRng;
 use crate::sim::storage::database::{Connection, Contents};
 use crate::sim::workload::command::Output;
@@ -23,7 +24,7 @@ impl SimStateMachine {
     /// Continues from what the last crash has left in the database.
     pub(super) fn open_database(&mut self) -> Result<Option<Position>, ApplyError> {
         let Some(database) = self.database.clone() else { return Ok(None) };
-        if !self.observer.executor.is_alive(self.pid) {
+        if !self.group.executor.is_alive(self.pid) {
             return Err(ApplyError::new("the process is dead"));
         }
         let Contents { position, state } = if self.app.is_some() {
@@ -35,10 +36,10 @@ impl SimStateMachine {
             }
             contents
         };
-        self.observer
+        self.group
             .observe(&Observation::OpensDatabase { node: self.pid.node, last: position.id() });
         self.machine_state = state;
-        self.published_state.lock().clone_from(&self.machine_state);
+        self.publish(&self.machine_state);
         Ok(Some(position))
     }
 
@@ -46,7 +47,7 @@ impl SimStateMachine {
         &mut self,
         database: &Connection<MachineState>,
     ) -> Result<Contents<MachineState>, String> {
-        let (app, checker) = self.app.as_mut().zip(self.observer.app_checker.get()).ok_or("")?;
+        let (app, checker) = self.app.as_mut().zip(self.group.app_checker.get()).ok_or("")?;
         let position = checker.open_database(&mut **app)?;
         let synced = database.durable_position();
         database.recover_at(position).ok_or_else(|| {
@@ -61,19 +62,19 @@ impl SimStateMachine {
     pub(super) fn commit(&mut self, position: Position) {
         self.unstored_time = None;
         if let Some(database) = &self.database
-            && self.observer.executor.is_alive(self.pid)
+            && self.group.executor.is_alive(self.pid)
         {
             let (node, last) = (self.pid.node, position.id());
-            self.observer.observe(&Observation::Stores { node, last });
+            self.group.observe(&Observation::Stores { node, last });
             database.commit(position, self.machine_state.clone());
         }
-        self.published_state.lock().clone_from(&self.machine_state);
+        self.publish(&self.machine_state);
     }
 
     /// Checks that a transaction has stored the changes of the last `on_time` (`stored_time`).
     pub(super) fn check_time_is_stored(&self, method: &str) {
         if let Some(context) = &self.unstored_time
-            && self.observer.executor.is_alive(self.pid)
+            && self.group.executor.is_alive(self.pid)
         {
             self.fail(&format!(
                 "stored_time: `{method}` follows `on_time` at entry {}",
@@ -90,7 +91,9 @@ impl SimStateMachine {
         let sync = self.database.as_ref().map(|database| database.sync(checkpoint));
         let (armed_faults, has_failed) =
             (Arc::clone(&self.armed_faults), Arc::clone(&self.has_sync_failed));
+        let stall = self.stall_point(Callback::Sync);
         SyncState::new(move || {
+            stall();
             if armed_faults.lock().on_database_sync() {
                 has_failed.store(true, Ordering::Relaxed);
                 return Err(ApplyError::new("injected error"));
@@ -116,13 +119,13 @@ impl SimStateMachine {
                 actual.is_some()
             }
             None => {
-                let key = KeyedRng::new(self.observer.executor.seed, MISSING_REPLIES);
+                let key = KeyedRng::new(self.group.seed, MISSING_REPLIES);
                 let key = key.with(self.pid.node as u64);
                 key.chance(700) || key.chance(850) && key.with(index.0).chance(500)
             }
         };
         let reply = reply.filter(|_| is_stored);
-        if let (None, Some(requests)) = (&reply, &self.observer.request_tracker) {
+        if let (None, Some(requests)) = (&reply, &self.group.request_tracker) {
             requests.record_missing_reply(index);
         }
         reply
@@ -130,7 +133,7 @@ impl SimStateMachine {
 
     /// Reports a violation, and returns it as an error.
     fn fail(&self, violation: &str) -> ApplyError {
-        self.observer.executor.fail(format!("{violation} (node {})", self.pid.node));
+        self.group.fail(format!("{violation} (node {})", self.pid.node));
         ApplyError::new(violation.to_owned())
     }
 }

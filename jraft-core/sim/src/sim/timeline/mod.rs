@@ -1,5 +1,8 @@
 //! The human-readable timeline of a run, with one column per node and one row per event.
 
+pub mod columns;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -10,43 +13,59 @@ use jraft_core::{LogId, PeerId, Term};
 use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use parking_lot::Mutex;
 
-use super::columns::{self, Line, LineKind};
+use self::columns::{Line, LineKind};
 use crate::sim::executor::Executor;
 
 /// The maximum number of lines. When it is reached, the oldest lines are discarded.
-const MAX_LINES: usize = 100_000;
+const MAX_LINES: usize = 200_000;
 
 /// The number of lines that `Display` prints.
 const DEFAULT_LINES: usize = 400;
 
+/// A node, and the number of a group if the run has several.
+type MemberKey = (usize, Option<usize>);
+
+#[derive(Default)]
 struct TimelineState {
     /// The peer ID of each node.
     peers: Vec<PeerId>,
-    /// The last recorded role and term of each node.
-    roles: Vec<Option<(Role, Term)>>,
-    /// The log ID of the last recorded configuration of each node.
-    conf_ids: Vec<LogId>,
-    lines: std::collections::VecDeque<Line>,
+    /// The last recorded role and term of each member.
+    roles: BTreeMap<MemberKey, (Role, Term)>,
+    /// The log ID of the last recorded configuration of each member.
+    conf_ids: BTreeMap<MemberKey, LogId>,
+    /// The lines, each with its group.
+    lines: VecDeque<(Line, Option<usize>)>,
+    /// If set, the lines of other groups are not shown.
+    shown_group: Option<usize>,
 }
 
 /// The recorded events of a run. Recording can be turned off, because formatting the events is
 /// slow. Clones share the same events.
-#[derive(Clone)]
-pub struct Timeline(Option<Arc<Mutex<TimelineState>>>);
+#[derive(Clone, Default)]
+pub struct Timeline {
+    /// `None` if nothing is recorded.
+    state: Option<Arc<Mutex<TimelineState>>>,
+    /// The group of the events that are recorded through this value.
+    group: Option<usize>,
+}
 
 impl Timeline {
-    /// Creates a timeline that records nothing.
-    pub const fn off() -> Self {
-        Self(None)
-    }
-
     /// Creates a timeline for these nodes.
     pub fn new(peers: &[PeerId]) -> Self {
-        let roles = vec![None; peers.len()];
-        let conf_ids = vec![LogId::NONE; peers.len()];
-        let state =
-            TimelineState { peers: peers.to_vec(), roles, conf_ids, lines: Default::default() };
-        Self(Some(Arc::new(Mutex::new(state))))
+        let state = TimelineState { peers: peers.to_vec(), ..TimelineState::default() };
+        Self { state: Some(Arc::new(Mutex::new(state))), group: None }
+    }
+
+    /// Returns a clone that labels its events with the number of a group.
+    pub(crate) fn of_group(&self, group: usize) -> Self {
+        Self { group: Some(group), ..self.clone() }
+    }
+
+    /// Leaves the events of other groups out of [`Self::show`].
+    pub(crate) fn hide_other_groups(&self) {
+        if let Some(state) = &self.state {
+            state.lock().shown_group = self.group;
+        }
     }
 
     /// Records an event of `node`, or a global event for `None`. `at` is the simulated time in
@@ -58,42 +77,36 @@ impl Timeline {
         kind: LineKind,
         text: impl FnOnce() -> String,
     ) {
-        if let Some(state) = &self.0 {
-            state.lock().push(Line { at, node, kind, text: text() });
+        if let Some(state) = &self.state {
+            state.lock().push(Line { at, node, kind, text: text() }, self.group);
         }
     }
 
     /// Returns a logger that writes to the column of `node`.
     pub fn logger(&self, executor: &Arc<Executor>, node: usize) -> slog::Logger {
-        match &self.0 {
-            None => slog::Logger::root(slog::Discard, slog::o!()),
-            Some(state) => {
-                let shared = AssertUnwindSafe((Arc::clone(state), Arc::clone(executor)));
-                let drain = TimelineDrain { shared, node };
-                slog::Logger::root(drain, slog::o!())
-            }
+        if self.state.is_none() {
+            return slog::Logger::root(slog::Discard, slog::o!());
         }
+        let shared = AssertUnwindSafe((self.clone(), Arc::clone(executor)));
+        slog::Logger::root(TimelineDrain { shared, node }, slog::o!())
     }
 
     /// Adds a line if the node's role or term has changed, and one if its configuration has.
     pub(crate) fn record_role_and_conf(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
-        let Some(state) = &self.0 else { return };
-        let mut state = state.lock();
-        let (role, term) = (inspector.role(), inspector.term());
-        if state.roles[node].replace((role, term)) != Some((role, term)) {
-            let text = format!("= {} t{term}", role.to_string().to_uppercase());
-            state.push(Line {
-                at,
-                node: Some(node),
-                kind: LineKind::RoleChanged(role, term),
-                text,
+        let Some(state) = &self.state else { return };
+        let (role, term, conf) = (inspector.role(), inspector.term(), inspector.conf());
+        let old_role = state.lock().roles.insert((node, self.group), (role, term));
+        if old_role != Some((role, term)) {
+            self.record_event(at, Some(node), LineKind::RoleChanged(role, term), || {
+                format!("= {} t{term}", role.to_string().to_uppercase())
             });
         }
-        let conf = inspector.conf();
-        if std::mem::replace(&mut state.conf_ids[node], conf.id) != conf.id {
+        let old_conf_id = state.lock().conf_ids.insert((node, self.group), conf.id);
+        if old_conf_id.unwrap_or_default() != conf.id {
             let separator = if conf.is_stable() { "" } else { " joint with " };
-            let text = format!("members {}{separator}{}", conf.conf, conf.old_conf);
-            state.push(Line { at, node: Some(node), kind: LineKind::Detail, text });
+            self.record_event(at, Some(node), LineKind::Detail, || {
+                format!("members {}{separator}{}", conf.conf, conf.old_conf)
+            });
         }
     }
 
@@ -115,19 +128,19 @@ impl Timeline {
 
     /// Returns the peer IDs of the nodes, and all recorded lines.
     pub fn lines(&self) -> (Vec<PeerId>, Vec<Line>) {
-        let Some(state) = &self.0 else { return Default::default() };
+        let Some(state) = &self.state else { return Default::default() };
         let state = state.lock();
-        (state.peers.clone(), state.lines.iter().cloned().collect())
+        (state.peers.clone(), state.shown_lines().cloned().collect())
     }
 
     /// Renders the last `line_count` lines as a table.
     pub fn show(&self, line_count: usize) -> String {
-        let Some(state) = &self.0 else { return String::new() };
+        let Some(state) = &self.state else { return String::new() };
         let state = state.lock();
         let name = |(node, name): (usize, &PeerId)| format!("{node} is {name}");
         let headers: Vec<String> = state.peers.iter().enumerate().map(name).collect();
-        let skip_count = state.lines.len().saturating_sub(line_count);
-        columns::render_table(&headers, state.lines.iter().skip(skip_count))
+        let skip_count = state.shown_lines().count().saturating_sub(line_count);
+        columns::render_table(&headers, state.shown_lines().skip(skip_count))
     }
 }
 
@@ -139,22 +152,31 @@ impl fmt::Display for Timeline {
 
 impl fmt::Debug for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self.0.as_ref().map_or(0, |state| state.lock().lines.len());
+        let lines = self.state.as_ref().map_or(0, |state| state.lock().lines.len());
         write!(f, "Timeline of {lines} lines")
     }
 }
 
 impl TimelineState {
-    fn push(&mut self, line: Line) {
+    fn push(&mut self, mut line: Line, group: Option<usize>) {
         if self.lines.len() == MAX_LINES {
             self.lines.pop_front();
         }
-        self.lines.push_back(line);
+        if let Some(group) = group {
+            line.text.insert_str(0, &format!("g{group} "));
+        }
+        self.lines.push_back((line, group));
+    }
+
+    fn shown_lines(&self) -> impl Iterator<Item = &Line> + Clone {
+        let is_shown =
+            |group: Option<usize>| group.zip(self.shown_group).is_none_or(|(a, b)| a == b);
+        self.lines.iter().filter(move |(_, group)| is_shown(*group)).map(|(line, _)| line)
     }
 }
 
 struct TimelineDrain {
-    shared: AssertUnwindSafe<(Arc<Mutex<TimelineState>>, Arc<Executor>)>,
+    shared: AssertUnwindSafe<(Timeline, Arc<Executor>)>,
     node: usize,
 }
 
@@ -167,13 +189,8 @@ impl slog::Drain for TimelineDrain {
         // Formatting into a string cannot fail.
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields);
         let text = format!("\"{}\"{}", record.msg(), fields.0);
-        let (state, executor) = &*self.shared;
-        state.lock().push(Line {
-            at: executor.now(),
-            node: Some(self.node),
-            kind: LineKind::Detail,
-            text,
-        });
+        let (timeline, executor) = &*self.shared;
+        timeline.record_event(executor.now(), Some(self.node), LineKind::Detail, || text);
         Ok(())
     }
 }
