@@ -91,6 +91,10 @@
 // Labels each item on docs.rs with the feature flag that it needs. Requires a nightly compiler.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+// The test support refers to this crate by name, because the integration tests share it.
+#[cfg(test)]
+extern crate self as jraft_core;
+
 pub mod admin;
 mod app;
 pub mod client;
@@ -100,9 +104,6 @@ mod error;
 mod explain;
 #[cfg(any(doc, doctest))]
 pub mod guide;
-#[cfg(test)]
-#[path = "../tests/support/harness.rs"]
-mod harness;
 pub mod memory;
 mod monitor;
 mod node;
@@ -111,6 +112,9 @@ mod raft;
 mod report;
 mod service;
 mod state_machine;
+#[cfg(test)]
+#[path = "../tests/support/mod.rs"]
+mod support;
 mod sync;
 // Public only for the benchmark of the timing wheel.
 #[doc(hidden)]
@@ -121,8 +125,6 @@ pub use crate::command::RequestId;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use crate::command::fuzz::fuzz_forwarding;
-#[cfg(test)]
-use crate::memory::Network;
 pub use crate::state_machine::{
     ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
     StateMachine, SyncState,

@@ -4,12 +4,13 @@
 use jraft_core::{Error, PeerId, Rejection};
 
 use crate::support::cluster::Cluster;
+use crate::support::recorder::Recorder;
 use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, wait_until};
 
 /// Starts a cluster whose node 1 is stopped and lacks an entry, so that a leadership transfer to
 /// that node stays pending. Returns the cluster and the ID of node 1.
-async fn cluster_with_stopped_target() -> (Cluster, PeerId) {
-    let mut cluster = Cluster::start(|_| {}).await;
+async fn cluster_with_stopped_target() -> (Cluster<Recorder>, PeerId) {
+    let mut cluster = Cluster::recording(|_| {}).await;
     cluster.stop(1).await;
     cluster.commit(0..1).await; // One entry.
     (cluster, PEERS[1].parse().unwrap())
@@ -26,7 +27,7 @@ fn transfer_reports_unexpected_new_leader() {
                 // Stopping node 2 as well costs the leader its quorum, so it steps down.
                 cluster.stop(2).await;
                 wait_until(|| !old_leader.is_leader()).await;
-                cluster.start_node(2).await;
+                cluster.start(2).await;
             }
         );
         assert_ne!(result.unwrap(), target);
@@ -52,7 +53,7 @@ fn shutdown_after_step_down_makes_transfer_outcome_unknown() {
 #[test]
 fn operations_after_shutdown_are_rejected() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         let node = cluster.node(0).clone();
         cluster.stop(0).await;
         for result in [

@@ -3,73 +3,42 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::support::{counter::Counter, in_virtual_time, runtime, sleep_ms};
-use jraft_core::admin::{CliService, RouteTable};
-use jraft_core::{
-    AppHandle, Configuration, GroupId, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime,
-    Status,
-};
+use crate::support::cluster::{Cluster, Typed};
+use crate::support::{counter::Counter, in_virtual_time, sleep_ms};
+use jraft_core::admin::RouteTable;
+use jraft_core::{Configuration, GroupId, PeerId, RaftError, RaftGroupService, Status};
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RaftServerService;
 
-/// Nodes of any number of groups, and a `CliService` connected to them.
-struct Fixture {
-    runtime: Runtime,
-    nodes: BTreeMap<(String, String), RaftGroupService<AppHandle<Counter>>>,
-    cli: CliService,
-    election_timeout_ms: u64,
-}
+type Fixture = Cluster<Typed<Counter>>;
 
 impl Fixture {
-    fn new() -> Self {
-        let runtime = runtime();
-        let cli = CliService::new(&runtime);
-        Self { runtime, nodes: BTreeMap::new(), cli, election_timeout_ms: 600 }
+    fn with_short_timeouts() -> Self {
+        let mut fixture = Self::new();
+        (fixture.options.election_timeout_ms, fixture.options.raft.max_election_delay_ms) =
+            (600, 200);
+        fixture
     }
 
     /// Starts group `g` and waits until its leader accepts membership changes.
     async fn with_members(members: &str) -> Self {
-        let mut fixture = Self::new();
-        fixture.start("g", members, members).await;
-        let leader = fixture.leader(members).await.to_string();
+        let mut fixture = Self::with_short_timeouts();
+        fixture.start_with_conf(members, members).await;
+        let leader = fixture.find_leader(members).await.to_string();
         // A leader rejects changes until its first entry commits. A linearizable read waits for
         // that commit.
         fixture.node(&leader).read_index().await.unwrap();
         fixture
     }
 
-    /// Starts the comma-separated `nodes`. If `conf` is empty, they wait to be added to the group.
-    async fn start(&mut self, group: &str, nodes: &str, conf: &str) {
-        for address in nodes.split(',') {
-            let mut options = NodeOptions::default();
-            options.election_timeout_ms = self.election_timeout_ms;
-            options.raft.max_election_delay_ms = 200;
-            let mut builder = RaftGroupService::builder(group, address).runtime(&self.runtime);
-            if !conf.is_empty() {
-                builder = builder.initial_conf(conf);
-            }
-            let builder = builder.options(options).in_memory();
-            let service = builder.start_app(Counter::default()).await.unwrap();
-            self.nodes.insert((group.to_owned(), address.to_owned()), service);
-        }
-    }
-
-    async fn stop(&mut self, address: &str) {
-        self.nodes.remove(&("g".to_owned(), address.to_owned())).unwrap().shutdown().await.unwrap();
-    }
-
-    fn node(&self, address: &str) -> &jraft_core::Node {
-        self.nodes[&("g".to_owned(), address.to_owned())].node()
-    }
-
     /// Waits until group `g` has a leader, and returns it.
-    async fn leader(&self, members: &str) -> PeerId {
+    async fn find_leader(&self, members: &str) -> PeerId {
         self.group_leader("g", members).await
     }
 
     async fn group_leader(&self, group: &str, members: &str) -> PeerId {
         loop {
-            if let Ok(leader) = self.cli.get_leader(&group_id(group), &conf(members)).await {
+            if let Ok(leader) = self.cli().get_leader(&group_id(group), &conf(members)).await {
                 return leader;
             }
             sleep_ms(20).await;
@@ -78,9 +47,9 @@ impl Fixture {
 
     /// Proposes `count` entries on the leader, and returns the index of the last one.
     async fn propose_entries(&self, members: &str, count: usize) -> u64 {
-        let leader = self.leader(members).await.to_string();
+        let leader = self.find_leader(members).await.to_string();
         for _ in 0..count {
-            self.nodes[&("g".to_owned(), leader.clone())].handle().propose(1).await.unwrap();
+            self.handle(&leader).propose(1).await.unwrap();
         }
         self.node(&leader).status().committed.0
     }
@@ -145,7 +114,7 @@ fn request_is_routed_or_rejected_with_reason() {
             members,
             "a request without a peer must reach the only node"
         );
-        fixture.start("g", "b:1", "").await;
+        fixture.start_with_conf("b:1", "").await;
         for (group, node, error, message) in [
             ("test", None, RaftError::ENOENT, UNKNOWN_GROUP_MESSAGE),
             ("test", Some("a:1"), RaftError::ENOENT, UNKNOWN_GROUP_MESSAGE),
@@ -167,7 +136,7 @@ fn request_is_routed_or_rejected_with_reason() {
 #[test]
 fn disable_cli_rejects_every_cli_request() {
     in_virtual_time(async {
-        let fixture = Fixture::new();
+        let fixture = Fixture::with_short_timeouts();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
         let builder = builder.runtime(&fixture.runtime).in_memory();
         let builder = builder.configure(|options| options.disable_cli = true);
@@ -189,10 +158,10 @@ fn disable_cli_rejects_every_cli_request() {
             let message = "Cli service is not allowed to access node <g/a:1>";
             assert_eq!(rejection, Status::new(RaftError::EACCES, message));
         }
-        let rejection = fixture.cli.node_report(&group_id("g"), &peer("a:1")).await.unwrap_err();
+        let rejection = fixture.cli().node_report(&group_id("g"), &peer("a:1")).await.unwrap_err();
         assert!(rejection.status().is(RaftError::EACCES), "{rejection}");
         assert_eq!(
-            fixture.leader("a:1").await,
+            fixture.find_leader("a:1").await,
             peer("a:1"),
             "any client must be able to query the leader"
         );
@@ -204,7 +173,7 @@ fn disable_cli_rejects_every_cli_request() {
 fn invalid_cli_requests_are_rejected_with_reason() {
     in_virtual_time(async {
         let fixture = Fixture::with_members(ALL_PEERS).await;
-        let leader = fixture.leader(ALL_PEERS).await.to_string();
+        let leader = fixture.find_leader(ALL_PEERS).await.to_string();
         let follower = ALL_PEERS.split(',').find(|member| *member != leader).unwrap();
         let non_member = || vec![peer("x:1")];
         let duplicate_message = format!("{follower} already exists in current configuration");
@@ -228,7 +197,7 @@ fn invalid_cli_requests_are_rejected_with_reason() {
             let rejection = fixture.send_request("g", Some(follower), command).await.unwrap_err();
             assert!(rejection.is(RaftError::EPERM), "{rejection}");
         }
-        let (cli, group) = (&fixture.cli, group_id("g"));
+        let (cli, group) = (&fixture.cli(), group_id("g"));
         // `x:1` is not running, so it cannot catch up with the log (`ECATCHUP`).
         let rejection = cli.add_peer(&group, &conf(ALL_PEERS), &peer("x:1")).await.unwrap_err();
         assert!(
@@ -244,8 +213,8 @@ fn invalid_cli_requests_are_rejected_with_reason() {
 fn adds_removes_and_promotes_learners() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
-        fixture.start("g", "l:1,m:1", "").await;
-        let (cli, group, all_peers) = (fixture.cli.clone(), group_id("g"), conf(ALL_PEERS));
+        fixture.start_with_conf("l:1,m:1", "").await;
+        let (cli, group, all_peers) = (fixture.cli(), group_id("g"), conf(ALL_PEERS));
         let (learner_l, learner_m) = ([peer("l:1")], [peer("m:1")]);
         let last_index = fixture.propose_entries(ALL_PEERS, 10).await;
         assert_eq!(cli.add_learners(&group, &all_peers, &learner_l).await.unwrap(), learner_l);
@@ -278,8 +247,8 @@ fn adds_removes_and_promotes_learners() {
 fn adds_removes_and_replaces_voters() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
-        fixture.start("g", "d:1,e:1,f:1", "").await;
-        let (cli, group, all_peers) = (fixture.cli.clone(), group_id("g"), conf(ALL_PEERS));
+        fixture.start_with_conf("d:1,e:1,f:1", "").await;
+        let (cli, group, all_peers) = (fixture.cli(), group_id("g"), conf(ALL_PEERS));
         let last_index = fixture.propose_entries(ALL_PEERS, 10).await;
         let voters = cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap();
         assert_eq!(join_peers(&voters), "a:1,b:1,c:1,d:1");
@@ -291,7 +260,7 @@ fn adds_removes_and_replaces_voters() {
         assert_eq!(voters, new_conf.peers());
         // The old leader is no longer a member, but remains leader until it has transferred its
         // leadership.
-        while !new_conf.contains(&fixture.leader("d:1,e:1,f:1").await) {
+        while !new_conf.contains(&fixture.find_leader("d:1,e:1,f:1").await) {
             sleep_ms(20).await;
         }
         let last_index = fixture.propose_entries("d:1,e:1,f:1", 10).await;
@@ -307,12 +276,12 @@ fn saves_snapshot_on_cli_request() {
         let fixture = Fixture::with_members(ALL_PEERS).await;
         let last_index = fixture.propose_entries(ALL_PEERS, 5).await;
         fixture.wait_until_applied(ALL_PEERS, last_index).await;
-        fixture.cli.snapshot(&group_id("g"), &peer("b:1")).await.unwrap();
+        fixture.cli().snapshot(&group_id("g"), &peer("b:1")).await.unwrap();
         // A peer is `host:port:index:priority`. The priority is ignored when a node is looked up,
         // but the index is not.
-        let report = fixture.cli.node_report(&group_id("g"), &peer("b:1::5")).await.unwrap();
+        let report = fixture.cli().node_report(&group_id("g"), &peer("b:1::5")).await.unwrap();
         assert_eq!(report.status, fixture.node("b:1").status());
-        let error = fixture.cli.node_report(&group_id("g"), &peer("b:1:7")).await.unwrap_err();
+        let error = fixture.cli().node_report(&group_id("g"), &peer("b:1:7")).await.unwrap_err();
         assert!(error.status().is(RaftError::ENOENT), "{error}");
         let snapshot_indexes =
             ["a:1", "b:1", "c:1"].map(|address| fixture.node(address).status().snapshot.index.0);
@@ -326,7 +295,7 @@ fn saves_snapshot_on_cli_request() {
 fn leader_lists_live_peers() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
-        let (cli, group, all_peers) = (fixture.cli.clone(), group_id("g"), conf(ALL_PEERS));
+        let (cli, group, all_peers) = (fixture.cli(), group_id("g"), conf(ALL_PEERS));
         cli.transfer_leader(&group, &all_peers, Some(&peer("b:1"))).await.unwrap();
         assert_eq!(cli.get_leader(&group, &all_peers).await.unwrap(), peer("b:1"));
         assert_eq!(join_peers(&cli.get_alive_peers(&group, &all_peers).await.unwrap()), ALL_PEERS);
@@ -349,12 +318,12 @@ fn leader_lists_live_peers() {
 #[test]
 fn rebalance_spreads_leaders_over_members() {
     in_virtual_time(async {
-        let mut fixture = Fixture::new();
+        let mut fixture = Fixture::with_short_timeouts();
         let groups: Vec<GroupId> = (0..8).map(|number| group_id(&format!("g{number}"))).collect();
         for group in &groups {
-            fixture.start(group.as_str(), ALL_PEERS, ALL_PEERS).await;
+            fixture.start_other(group.as_str(), ALL_PEERS, ALL_PEERS).await;
         }
-        let (cli, all_peers) = (fixture.cli.clone(), conf(ALL_PEERS));
+        let (cli, all_peers) = (fixture.cli(), conf(ALL_PEERS));
         for group in &groups {
             let leader = fixture.group_leader(group.as_str(), ALL_PEERS).await;
             if leader != peer("a:1") {
@@ -401,7 +370,7 @@ fn rebalance_spreads_leaders_over_members() {
 fn route_table_finds_leader_and_members() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
-        let (cli, group, table) = (fixture.cli.clone(), group_id("g"), RouteTable::new());
+        let (cli, group, table) = (fixture.cli(), group_id("g"), RouteTable::new());
         let error = table.refresh_leader(&cli, &group).await.unwrap_err();
         assert!(error.status().is(RaftError::ENOENT), "{error}");
         table.update_configuration(&group, conf(ALL_PEERS));
@@ -426,7 +395,7 @@ fn route_table_finds_leader_and_members() {
         // Stop the leader. The refresh must succeed even if the table queries the stopped node
         // first.
         fixture.stop(&old_leader.to_string()).await;
-        let new_leader = fixture.leader(ALL_PEERS).await;
+        let new_leader = fixture.find_leader(ALL_PEERS).await;
         assert_eq!(table.refresh_leader(&cli, &group).await.unwrap(), new_leader);
         assert_ne!(new_leader, old_leader);
         table.update_configuration(&group, conf("x:1"));
@@ -447,12 +416,12 @@ fn timed_out_change_reports_unknown_outcome_and_still_completes() {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
         let (group, all_peers) = (group_id("g"), conf(ALL_PEERS));
         // `change_timeout` sets the timeout for membership changes.
-        let short_timeout_cli = fixture.cli.clone().change_timeout(Duration::from_millis(1));
+        let short_timeout_cli = fixture.cli().change_timeout(Duration::from_millis(1));
         let error = short_timeout_cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap_err();
         // `is_rejected` would mean that the change certainly did not take effect.
         assert!(!error.is_rejected() && error.status().is(RaftError::ETIMEDOUT), "{error}");
-        fixture.start("g", "d:1", "").await;
-        while fixture.cli.get_peers(&group, &all_peers).await.unwrap().len() < 4 {
+        fixture.start_with_conf("d:1", "").await;
+        while fixture.cli().get_peers(&group, &all_peers).await.unwrap().len() < 4 {
             sleep_ms(50).await;
         }
     });
@@ -461,20 +430,20 @@ fn timed_out_change_reports_unknown_outcome_and_still_completes() {
 #[test]
 fn change_reports_unknown_outcome_if_leader_loses_quorum() {
     in_virtual_time(async {
-        let mut fixture = Fixture::new();
+        let mut fixture = Fixture::with_short_timeouts();
         // Long enough to stop two nodes before the leader detects the loss of quorum.
-        fixture.election_timeout_ms = 2500;
-        fixture.start("g", ALL_PEERS, ALL_PEERS).await;
-        let leader = fixture.leader(ALL_PEERS).await.to_string();
+        fixture.options.election_timeout_ms = 2500;
+        fixture.start_with_conf(ALL_PEERS, ALL_PEERS).await;
+        let leader = fixture.find_leader(ALL_PEERS).await.to_string();
         let last_index = fixture.propose_entries(ALL_PEERS, 1).await;
         fixture.wait_until_applied(ALL_PEERS, last_index).await;
         let others: Vec<&str> = ALL_PEERS.split(',').filter(|member| *member != leader).collect();
         for other in &others {
-            fixture.stop(other).await;
+            fixture.stop(*other).await;
         }
         let leader_conf = conf(&leader);
         let error = fixture
-            .cli
+            .cli()
             .remove_peer(&group_id("g"), &leader_conf, &peer(others[0]))
             .await
             .unwrap_err();

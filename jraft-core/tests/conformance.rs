@@ -15,8 +15,10 @@ use jraft_spi::message::{
 };
 use jraft_spi::rpc::RaftServerService;
 
-use crate::support::cluster::{Cluster, Disk, Recorder};
-use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
+use crate::support::cluster::Cluster;
+use crate::support::disk::Disk;
+use crate::support::recorder::Recorder;
+use crate::support::transport::{RpcResult, TestTransport};
 use crate::support::{
     PEERS, TEST_TIMEOUT, in_virtual_time, runtime, runtime_with_rpc, sleep_ms, test_options,
     wait_until,
@@ -39,7 +41,7 @@ fn indexes(node: &Node) -> [u64; 3] {
 #[test]
 fn node_returns_its_options() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|options| options.raft.max_entries_size = 7).await;
+        let cluster = Cluster::recording(|options| options.raft.max_entries_size = 7).await;
         let options = cluster.node(1).options();
         assert_eq!((options.election_timeout_ms, options.raft.max_entries_size), (2000, 7));
     });
@@ -49,8 +51,8 @@ fn node_returns_its_options() {
 #[test]
 fn indexes_advance_by_one_per_task() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
-        // `Cluster::start` makes node 0 the leader. Its first entry holds the configuration.
+        let cluster = Cluster::recording(|_| {}).await;
+        // `Cluster::recording` makes node 0 the leader. Its first entry holds the configuration.
         let leader = cluster.node(0);
         assert_eq!(indexes(leader), [1; 3]);
         cluster.commit(0..10).await;
@@ -68,7 +70,7 @@ fn indexes_advance_by_one_per_task() {
 #[test]
 fn report_counts_commands_and_lists_replicators() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
+        let cluster = Cluster::recording(|_| {}).await;
         cluster.commit(0..10).await;
         cluster.wait_for_commands(10).await;
         let reports = [0, 1, 2].map(|i| cluster.node(i).report());
@@ -87,18 +89,18 @@ fn report_counts_commands_and_lists_replicators() {
 #[test]
 fn own_snapshot_is_loaded_only_on_restart() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.commit(0..10).await;
         assert_eq!(cluster.node(0).snapshot().await.unwrap(), LogId::new(LogIndex(11), Term(1)));
         // `calls` lists the state machine's callbacks. The number is the configuration's log index.
-        assert_eq!(cluster.machines[0].calls(), ["configuration 1", "save"]);
+        assert_eq!(cluster.machine(0).calls(), ["configuration 1", "save"]);
         cluster.stop(0).await;
-        cluster.start_node(0).await;
+        cluster.start(0).await;
         assert_eq!(indexes(cluster.node(0))[..2], [11, 11]);
-        assert_eq!(cluster.machines[0].calls(), ["load", "configuration 11"]);
+        assert_eq!(cluster.machine(0).calls(), ["load", "configuration 11"]);
         cluster.wait_for_commands(10).await;
         wait_until(|| cluster.node(0).status().applied.0 > 11).await;
-        for machine in &cluster.machines[1..] {
+        for machine in [cluster.machine(1), cluster.machine(2)] {
             assert!(!machine.calls().contains(&"load".to_owned()));
         }
     });
@@ -120,18 +122,18 @@ fn node_without_configuration_saves_no_snapshot() {
 /// at `bytes_per_sec` (0 is unlimited). Returns how long the restore took.
 async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
     let mut cluster =
-        Cluster::start(|options| options.raft.snapshot_bytes_per_sec = bytes_per_sec).await;
+        Cluster::recording(|options| options.raft.snapshot_bytes_per_sec = bytes_per_sec).await;
     cluster.stop(2).await;
-    cluster.disks[2] = Disk::default();
+    cluster.hosts[2].disk = Disk::default();
     for numbers in [0..100, 100..200] {
         cluster.commit(numbers).await;
         cluster.compact(0).await;
     }
     let clock = cluster.runtime.env().clock;
     let started = clock.now();
-    cluster.start_node(2).await;
+    cluster.start(2).await;
     cluster.wait_for_commands(200).await;
-    assert_eq!(cluster.machines[2].calls()[0], "load");
+    assert_eq!(cluster.machine(2).calls()[0], "load");
     clock.now().since(started)
 }
 
@@ -165,8 +167,8 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
 #[test]
 fn failed_meta_write_denies_vote_and_calls_on_error_once() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
-        cluster.disks[2].faults.fail_meta_writes.store(true, Ordering::SeqCst);
+        let cluster = Cluster::recording(|_| {}).await;
+        cluster.hosts[2].disk.faults.fail_meta_writes.store(true, Ordering::SeqCst);
         for term in [5, 6] {
             let response =
                 cluster.runtime.node_manager().handle_async(vote_request("c:1", term)).await;
@@ -174,20 +176,20 @@ fn failed_meta_write_denies_vote_and_calls_on_error_once() {
         }
         sleep_ms(10_000).await;
         assert_eq!(cluster.node(2).status().role, Role::Error);
-        assert_eq!(cluster.machines[2].calls(), ["configuration 1", "error EIO"]);
+        assert_eq!(cluster.machine(2).calls(), ["configuration 1", "error EIO"]);
     });
 }
 
 #[test]
 fn runtime_reports_failed_node_but_not_stopped_one() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.stop(2).await;
         let runtime = cluster.runtime.clone();
         let fail_restarted_node = async {
             cluster.stop(1).await;
-            cluster.start_node(2).await;
-            cluster.disks[2].faults.fail_meta_writes.store(true, Ordering::SeqCst);
+            cluster.start(2).await;
+            cluster.hosts[2].disk.faults.fail_meta_writes.store(true, Ordering::SeqCst);
             drop(runtime.node_manager().handle_async(vote_request("c:1", 5)).await);
         };
         let ((node, error), ()) = tokio::join!(runtime.stopped(), fail_restarted_node);
@@ -237,7 +239,7 @@ fn node_responds_while_its_own_requests_are_in_flight() {
         ("timeout-now", Role::Transferring),
     ] {
         in_virtual_time(async {
-            let peers = ScriptedTransport::new();
+            let peers = TestTransport::default();
             let runtime = runtime_with_rpc(peers.clone());
             let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
             peers.set_handler(move |_, request| match follower_response(&request) {
@@ -282,7 +284,7 @@ fn node_responds_while_its_own_requests_are_in_flight() {
 #[test]
 fn membership_commands_return_old_and_new_peers() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
+        let cluster = Cluster::recording(|_| {}).await;
         let run_command = async |command| {
             let (peer, caller) = (Some(peer("a:1")), String::new());
             let request = RaftRequest::Cli(CliRequest { group: group(), peer, command, caller });
@@ -326,7 +328,7 @@ fn membership_commands_return_old_and_new_peers() {
 #[test]
 fn reset_peer_makes_survivor_sole_voter() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.stop(1).await;
         cluster.stop(2).await;
         wait_until(|| !cluster.node(0).is_leader()).await;
@@ -341,7 +343,7 @@ fn reset_peer_makes_survivor_sole_voter() {
 #[test]
 fn route_table_skips_unreachable_peers() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         let cli = CliService::new(&cluster.runtime);
         let table = RouteTable::new();
         cluster.stop(2).await;
@@ -366,7 +368,8 @@ mod snapshot_download {
 
     use super::*;
     use crate::support::follower::{Follower, install_success};
-    use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
+    use crate::support::remote_snapshot::RemoteSnapshot;
+    use crate::support::transport::not_connected;
 
     /// The file name, offset and byte count of a GetFile request, and the milliseconds since the
     /// download started.

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jraft_core::status::Role;
-use jraft_core::{AppHandle, Node, RaftGroupService};
 use jraft_rpc::io::PipeNet;
 
 use crate::recovery::builder;
+use crate::support::cluster::Typed;
 use crate::support::counter::Counter;
-use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, make_leader, sleep_ms, wait_until};
+use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, runtime_options, sleep_ms, wait_until};
 
 // Indexes into `PEERS`.
 const A: usize = 0;
@@ -22,48 +22,20 @@ const C: usize = 2;
 const BLOCK_BYTES: usize = 4096;
 
 /// Three counters with small log segments.
-struct Cluster {
-    dirs: tempfile::TempDir,
-    net: PipeNet,
-    services: [Option<RaftGroupService<AppHandle<Counter>>>; 3],
-}
+type Cluster = crate::support::Cluster<Typed<Counter>>;
 
 impl Cluster {
     /// Starts all members, makes A the leader, and counts to 10.
     async fn start_and_add_10() -> Self {
-        let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
-        let mut cluster = Self { dirs, net, services: Default::default() };
+        let mut options = runtime_options();
+        options.wal_segment_bytes = 8192;
+        let mut cluster = Self::with_directories(options);
+        (cluster.group, cluster.options.election_timeout_ms) = ("sum", 300);
         cluster.start(&[A, B, C]).await;
         cluster.make_leader(A).await;
         cluster.add(A, 10).await;
         sleep_ms(500).await;
         cluster
-    }
-
-    async fn start(&mut self, members: &[usize]) {
-        for &i in members {
-            let builder = builder(&self.net, PEERS[i], &PEERS.join(","), &self.path(i, ""));
-            let builder = builder.runtime(&crate::recovery::runtime_on(&self.net, 8192));
-            self.services[i] = Some(builder.start_app(Counter::default()).await.unwrap());
-        }
-    }
-
-    async fn stop(&mut self, members: &[usize]) {
-        for &i in members {
-            self.services[i].take().unwrap().shutdown().await.unwrap();
-        }
-    }
-
-    fn node(&self, i: usize) -> &Node {
-        self.services[i].as_ref().unwrap().node()
-    }
-
-    fn handle(&self, i: usize) -> &AppHandle<Counter> {
-        self.services[i].as_ref().unwrap().handle()
-    }
-
-    async fn make_leader(&self, i: usize) {
-        make_leader(i, |i| self.node(i)).await;
     }
 
     /// Adds 1 to the counter `count` times.
@@ -74,7 +46,7 @@ impl Cluster {
     }
 
     fn path(&self, i: usize, file: &str) -> PathBuf {
-        self.dirs.path().join(i.to_string()).join(file)
+        self.dir(i).join(file)
     }
 
     /// Returns the log segments of member `i` that contain entries, oldest first.
@@ -233,7 +205,7 @@ fn missing_snapshot_is_replaced_and_can_be_brought_back_until_then() {
         cluster.add(A, 5).await;
         cluster.assert_repaired(15).await;
         cluster.stop(&[C, B, A]).await;
-        let (snapshots, moved) = (cluster.path(C, "snapshot"), cluster.dirs.path().join("moved"));
+        let (snapshots, moved) = (cluster.path(C, "snapshot"), cluster.root().join("moved"));
         fs::rename(&snapshots, &moved).unwrap();
         cluster.start(&[C]).await;
         assert_eq!(cluster.node(C).status().last_log.index.0, 0);

@@ -2,7 +2,7 @@
 //! periodically.
 
 use crate::support::{
-    Sum, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms, test_options,
+    Cluster, Sum, encode_number, in_virtual_time, runtime, sleep_ms, test_options,
 };
 use jraft_core::admin::{Cause, explain};
 use jraft_core::{Node, RaftGroupService};
@@ -24,7 +24,7 @@ async fn wait_for_record(node: &Node, text: &str) -> String {
 #[test]
 fn records_caller_of_leadership_transfer() {
     in_virtual_time(async {
-        let cluster = TestCluster::start(test_options()).await;
+        let cluster = Cluster::summing(test_options()).await;
         let node = cluster.leader_node().await;
         node.propose::<i64>(encode_number(1)).await.unwrap();
         let request = RaftRequest::Cli(CliRequest {
@@ -40,8 +40,7 @@ fn records_caller_of_leadership_transfer() {
             .until(|status| status.leader.as_ref().is_some_and(|leader| leader != node.id()))
             .await
             .unwrap();
-        let records: Vec<_> =
-            cluster.services.iter().flat_map(|service| service.node().recorder()).collect();
+        let records: Vec<_> = cluster.nodes().flat_map(|node| node.recorder()).collect();
         // `explain` diagnoses each leader change in the records. Take the latest one.
         let diagnosis = explain(&records).pop().unwrap();
         assert_eq!(diagnosis.code, Cause::Transfer, "{}", diagnosis.text);

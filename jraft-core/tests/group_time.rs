@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
-use jraft_core::storage::SharedLogEngine;
-use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService, Runtime};
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupBuilder};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::support::cluster::{Cluster, Machine, Members, Started};
 use crate::support::{
     in_virtual_time, runtime, runtime_builder, runtime_options, sleep_ms, wait_until,
 };
@@ -74,92 +73,62 @@ impl Clock for SkewedClock {
     }
 }
 
-/// A member, with the resources that outlive its restarts.
-struct Host {
-    address: &'static str,
-    clock: Arc<SkewedClock>,
-    runtime: Runtime,
-    log: SharedLogEngine,
-    snapshots: MemorySnapshotStorage,
-    service: Option<RaftGroupService<AppHandle<Lock>>>,
+/// A host that runs a [`Lock`] on its own clock.
+#[derive(Default)]
+struct SkewedHost(Option<Arc<SkewedClock>>);
+
+impl Machine for SkewedHost {
+    type Handle = AppHandle<Lock>;
+
+    async fn start(&mut self, builder: RaftGroupBuilder) -> Started<Self::Handle> {
+        builder.start_app(Lock::default()).await
+    }
 }
 
-struct Group {
-    conf: &'static str,
-    hosts: Vec<Host>,
-}
+type Group = Cluster<SkewedHost>;
 
 impl Group {
     /// Starts all members of `conf`, and waits until they are ready.
-    async fn start(conf: &'static str) -> Self {
-        let host = |member: &'static str| {
+    async fn with_members(conf: &str) -> Self {
+        let mut group = Self::new();
+        group.conf = conf.to_owned();
+        for i in conf.indexes() {
             let mut env = runtime().env();
             let clock = Arc::new(SkewedClock(env.clock, AtomicI64::new(0)));
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;
             let mut options = runtime_options();
             options.max_frame_bytes = MAX_FRAME_BYTES;
-            Host {
-                address: member.trim_end_matches("/learner"),
-                clock,
-                runtime: runtime_builder().env(env).options(options).build().unwrap(),
-                log: SharedLogEngine::new(MemoryLogEngine::default()),
-                snapshots: MemorySnapshotStorage::default(),
-                service: None,
-            }
-        };
-        let hosts = conf.split(',').map(host).collect();
-        let mut group = Self { conf, hosts };
+            let runtime = runtime_builder().env(env).options(options).build().unwrap();
+            (group.hosts[i].machine.0, group.hosts[i].runtime) = (Some(clock), Some(runtime));
+        }
         group.start_all().await;
         group
     }
 
     async fn start_three() -> Self {
-        Self::start("a:1,b:1,c:1").await
-    }
-
-    async fn start_member(&mut self, i: usize) {
-        let host = &mut self.hosts[i];
-        let builder = RaftGroupService::builder("g", host.address)
-            .initial_conf(self.conf)
-            .runtime(&host.runtime)
-            .in_memory()
-            .log_engine(&host.log)
-            .snapshot_storage(host.snapshots.clone());
-        host.service = Some(builder.start_app(Lock::default()).await.unwrap());
+        Self::with_members("a:1,b:1,c:1").await
     }
 
     async fn start_all(&mut self) {
-        for i in 0..self.hosts.len() {
-            self.start_member(i).await;
-        }
-        wait_until(|| (0..self.hosts.len()).all(|i| self.is_ready(i))).await;
-    }
-
-    async fn stop(&mut self, i: usize) {
-        self.hosts[i].service.take().unwrap().shutdown().await.unwrap();
+        self.start(&self.conf.clone()).await;
+        self.wait_until_ready().await;
     }
 
     async fn stop_all(&mut self) {
-        for i in 0..self.hosts.len() {
-            self.stop(i).await;
-        }
+        self.stop(&self.conf.clone()).await;
     }
 
-    fn handle(&self, i: usize) -> &AppHandle<Lock> {
-        self.hosts[i].service.as_ref().unwrap().handle()
+    fn clock(&self, i: usize) -> &SkewedClock {
+        self.machine(i).0.as_ref().unwrap()
     }
 
     fn is_ready(&self, i: usize) -> bool {
-        self.handle(i).node().report().is_ready()
-    }
-
-    fn leader(&self) -> usize {
-        (0..self.hosts.len()).find(|&i| self.handle(i).node().is_leader()).unwrap()
+        self.node(i).report().is_ready()
     }
 
     fn set_skews(&self, skews_ms: &[i64]) {
-        for (host, skew_ms) in self.hosts.iter().zip(skews_ms) {
-            host.clock.1.store(*skew_ms, Ordering::Relaxed);
+        for (i, skew_ms) in skews_ms.iter().enumerate() {
+            self.clock(i).1.store(*skew_ms, Ordering::Relaxed);
         }
     }
 
@@ -171,7 +140,7 @@ impl Group {
     /// Returns how far the time of a new command is ahead of the correct time, in milliseconds.
     async fn error_ms(&self, i: usize) -> i64 {
         let (_, time) = self.handle(i).propose(Command::Ignore(String::new())).await.unwrap();
-        time.0.cast_signed() - GroupTime::from(self.hosts[i].clock.0.wall()).0.cast_signed()
+        time.0.cast_signed() - GroupTime::from(self.clock(i).0.wall()).0.cast_signed()
     }
 
     /// Asserts that a lock, acquired at `acquired_at`, expires after `ttl_ms` within 1%. Only reads
@@ -213,7 +182,7 @@ fn every_command_has_current_time() {
 fn lock_is_exclusive_after_rejected_command() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let leader = group.leader();
+        let leader = group.leader().await;
         sleep_ms(600).await;
         // Find the largest command that fits. The ones before it are rejected at different stages.
         let mut len = MAX_FRAME_BYTES as usize / 2;
@@ -275,7 +244,7 @@ fn lock_outlasts_rolling_restarts_with_wrong_clocks() {
             for i in [0, 1, 2, 1, 0, 2] {
                 group.stop(i).await;
                 sleep_ms(300).await;
-                group.start_member(i).await;
+                group.start(i).await;
                 wait_until(|| group.is_ready(i)).await;
                 assert!(!group.acquire(i, 1).await, "the lock was granted twice");
             }
@@ -294,7 +263,7 @@ fn restart_of_two_members_keeps_time_of_third() {
         group.stop(0).await;
         group.stop(1).await;
         sleep_ms(5000).await;
-        group.start_member(0).await;
+        group.start(0).await;
         wait_until(|| group.is_ready(0)).await;
         group.assert_expires(0, acquired_at, 15_000).await;
     });
@@ -324,10 +293,10 @@ fn time_continues_from_log_or_snapshot_if_clocks_are_behind() {
     for conf in ["a:1", "a:1,b:1,c:1"] {
         for has_snapshot in [false, true] {
             in_virtual_time(async {
-                let mut group = Group::start(conf).await;
+                let mut group = Group::with_members(conf).await;
                 group.error_ms(0).await;
                 sleep_ms(100).await;
-                for i in (0..group.hosts.len()).filter(|_| has_snapshot) {
+                for i in (0..group.conf.indexes().len()).filter(|_| has_snapshot) {
                     group.handle(i).node().snapshot().await.unwrap();
                 }
                 group.stop_all().await;
@@ -342,7 +311,7 @@ fn time_continues_from_log_or_snapshot_if_clocks_are_behind() {
 #[test]
 fn single_voter_and_learner_ignore_clock_jumps() {
     in_virtual_time(async {
-        let group = Group::start("a:1,b:1/learner").await;
+        let group = Group::with_members("a:1,b:1/learner").await;
         for skews_ms in [[YEAR_MS, -YEAR_MS], [-YEAR_MS, YEAR_MS]] {
             let acquired_at = Instant::now();
             assert!(group.acquire(1, 2000).await);
@@ -362,7 +331,7 @@ fn estimate_advances_without_commands_and_is_absent_until_a_leader_sends_it() {
         let (_, time) = group.handle(0).propose(Command::Ignore(String::new())).await.unwrap();
         assert!(estimates.iter().all(|it| it.0.abs_diff(time.0) <= 10), "{estimates:?} {time:?}");
         group.stop_all().await;
-        group.start_member(0).await;
+        group.start(0).await;
         sleep_ms(5000).await;
         assert_eq!(group.handle(0).node().group_time(), None);
     });
@@ -374,8 +343,8 @@ fn member_is_not_ready_without_group_time() {
         let mut group = Group::start_three().await;
         group.stop_all().await;
         // The new leader waits for the third clock, so for a moment it has no group time.
-        group.start_member(0).await;
-        group.start_member(1).await;
+        group.start(0).await;
+        group.start(1).await;
         for i in 0..2 {
             let failed_checks = || -> Vec<String> {
                 let checks = group.handle(i).node().report().failed_checks.into_keys();
@@ -403,14 +372,14 @@ fn member_warns_of_wrong_clock() {
 #[test]
 fn group_time_far_ahead_does_not_expire_ids_of_clients() {
     in_virtual_time(async {
-        let mut group = Group::start("a:1").await;
+        let mut group = Group::with_members("a:1").await;
         group.stop_all().await;
         group.set_skews(&[DAY_MS]);
         group.start_all().await;
         group.set_skews(&[0]);
         assert!(group.error_ms(0).await > DAY_MS - 1000, "the group time must have jumped");
         // Proposes a command with a version 7 UUID whose timestamp is `lead_ms` after the start.
-        let start_ms = GroupTime::from(group.hosts[0].clock.wall()).0;
+        let start_ms = GroupTime::from(group.clock(0).wall()).0;
         let propose = async |lead_ms: u64| {
             let uuid = u128::from(start_ms + lead_ms) << 80 | 7 << 76 | 0b10 << 62;
             let id = uuid.try_into().unwrap();

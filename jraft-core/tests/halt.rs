@@ -8,16 +8,15 @@ use std::time::Duration;
 
 use crate::status_watch::LogLines;
 use crate::support::{
-    FAIL, PEERS, Sum, TEST_TIMEOUT, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms,
+    Cluster, FAIL, PEERS, Sum, TEST_TIMEOUT, encode_number, in_virtual_time, runtime, sleep_ms,
     test_options,
 };
-use jraft_core::memory::MemoryLogEngine;
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::storage::{SharedLogEngine, StorageError};
+use jraft_core::storage::StorageError;
 use jraft_core::{
     App, AppHandle, ApplyContext, ApplyError, Entries, Error, GroupTime, LogIndex, Node,
-    NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
+    NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Rejection, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -63,27 +62,19 @@ impl App for NewApp {
     }
 }
 
-/// A runtime, a network and storage for three members. Logs and metadata survive a restart;
-/// snapshots do not.
-pub(crate) struct TestHost {
-    runtime: Runtime,
-    disks: [SharedLogEngine; 3],
-}
+/// Builds members whose logs and metadata survive a restart. The tests own the members.
+pub(crate) type TestHost = Cluster<Sum>;
 
 impl TestHost {
-    pub(crate) fn new() -> Self {
-        let disk = |_| SharedLogEngine::new(MemoryLogEngine::new());
-        Self { runtime: runtime(), disks: [0, 1, 2].map(disk) }
-    }
-
-    pub(crate) fn builder(&self, i: usize) -> RaftGroupBuilder {
-        self.builder_with_empty_storage(PEERS[i], &PEERS.join(",")).log_engine(&self.disks[i])
+    pub(crate) fn with_short_timeout() -> Self {
+        let mut host = Self::new();
+        host.options = short_timeout_options();
+        host
     }
 
     /// Returns a builder for a node with new, empty storage.
     fn builder_with_empty_storage(&self, address: &str, conf: &str) -> RaftGroupBuilder {
-        let builder = RaftGroupService::builder("g", address).initial_conf(conf);
-        builder.runtime(&self.runtime).in_memory().options(short_timeout_options())
+        self.builder_without_storage("g", address, conf).in_memory()
     }
 
     async fn start_new_app(&self, i: usize) -> RaftGroupService<AppHandle<NewApp>> {
@@ -166,7 +157,7 @@ async fn assert_rejected_as_halted<T>(
 #[test]
 fn outdated_member_halts_until_upgraded() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let old = host.builder(0).start_app(OldApp::default()).await.unwrap();
         let [leader, other] = [host.start_new_app(1).await, host.start_new_app(2).await];
         transfer_leadership_to(leader.node(), &[old.node(), leader.node(), other.node()]).await;
@@ -264,7 +255,7 @@ async fn read_total(member: &Member) -> i64 {
 #[test]
 fn halted_member_receives_no_snapshot_until_restart() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let [a, _b, c] = start_with_halted_follower(|i| host.builder(i)).await;
         let halted = c.node().status().halted;
         let snapshot = a.node().status().snapshot;
@@ -291,7 +282,7 @@ fn halted_member_receives_no_snapshot_until_restart() {
 #[test]
 fn wiped_member_skips_entry_that_halted_it() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let [_a, _b, c] = start_with_halted_follower(|i| host.builder(i)).await;
         c.shutdown().await.unwrap();
         let c = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), WITH_BUG).await;
@@ -322,7 +313,7 @@ fn wiped_member_skips_halting_entry_after_leader_change() {
 #[test]
 fn wiped_learner_skips_entry_that_halted_it() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let leader =
             start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), WITH_FIX).await;
         // With the initial configuration "-", a node waits for a leader to contact it.
@@ -338,7 +329,7 @@ fn wiped_learner_skips_entry_that_halted_it() {
 #[test]
 fn wiped_member_replays_log_if_snapshot_fails() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let mut members = Vec::new();
         for i in 0..3 {
             members.push(start(host.builder(i).snapshot_storage(OutOfSpace), WITH_FIX).await);
@@ -367,7 +358,7 @@ impl StateMachine for PanicsOnFlag {
 #[test]
 fn halted_leader_transfers_leadership() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let (mut nodes, mut should_panic) = (Vec::new(), Vec::new());
         for i in 0..3 {
             should_panic.push(Arc::new(AtomicBool::new(false)));
@@ -465,15 +456,14 @@ fn halt_logs_index_and_cause_and_remedy() {
 #[test]
 fn fully_halted_group_elects_leader_and_rejects_tasks() {
     in_virtual_time(async {
-        let mut cluster = TestCluster::start(short_timeout_options()).await;
+        let mut cluster = Cluster::summing(short_timeout_options()).await;
         let node = cluster.leader_node().await;
         node.propose::<i64>(encode_number(FAIL)).await.unwrap_err();
-        for service in &cluster.services {
-            wait_for_status(service.node(), |status| status.halted.is_some()).await;
+        for node in cluster.nodes() {
+            wait_for_status(node, |status| status.halted.is_some()).await;
         }
         let leader = cluster.leader().await;
-        cluster.services.remove(leader).shutdown().await.unwrap();
-        cluster.events.remove(leader);
+        cluster.stop(leader).await;
         // Halted members campaign only after ten election timeouts. The new leader is halted too,
         // so it tries to transfer leadership, and may give the transfer as its reason for rejecting
         // a proposal. Retry until the halt is given as the reason.
@@ -487,8 +477,7 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
             sleep_ms(20).await;
         }
         // Administrative operations still work.
-        let is_running =
-            |peer: &PeerId| cluster.services.iter().any(|service| service.node().id() == peer);
+        let is_running = |peer: &PeerId| cluster.nodes().any(|node| node.id() == peer);
         let mut peers = PEERS.iter().map(|peer| peer.parse().unwrap());
         let stopped_peer = peers.find(|peer| !is_running(peer)).unwrap();
         while cluster.leader_node().await.remove_peer(stopped_peer.clone()).await.is_err() {
@@ -526,7 +515,7 @@ impl App for Timer {
 #[test]
 fn on_time_panic_halts_at_timestamp_entry() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let start = || host.builder(0).initial_conf(PEERS[0]).start_app(Timer::default());
         let member = start().await.unwrap();
         let ((), command_index) = member.handle().propose(()).with_index().await.unwrap();

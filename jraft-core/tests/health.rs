@@ -5,6 +5,7 @@ use jraft_core::admin::health::{ClusterHealth, Inventory};
 use jraft_core::status::ReplicationState;
 
 use crate::support::cluster::Cluster;
+use crate::support::recorder::Recorder;
 use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, sleep_ms, wait_until};
 
 /// What the three health signals show.
@@ -30,7 +31,7 @@ impl Signals {
         }
     }
 
-    async fn read(cluster: &Cluster) -> Self {
+    async fn read(cluster: &Cluster<Recorder>) -> Self {
         let cli = CliService::new(&cluster.runtime);
         let seeds = PEERS.map(|peer| peer.parse().unwrap());
         let inventory = cli.discover(Inventory::default(), &seeds, TEST_TIMEOUT).await;
@@ -48,13 +49,14 @@ impl Signals {
 #[test]
 fn member_that_installs_snapshot_is_unhealthy() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|options| options.raft.snapshot_bytes_per_sec = 100).await;
+        let mut cluster =
+            Cluster::recording(|options| options.raft.snapshot_bytes_per_sec = 100).await;
         sleep_ms(1000).await;
         assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true; 3]));
         cluster.stop(2).await;
         cluster.commit(0..200).await;
         cluster.compact(0).await;
-        cluster.start_node(2).await;
+        cluster.start(2).await;
         let is_installing = || {
             cluster.node(0).report().peers[cluster.node(2).id()].state
                 == ReplicationState::InstallingSnapshot
@@ -74,15 +76,15 @@ fn member_that_installs_snapshot_is_unhealthy() {
 #[test]
 fn member_that_replays_its_log_is_unhealthy() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.commit(0..5).await;
         cluster.wait_for_commands(5).await;
         cluster.stop(2).await;
-        cluster.disks[2].faults.block_reads.send_replace(true);
-        cluster.start_node(2).await;
+        cluster.hosts[2].disk.faults.block_reads.send_replace(true);
+        cluster.start(2).await;
         sleep_ms(1000).await;
         let during_replay = Signals::read(&cluster).await;
-        cluster.disks[2].faults.block_reads.send_replace(false);
+        cluster.hosts[2].disk.faults.block_reads.send_replace(false);
         assert_eq!(during_replay, Signals::with_healthy([true, true, false]));
         sleep_ms(1000).await;
         assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true; 3]));
@@ -92,10 +94,10 @@ fn member_that_replays_its_log_is_unhealthy() {
 #[test]
 fn member_that_was_down_during_its_removal_detects_it() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.stop(2).await;
         cluster.node(0).remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
-        cluster.start_node(2).await;
+        cluster.start(2).await;
         wait_until(|| cluster.node(2).report().removed).await;
         cluster.node(0).add_peer(PEERS[2].parse().unwrap()).await.unwrap();
         wait_until(|| cluster.node(2).report().is_ready()).await;
@@ -106,15 +108,15 @@ fn member_that_was_down_during_its_removal_detects_it() {
 #[test]
 fn new_member_that_catches_up_is_not_removed() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.stop(2).await;
         cluster.node(0).remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
-        cluster.disks[2] = Default::default();
-        cluster.start_node(2).await;
-        *cluster.disks[2].faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
+        cluster.hosts[2].disk = Default::default();
+        cluster.start(2).await;
+        *cluster.hosts[2].disk.faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
         let catching_up = async {
             // The first fsync persists the term, without which the member does not respond.
-            let stalled = &cluster.disks[2].faults.stalled_syncs;
+            let stalled = &cluster.hosts[2].disk.faults.stalled_syncs;
             let pop = || stalled.lock().unwrap().as_mut().unwrap().pop();
             wait_until(|| pop().map(|sync| sync.succeed()).is_some()).await;
             wait_until(|| cluster.node(2).status().conf.peers().len() == 2).await;

@@ -1,14 +1,12 @@
 //! Tests of members that join after compaction and need a snapshot, and of nodes that are not
 //! members. Follows SOFAJRaft's `NodeTest`.
 
-use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms};
+use crate::support::cluster::{ALL, Cluster, Typed, address};
+use crate::support::{TEST_TIMEOUT, in_virtual_time, sleep_ms};
 use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::ConfigurationChange;
-use jraft_core::{
-    App, AppHandle, Configuration, Error, Node, NodeOptions, PeerId, RaftError, RaftGroupService,
-    Rejection, Runtime,
-};
+use jraft_core::{App, Configuration, Error, NodeOptions, PeerId, RaftError, Rejection};
 
 /// The numbers applied so far, in order. Each command returns the new length of the list.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -24,47 +22,22 @@ impl App for History {
     }
 }
 
-const NODES: [&str; 6] = ["a:1", "b:1", "c:1", "d:1", "e:1", "f:1"];
-
-/// Nodes in one process. The first three form a group; the rest wait to be added.
-struct Group {
-    runtime: Runtime,
-    nodes: Vec<RaftGroupService<AppHandle<History>>>,
-}
+/// Six nodes. The first three form a group; the rest wait to be added.
+type Group = Cluster<Typed<History>>;
 
 impl Group {
-    async fn start(configure: fn(&mut NodeOptions)) -> Self {
-        let runtime = runtime();
-        let mut nodes = Vec::new();
-        for (i, address) in NODES.into_iter().enumerate() {
-            let builder = RaftGroupService::builder("members", address)
-                .runtime(&runtime)
-                .in_memory()
-                .configure(|options| options.election_timeout_ms = 500)
-                .configure(configure);
-            let builder = if i < 3 { builder.initial_conf("a:1,b:1,c:1") } else { builder };
-            nodes.push(builder.start_app(History::default()).await.unwrap());
-        }
-        Self { runtime, nodes }
-    }
-
-    fn node(&self, i: usize) -> &Node {
-        self.nodes[i].node()
-    }
-
-    async fn leader(&self) -> &RaftGroupService<AppHandle<History>> {
-        loop {
-            let leader = self.nodes.iter().find(|service| service.node().is_leader());
-            match leader {
-                Some(leader) => return leader,
-                None => sleep_ms(10).await,
-            }
-        }
+    async fn start_six(configure: fn(&mut NodeOptions)) -> Self {
+        let mut group = Self::new();
+        (group.group, group.options.election_timeout_ms) = ("members", 500);
+        configure(&mut group.options);
+        group.start(&ALL).await;
+        group.start_with_conf("d:1,e:1,f:1", "").await;
+        group
     }
 
     async fn change_members_with_retries(&self, change: ConfigurationChange) {
         loop {
-            match self.leader().await.node().change_members(change.clone()).await {
+            match self.leader_node().await.change_members(change.clone()).await {
                 Ok(_) => return,
                 Err(Error::Rejected(_) | Error::Unknown(_)) => sleep_ms(10).await,
                 Err(error) => panic!("{error}"),
@@ -73,41 +46,41 @@ impl Group {
     }
 
     async fn history(&self, i: usize) -> Vec<i64> {
-        self.nodes[i].handle().read(|history| history.0.clone()).await.unwrap()
+        self.handle(i).read(|history| history.0.clone()).await.unwrap()
     }
 }
 
 fn peer(i: usize) -> PeerId {
-    NODES[i].parse().unwrap()
+    address(i).parse().unwrap()
 }
 
 // SOFAJRaft: NodeTest.testTransferShouldWorkAfterInstallSnapshot
 #[test]
 fn new_member_installs_snapshot_then_leads() {
     in_virtual_time(async {
-        let group = Group::start(|options| {
+        let group = Group::start_six(|options| {
             options.raft.log_retention_bytes = 0;
             options.raft.snapshot_bytes_per_sec = 20_000;
         })
         .await;
         let numbers: Vec<i64> = (0..2000).collect();
         for &number in &numbers {
-            group.nodes[0].handle().propose(number).await.unwrap();
+            group.handle(0).propose(number).await.unwrap();
         }
         for i in 0..3 {
             group.node(i).snapshot().await.unwrap();
         }
         sleep_ms(1000).await;
-        group.nodes[0].handle().propose(2000).await.unwrap();
+        group.handle(0).propose(2000).await.unwrap();
         group.change_members_with_retries(ConfigurationChange::add_peers([peer(3)])).await;
         assert!(
             group.node(3).status().snapshot.index.0 >= 2000,
             "the new member must install a snapshot"
         );
         let new_leader =
-            group.leader().await.node().transfer_leadership(Some(peer(3)), TEST_TIMEOUT).await;
+            group.leader_node().await.transfer_leadership(Some(peer(3)), TEST_TIMEOUT).await;
         assert_eq!(new_leader.unwrap(), peer(3));
-        assert_eq!(group.nodes[3].handle().propose(2001).await.unwrap(), 2002);
+        assert_eq!(group.handle(3).propose(2001).await.unwrap(), 2002);
         assert_eq!(group.history(1).await, [numbers, vec![2000, 2001]].concat());
         group.runtime.shutdown().await.unwrap();
     });
@@ -117,7 +90,7 @@ fn new_member_installs_snapshot_then_leads() {
 #[test]
 fn change_peers_at_random_with_snapshots() {
     in_virtual_time(async {
-        let group = Group::start(|options| {
+        let group = Group::start_six(|options| {
             options.raft.log_retention_bytes = 0;
             options.raft.snapshot_log_bytes = 5000;
         })
@@ -132,7 +105,7 @@ fn change_peers_at_random_with_snapshots() {
             for number in 0..50 {
                 // A proposal can fail, because a leader that was just removed may step down before
                 // it responds.
-                match group.leader().await.handle().propose(round * 100 + number).await {
+                match group.handle(group.leader().await).propose(round * 100 + number).await {
                     Ok(_) => acknowledged += 1,
                     Err(_) => unknown += 1,
                 }
@@ -163,8 +136,8 @@ fn change_peers_at_random_with_snapshots() {
 fn non_member_rejects_immediately_and_lists_members() {
     in_virtual_time(async {
         // With this long timeout, a request that waited for a leader would take ten minutes.
-        let group = Group::start(|options| options.request_timeout_ms = 600_000).await;
-        group.nodes[0].handle().propose(1).await.unwrap();
+        let group = Group::start_six(|options| options.request_timeout_ms = 600_000).await;
+        group.handle(0).propose(1).await.unwrap();
         group.change_members_with_retries(ConfigurationChange::remove_peers([peer(2)])).await;
         while group.node(2).leader().is_some() {
             sleep_ms(10).await;
@@ -174,7 +147,7 @@ fn non_member_rejects_immediately_and_lists_members() {
             Rejection::NotMember { members, .. } => members.clone(),
             other => panic!("{other}"),
         };
-        let removed = group.nodes[2].handle();
+        let removed = group.handle(2);
         let Err(Error::Rejected(reason)) = removed.propose(2).await else { panic!() };
         assert_eq!(listed_members(&reason), remaining_members);
         assert_eq!(
@@ -193,9 +166,7 @@ fn non_member_rejects_immediately_and_lists_members() {
             "{reason}"
         );
         // Node 5 was never added to the group, so it knows no members.
-        let Err(Error::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
-            panic!()
-        };
+        let Err(Error::Rejected(reason)) = group.handle(5).propose(2).await else { panic!() };
         assert!(listed_members(&reason).is_empty());
         group.runtime.shutdown().await.unwrap();
     });

@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use crate::support::faulty_transport::FaultyTransport;
+use crate::support::transport::TestTransport;
 use crate::support::{
     Sum, UnusedProcessor, encode_number, in_virtual_time, runtime, runtime_with_rpc, test_options,
 };
@@ -20,7 +20,9 @@ use jraft_core::{GroupId, LogIndex, Node, RaftError, RaftGroupService};
 #[test]
 fn transport_panic_stops_node() {
     in_virtual_time(async {
-        let runtime = runtime_with_rpc(FaultyTransport::Panicking);
+        let transport = TestTransport::default();
+        transport.set_handler(|_, _| panic!("injected transport panic"));
+        let runtime = runtime_with_rpc(transport);
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1,b:1");
         let builder = builder.runtime(&runtime).in_memory().options(test_options());
         let service = builder.start(Sum::default()).await.unwrap();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::{
-    FAIL, PANIC, PEERS, Sum, TEXT, TestCluster, block, blocking_runtime, encode_number,
-    in_real_time, in_virtual_time, network, runtime, sleep_ms, start_single_voter, test_options,
+    Cluster, FAIL, PANIC, PEERS, Sum, TEXT, block, blocking_runtime, encode_number, in_real_time,
+    in_virtual_time, network, runtime, sleep_ms, start_single_voter, test_options,
 };
 use jraft_core::memory::MemoryLogEngine;
 use jraft_core::option::ApplyTaskMode;
@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 #[test]
 fn proposals_and_tasks_keep_submission_order() {
     in_virtual_time(async {
-        let cluster = TestCluster::start(test_options()).await;
+        let cluster = Cluster::summing(test_options()).await;
         let node = cluster.leader_node().await;
         let (sender, mut completions) = mpsc::unbounded_channel();
         let mut proposals = Vec::new();
@@ -48,10 +48,10 @@ fn proposals_and_tasks_keep_submission_order() {
 #[test]
 fn proposal_is_counted_only_by_node_that_accepted_it() {
     in_virtual_time(async {
-        let cluster = TestCluster::start(test_options()).await;
+        let cluster = Cluster::summing(test_options()).await;
         let leader = cluster.leader_node().await;
         leader.propose::<i64>(encode_number(1)).await.unwrap();
-        for node in cluster.services.iter().map(RaftGroupService::node) {
+        for node in cluster.nodes() {
             assert_eq!(node.metrics().proposals.committed, u64::from(node.id() == leader.id()));
         }
     });
@@ -62,7 +62,7 @@ fn partially_committed_batch_completes_incrementally() {
     in_virtual_time(async {
         let mut options = test_options();
         options.raft.max_entries_size = 1;
-        let cluster = TestCluster::start(options).await;
+        let cluster = Cluster::summing(options).await;
         let node = cluster.leader_node().await;
         // These proposals are accepted as one batch, but replicated one entry at a time, because
         // `max_entries_size` limits the number of entries per AppendEntries request.
@@ -79,11 +79,11 @@ fn quorum_loss_leaves_outcome_unknown() {
         let mut options = test_options();
         // Bounds how long the node waits for a task's outcome after losing leadership.
         options.request_timeout_ms = 500;
-        let mut cluster = TestCluster::start(options).await;
+        let mut cluster = Cluster::summing(options).await;
         let leader = cluster.leader().await;
-        let service = cluster.services.swap_remove(leader);
-        let events = cluster.events.swap_remove(leader);
-        for other in cluster.services.drain(..) {
+        let service = cluster.take(leader);
+        let events = cluster.machine(leader).events.clone();
+        for other in [1, 2].map(|offset| cluster.take((leader + offset) % 3)) {
             other.shutdown().await.unwrap();
         }
         let error = service.node().propose::<i64>(encode_number(1)).await.unwrap_err();
@@ -106,10 +106,10 @@ fn quorum_loss_leaves_outcome_unknown() {
 #[test]
 fn rejections_have_reason_and_no_effect() {
     in_virtual_time(async {
-        let cluster = TestCluster::start(test_options()).await;
+        let cluster = Cluster::summing(test_options()).await;
         let leader = cluster.leader().await;
-        let node = cluster.services[leader].node().clone();
-        let follower = cluster.services[(leader + 1) % 3].node().clone();
+        let node = cluster.node(leader).clone();
+        let follower = cluster.node((leader + 1) % 3).clone();
 
         let error = follower.propose::<i64>(encode_number(1)).await.unwrap_err();
         let Error::Rejected(reason) = error else { panic!() };
@@ -142,7 +142,7 @@ fn rejections_have_reason_and_no_effect() {
 #[test]
 fn reply_type_mismatch_reports_log_id() {
     in_virtual_time(async {
-        let cluster = TestCluster::start(test_options()).await;
+        let cluster = Cluster::summing(test_options()).await;
         let node = cluster.leader_node().await;
         let error = node.propose::<i64>(encode_number(TEXT)).await.unwrap_err();
         // The state machine replies to the command `TEXT` with a string, not the requested `i64`.
@@ -158,9 +158,9 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
     // These commands make the state machine return an error and panic, respectively.
     for command in [FAIL, PANIC] {
         in_virtual_time(async {
-            let mut cluster = TestCluster::start(test_options()).await;
+            let mut cluster = Cluster::summing(test_options()).await;
             let leader = cluster.leader().await;
-            let node = cluster.services[leader].node().clone();
+            let node = cluster.node(leader).clone();
             assert_eq!(node.propose::<i64>(encode_number(5)).await.unwrap(), 5);
             let error = node.propose::<i64>(encode_number(command)).await.unwrap_err();
             let Error::Unknown(status) = error else { panic!("{error}") };
@@ -169,8 +169,8 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
             assert!(node_status.role.is_active() && node_status.error.is_none(), "{node_status:?}");
             assert_eq!(node_status.halted, Some(Halted::new(LogIndex(3), status)));
             assert_eq!(node_status.applied.0, 2, "the failed entry must not count as applied");
-            cluster.services.remove(leader).shutdown().await.unwrap();
-            let events = cluster.events[leader].lock().unwrap().clone();
+            cluster.stop(leader).await;
+            let events = cluster.machine(leader).events.lock().unwrap().clone();
             let last_events = ["stopped leading: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
             assert!(
                 events.ends_with(&last_events.map(str::to_owned)),
@@ -183,7 +183,7 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
 #[test]
 fn callback_panic_is_isolated() {
     in_virtual_time(async {
-        let cluster = TestCluster::start(test_options()).await;
+        let cluster = Cluster::summing(test_options()).await;
         let node = cluster.leader_node().await;
         node.apply(Task::new(encode_number(1)).done(|_| panic!("injected panic"))).unwrap();
         assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 2);
@@ -196,7 +196,7 @@ fn every_callback_runs_once_under_overload() {
     in_virtual_time(async {
         let mut options = test_options();
         options.raft.disruptor_buffer_size = 2;
-        let cluster = TestCluster::start(options).await;
+        let cluster = Cluster::summing(options).await;
         let node = cluster.leader_node().await;
         let runs = Arc::new(AtomicUsize::new(0));
         let mut rejected_count = 0;
@@ -232,7 +232,7 @@ fn blocking_apply_waits_for_capacity() {
         let mut options = test_options();
         options.raft.disruptor_buffer_size = 2;
         options.apply_task_mode = ApplyTaskMode::Blocking;
-        let cluster = TestCluster::start(options).await;
+        let cluster = Cluster::summing(options).await;
         let node = cluster.leader_node().await;
         let caller = node.clone();
         let apply_all =
@@ -254,9 +254,9 @@ fn proposals_wait_for_capacity_while_progress_is_possible() {
         let mut options = test_options();
         options.raft.disruptor_buffer_size = 2;
         options.apply_task_mode = ApplyTaskMode::Blocking;
-        let mut cluster = TestCluster::start(options).await;
+        let mut cluster = Cluster::summing(options).await;
         let leader = cluster.leader().await;
-        let service = cluster.services.swap_remove(leader);
+        let service = cluster.take(leader);
         let propose = || (0..100).map(|_| service.node().propose::<i64>(encode_number(1)));
         // When capacity becomes available, all waiting proposals wake up, and most must wait again.
         #[allow(clippy::disallowed_methods, reason = "the test spawns its own tasks")]
@@ -394,11 +394,11 @@ fn failed_replay_suppresses_on_leader_start() {
 #[test]
 fn start_and_stop_following_callbacks_are_paired() {
     in_virtual_time(async {
-        let mut cluster = TestCluster::start(test_options()).await;
+        let mut cluster = Cluster::summing(test_options()).await;
         let leader = cluster.leader().await;
-        cluster.services[leader].node().propose::<i64>(encode_number(1)).await.unwrap();
-        cluster.services.remove(leader).shutdown().await.unwrap();
-        let events = cluster.events.remove(leader).lock().unwrap().clone();
+        cluster.node(leader).propose::<i64>(encode_number(1)).await.unwrap();
+        cluster.stop(leader).await;
+        let events = cluster.machine(leader).events.lock().unwrap().clone();
         assert_eq!(
             events.iter().filter(|event| event.starts_with("leader of")).count(),
             1,
@@ -406,8 +406,9 @@ fn start_and_stop_following_callbacks_are_paired() {
         );
         assert_eq!(events.last().unwrap(), "shutdown");
         let new_leader = cluster.leader().await;
-        cluster.services[new_leader].node().propose::<i64>(encode_number(1)).await.unwrap();
-        let follower_events = cluster.events[1 - new_leader].lock().unwrap().clone();
+        cluster.node(new_leader).propose::<i64>(encode_number(1)).await.unwrap();
+        let follower_events =
+            cluster.machine(3 - leader - new_leader).events.lock().unwrap().clone();
         assert_eq!(
             (follower_events[0].as_str(), follower_events[1].as_str(), follower_events.len()),
             (
@@ -498,11 +499,11 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
 #[test]
 fn shutdown_rejects_requests_and_wakes_all_waiters() {
     in_virtual_time(async {
-        let mut cluster = TestCluster::start(test_options()).await;
+        let mut cluster = Cluster::summing(test_options()).await;
         let leader = cluster.leader().await;
-        let node = cluster.services[leader].node().clone();
+        let node = cluster.node(leader).clone();
         let pending_proposal = node.propose::<i64>(encode_number(1));
-        let service = cluster.services.remove(leader);
+        let service = cluster.take(leader);
         let (second_handle, third_handle) = (node.clone(), node.clone());
         tokio::try_join!(service.shutdown(), second_handle.shutdown(), third_handle.shutdown())
             .unwrap();

@@ -17,8 +17,8 @@ use jraft_core::{
     Runtime, block_on,
 };
 
-use crate::support::cluster::Recorder;
 use crate::support::counter::Counter;
+use crate::support::recorder::Recorder;
 use crate::support::{TEST_TIMEOUT, network, poll_once};
 
 /// A timeout that is meant to expire.

@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use crate::support::follower::{Follower, POISON_COMMAND, install_response, install_success};
-use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
+use crate::support::remote_snapshot::RemoteSnapshot;
+use crate::support::transport::not_connected;
 use crate::support::{PEERS, in_virtual_time, sleep_ms};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::rpc::RpcError;

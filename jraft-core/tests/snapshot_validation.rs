@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::follower::{Follower, TextMachine, install_success};
-use crate::support::scripted_transport::{
-    RemoteSnapshot, RpcResult, ScriptedTransport, not_connected,
-};
+use crate::support::remote_snapshot::RemoteSnapshot;
+use crate::support::transport::{RpcResult, TestTransport, not_connected};
 use crate::support::{PEERS, in_virtual_time, runtime, runtime_builder, sleep_ms, test_options};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
@@ -283,7 +282,7 @@ fn download_from_own_address_fails() {
 
 /// A leader with scripted followers: `PEERS[1]` has an empty log, and `PEERS[2]` is up to date.
 struct LeaderFixture {
-    transport: ScriptedTransport,
+    transport: TestTransport,
     service: RaftGroupService,
     /// Pending InstallSnapshot requests. Each completes when the test responds or drops the sender.
     installs: mpsc::UnboundedReceiver<(InstallSnapshotRequest, oneshot::Sender<RpcResult>)>,
@@ -294,7 +293,7 @@ struct LeaderFixture {
 impl LeaderFixture {
     async fn start(configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let (dir, runtime, transport) =
-            (tempfile::tempdir().unwrap(), runtime(), ScriptedTransport::new());
+            (tempfile::tempdir().unwrap(), runtime(), TestTransport::default());
         let (sender, installs) = mpsc::unbounded_channel();
         transport.set_handler(move |to, request| match request {
             RaftRequest::InstallSnapshot(install) => {

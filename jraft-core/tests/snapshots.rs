@@ -1,13 +1,14 @@
 //! Saving, restoring and installing snapshots. Follows SOFAJRaft's `NodeTest`.
 
+use crate::support::cluster::{ALL, Cluster, Typed};
+use crate::support::disk::Disk;
 use crate::support::{in_virtual_time, runtime, sleep_ms};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, SharedLogEngine};
 use jraft_core::{
-    App, AppHandle, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, Runtime,
-    StateMachine,
+    App, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, StateMachine,
 };
 
 /// The sum of all amounts, and the list of these amounts, which makes the snapshot grow.
@@ -25,71 +26,24 @@ impl App for Sum {
     }
 }
 
-type Service = RaftGroupService<AppHandle<Sum>>;
 type Configure = fn(&mut NodeOptions);
-
-const MEMBERS: [&str; 3] = ["a:1", "b:1", "c:1"];
-
-/// Three members whose storage survives restarts.
-struct Group {
-    runtime: Runtime,
-    storage: [Storage; 3],
-    configure: Configure,
-    members: [Option<Service>; 3],
-}
-
-struct Storage {
-    log: SharedLogEngine,
-    snapshots: MemorySnapshotStorage,
-}
-
-impl Default for Storage {
-    fn default() -> Self {
-        let log = SharedLogEngine::new(MemoryLogEngine::new());
-        Self { log, snapshots: MemorySnapshotStorage::new() }
-    }
-}
+type Group = Cluster<Typed<Sum>>;
 
 impl Group {
-    async fn start(configure: Configure) -> Self {
-        let runtime = runtime();
-        let storage = Default::default();
-        let mut group = Self { runtime, storage, configure, members: [None, None, None] };
-        for i in 0..3 {
-            group.start_member(i).await;
-        }
+    async fn start_three(configure: Configure) -> Self {
+        let mut group = Self::new();
+        group.group = "sum";
+        (group.options.election_timeout_ms, group.options.raft.log_retention_bytes) = (300, 0);
+        configure(&mut group.options);
+        group.start(&ALL).await;
         group
-    }
-
-    async fn start_member(&mut self, i: usize) {
-        let (storage, configure) = (&self.storage[i], self.configure);
-        let builder = RaftGroupService::builder("sum", MEMBERS[i])
-            .initial_conf(MEMBERS.join(",").as_str())
-            .runtime(&self.runtime)
-            .configure(|options| {
-                options.election_timeout_ms = 300;
-                options.raft.log_retention_bytes = 0;
-            })
-            .configure(configure)
-            .in_memory()
-            .log_engine(&storage.log)
-            .snapshot_storage(storage.snapshots.clone());
-        self.members[i] = Some(builder.start_app(Sum::default()).await.unwrap());
-    }
-
-    async fn stop(&mut self, i: usize) {
-        self.members[i].take().unwrap().shutdown().await.unwrap();
-    }
-
-    fn member(&self, i: usize) -> &Service {
-        self.members[i].as_ref().unwrap()
     }
 
     /// Proposes `count` increments through member `i`, and returns the total.
     async fn add(&self, i: usize, count: i64) -> i64 {
         let mut sum = 0;
         for _ in 0..count {
-            sum = self.member(i).handle().propose(1).await.unwrap();
+            sum = self.handle(i).propose(1).await.unwrap();
         }
         sum
     }
@@ -97,7 +51,7 @@ impl Group {
     /// Saves a snapshot on each of these members, and waits until their logs are compacted.
     async fn compact(&self, members: &[usize]) {
         for &i in members {
-            self.member(i).node().snapshot().await.unwrap();
+            self.node(i).snapshot().await.unwrap();
         }
         // A leader does not compact entries that a recently active member still needs. Wait until
         // the stopped member no longer counts as active.
@@ -107,12 +61,12 @@ impl Group {
 
     /// Returns the sum and the number of applied commands, from a linearizable read on member `i`.
     async fn read(&self, i: usize) -> (i64, usize) {
-        self.member(i).handle().read(|sum| (sum.0, sum.1.len())).await.unwrap()
+        self.handle(i).read(|sum| (sum.0, sum.1.len())).await.unwrap()
     }
 
     /// Two members compact their logs twice while the third is down, so it must install a snapshot.
     async fn assert_installs_snapshot(configure: Configure) {
-        let mut group = Self::start(configure).await;
+        let mut group = Self::start_three(configure).await;
         assert_eq!(group.add(0, 20).await, 20);
         group.stop(2).await;
         for _ in 0..2 {
@@ -122,11 +76,11 @@ impl Group {
         // There are 222 commands: 20 at first, and 101 in each round, including the one that
         // `compact` adds. The log also has other entries, so check only that its last index is in
         // `200..300`.
-        assert_eq!(group.member(0).node().status().last_log.index.0 / 100, 2);
-        group.start_member(2).await;
+        assert_eq!(group.node(0).status().last_log.index.0 / 100, 2);
+        group.start(2).await;
         assert_eq!(group.read(2).await, (222, 222));
-        assert!(group.member(2).node().status().snapshot.index.0 > 200);
-        let log_report = |i: usize| group.member(i).node().metrics().log;
+        assert!(group.node(2).status().snapshot.index.0 > 200);
+        let log_report = |i: usize| group.node(i).metrics().log;
         while log_report(2).snapshot_install_ms.is_none() {
             sleep_ms(10).await;
         }
@@ -140,22 +94,22 @@ impl Group {
 #[test]
 fn restores_snapshot_on_restart() {
     in_virtual_time(async {
-        let mut group = Group::start(|_| {}).await;
+        let mut group = Group::start_three(|_| {}).await;
         assert_eq!(group.add(0, 20).await, 20);
-        let leader = group.member(0).node().leader().unwrap();
-        let i = MEMBERS.iter().position(|name| *name == leader.to_string()).unwrap();
-        let snapshot_id = group.member(i).node().snapshot().await.unwrap();
+        let leader = group.node(0).leader().unwrap();
+        let i = leader.to_string().as_str().index();
+        let snapshot_id = group.node(i).snapshot().await.unwrap();
         assert_eq!(
-            group.member(i).node().snapshot().await,
+            group.node(i).snapshot().await,
             Ok(snapshot_id),
             "a snapshot without new entries must have the same ID"
         );
         group.stop(i).await;
         let other = (i + 1) % 3;
         assert_eq!(group.add(other, 5).await, 25);
-        group.start_member(i).await;
+        group.start(i).await;
         assert!(
-            group.member(i).handle().read_local(|sum| sum.0).await.unwrap() >= 20,
+            group.handle(i).read_local(|sum| sum.0).await.unwrap() >= 20,
             "the snapshot must be restored before the node contacts a leader"
         );
         assert_eq!(group.read(i).await, (25, 25));
@@ -188,9 +142,9 @@ fn installs_snapshot_on_lagging_follower() {
 #[test]
 fn saves_snapshots_periodically() {
     in_virtual_time(async {
-        let group = Group::start(|options| options.snapshot_interval_secs = 1).await;
+        let group = Group::start_three(|options| options.snapshot_interval_secs = 1).await;
         assert_eq!(group.add(0, 20).await, 20);
-        let has_snapshot = |i: usize| group.member(i).node().status().snapshot.index.0 > 0;
+        let has_snapshot = |i: usize| group.node(i).status().snapshot.index.0 > 0;
         for _ in 0..1000 {
             if (0..3).all(has_snapshot) {
                 return group.runtime.shutdown().await;
@@ -206,8 +160,8 @@ fn saves_snapshots_periodically() {
 #[test]
 fn saves_snapshots_while_entries_are_applied() {
     in_virtual_time(async {
-        let group = Group::start(|_| {}).await;
-        let node = group.member(1).node().clone();
+        let group = Group::start_three(|_| {}).await;
+        let node = group.node(1).clone();
         let mut last_index = 0;
         for round in 1..=20 {
             let (total, index) = tokio::join!(group.add(0, 10), node.snapshot());
@@ -269,14 +223,11 @@ fn snapshot_fails_if_unsupported() {
 #[test]
 fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
     in_virtual_time(async {
-        let (storage, runtime) = (Storage::default(), runtime());
+        let (disk, runtime) = (Disk::default(), runtime());
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             let builder = builder.runtime(&runtime).in_memory();
-            let builder = builder.log_engine(&storage.log);
-            builder
-                .snapshot_storage(storage.snapshots.clone())
-                .start(UnloadableMachine { can_save: true })
+            disk.attach(builder).start(UnloadableMachine { can_save: true })
         };
         let service = start().await.unwrap();
         wait_for_leadership(&service).await;
@@ -299,8 +250,8 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
     in_virtual_time(async {
         let (runtime, mut engine) = (runtime(), MemoryLogEngine::new());
         let mut log = engine.open(&"sum".parse().unwrap()).unwrap().storage;
-        let storage = Storage { log: SharedLogEngine::new(engine), ..Storage::default() };
-        let start_single_node = async |storage: &Storage, sync: bool| {
+        let (engine, snapshots) = (SharedLogEngine::new(engine), MemorySnapshotStorage::new());
+        let start_single_node = async |sync: bool| {
             let builder = RaftGroupService::builder("sum", "a:1")
                 .initial_conf("a:1")
                 .runtime(&runtime)
@@ -309,22 +260,22 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
                     options.raft.sync = sync;
                 })
                 .in_memory()
-                .log_engine(&storage.log)
-                .snapshot_storage(storage.snapshots.clone());
+                .log_engine(&engine)
+                .snapshot_storage(snapshots.clone());
             builder.start_app(Sum::default()).await
         };
-        let service = start_single_node(&storage, false).await.unwrap();
+        let service = start_single_node(false).await.unwrap();
         assert_eq!(service.handle().propose(9).await.unwrap(), 9);
         service.node().snapshot().await.unwrap();
         service.shutdown().await.unwrap();
         // Simulate the loss of the entries, which is tolerated only if fsync is disabled.
         log.reset(1.into()).unwrap();
-        let error = start_single_node(&storage, true)
+        let error = start_single_node(true)
             .await
             .expect_err("losing an fsynced log must fail the start")
             .to_string();
         assert!(error.contains("the log was lost"), "{error}");
-        let service = start_single_node(&storage, false).await.unwrap();
+        let service = start_single_node(false).await.unwrap();
         assert_eq!(service.handle().propose(1).await.unwrap(), 10);
         runtime.shutdown().await.unwrap();
     });

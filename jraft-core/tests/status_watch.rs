@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::faulty_transport::FaultyTransport;
+use crate::support::transport::TestTransport;
 use crate::support::{
-    PEERS, Sum, TestCluster, encode_number, in_real_time, in_virtual_time, poll_once, runtime,
+    Cluster, PEERS, Sum, encode_number, in_real_time, in_virtual_time, poll_once, runtime,
     runtime_with_rpc, sleep_ms, test_options,
 };
 use jraft_core::status::{NodeStatus, Role};
@@ -76,7 +76,9 @@ fn heartbeat(term: u64) -> RaftRequest {
 #[test]
 fn node_responds_while_its_rpcs_hang() {
     in_virtual_time(async {
-        let runtime = runtime_with_rpc(FaultyTransport::Hanging);
+        let transport = TestTransport::default();
+        transport.set_handler(|_, _| Box::pin(std::future::pending()));
+        let runtime = runtime_with_rpc(transport);
         let mut options = test_options();
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
@@ -130,11 +132,10 @@ fn assert_consistent(status: &NodeStatus) {
 #[allow(clippy::disallowed_methods, reason = "the test needs sixteen reader threads")]
 fn concurrent_readers_see_consistent_status() {
     in_virtual_time(async {
-        let mut cluster = TestCluster::start(test_options()).await;
+        let mut cluster = Cluster::summing(test_options()).await;
         let leader = cluster.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
-        let nodes: Vec<Node> =
-            cluster.services.iter().map(|service| service.node().clone()).collect();
+        let nodes: Vec<Node> = cluster.nodes().cloned().collect();
         let reader_loop = |polls: Arc<AtomicU64>| {
             let (nodes, stop) = (nodes.clone(), Arc::clone(&stop));
             move || {
@@ -167,7 +168,7 @@ fn concurrent_readers_see_consistent_status() {
             }
             nodes[leader].propose::<i64>(encode_number(1)).await.unwrap();
         }
-        cluster.services.remove(leader).shutdown().await.unwrap();
+        cluster.stop(leader).await;
         cluster.leader().await;
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
@@ -305,7 +306,7 @@ fn queues_of_capacity_two_do_not_deadlock() {
         options.raft.max_entries_size = 1;
         options.raft.max_replicator_inflight_msgs = 1;
         options.raft.max_logs_in_memory_bytes = 2000;
-        let cluster = TestCluster::start(options).await;
+        let cluster = Cluster::summing(options).await;
         let node = cluster.leader_node().await;
         let mut committed = 0;
         while committed < 200 {

@@ -147,7 +147,7 @@ async fn client(
 #[test]
 fn rolling_upgrade_under_load_enables_new_command() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let builder = |i: usize| host.builder(i);
         let mut old_members = Vec::new();
         for i in 0..3 {
@@ -225,7 +225,7 @@ async fn propose_double_expecting_rejection(member: &NewMember) -> String {
 #[test]
 fn stopped_old_member_blocks_version_until_removed() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let [a, b] = [start_new(&host, 0).await, start_new(&host, 1).await];
         let c = host.builder(2).start_app(OldApp::default()).await.unwrap();
         transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
@@ -262,7 +262,7 @@ fn stopped_old_member_blocks_version_until_removed() {
 #[test]
 fn stopped_upgraded_member_blocks_version_increase() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let [a, c] = [start_new(&host, 0).await, start_new(&host, 2).await];
         let b = host.builder(1).start_app(OldApp::default()).await.unwrap();
         transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
@@ -284,7 +284,7 @@ fn stopped_upgraded_member_blocks_version_increase() {
 #[test]
 fn new_group_does_not_wait_for_learner() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let start = async |i| {
             let builder = host.builder(i).initial_conf("a:1,b:1/learner");
             // The gate stays open, so the state machine never blocks.
@@ -303,7 +303,7 @@ fn new_group_does_not_wait_for_learner() {
 #[test]
 fn recorded_version_persists_while_member_is_down() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let [a, b] = [start_new(&host, 0).await, start_new(&host, 1).await];
         let c = start_new(&host, 2).await;
         wait_until(|| a.handle().common_version() == 2).await;
@@ -345,7 +345,7 @@ impl ForwardingStateMachine for TimeEcho {}
 #[test]
 fn leader_timestamps_commands_during_log_replay() {
     in_virtual_time(async {
-        let host = TestHost::new();
+        let host = TestHost::with_short_timeout();
         let runtime = blocking_runtime();
         let (gate_tx, gate) = tokio::sync::watch::channel(true);
         let start = async |i| {

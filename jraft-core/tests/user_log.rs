@@ -8,7 +8,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use jraft_core::{LogIndex, Node, RaftError, RaftGroupService, Rejection, Runtime};
 
-use crate::support::cluster::{Cluster, Disk, Recorder};
+use crate::support::cluster::Cluster;
+use crate::support::disk::Disk;
+use crate::support::recorder::Recorder;
 use crate::support::{
     PEERS, TEST_TIMEOUT, in_virtual_time, network, poll_once, runtime, runtime_options, sleep_ms,
     wait_until,
@@ -54,7 +56,7 @@ fn assert_failed(result: ReadResult, code: RaftError, message: &str) {
 #[test]
 fn reads_committed_user_log() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
+        let cluster = Cluster::recording(|_| {}).await;
         let leader = cluster.node(0);
         // Commits the commands `hello0` to `hello9`, at indexes 2 to 11.
         cluster.commit(0..10).await;
@@ -94,11 +96,12 @@ fn reads_committed_user_log() {
 #[test]
 fn evicted_entries_are_read_from_disk() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|options| options.raft.max_logs_in_memory_bytes = 100).await;
+        let cluster =
+            Cluster::recording(|options| options.raft.max_logs_in_memory_bytes = 100).await;
         cluster.commit(0..10).await;
         cluster.wait_for_commands(10).await;
         let expected: Vec<_> = (0..10).map(|n| hello_entry(n + 2, n).unwrap().unwrap()).collect();
-        for (i, disk) in cluster.disks.iter().enumerate() {
+        for (i, disk) in cluster.hosts[..3].iter().map(|host| &host.disk).enumerate() {
             let node = cluster.node(i);
             wait_until(|| node.metrics().log.memory_bytes == 0).await;
             assert_eq!(node.status().last_log.index.0, 11);
@@ -118,8 +121,8 @@ fn evicted_entries_are_read_from_disk() {
 #[test]
 fn unpersisted_applied_entry_is_read_from_memory() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
-        let faults = &cluster.disks[0].faults;
+        let cluster = Cluster::recording(|_| {}).await;
+        let faults = &cluster.hosts[0].disk.faults;
         // `Some` stalls fsyncs on node 0. The other two nodes form the quorum.
         *faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
         faults.fail_reads.store(true, Ordering::SeqCst);
@@ -132,8 +135,8 @@ fn unpersisted_applied_entry_is_read_from_memory() {
 #[test]
 fn range_is_read_from_disk_only_up_to_durable_index() {
     in_virtual_time(async {
-        let cluster = Cluster::start(|_| {}).await;
-        let (node, faults) = (cluster.node(0), &cluster.disks[0].faults);
+        let cluster = Cluster::recording(|_| {}).await;
+        let (node, faults) = (cluster.node(0), &cluster.hosts[0].disk.faults);
         cluster.commit(0..2).await;
         cluster.wait_for_commands(2).await;
         wait_until(|| node.metrics().log.memory_bytes == 0).await;
@@ -148,7 +151,7 @@ fn range_is_read_from_disk_only_up_to_durable_index() {
 #[test]
 fn uncommitted_entry_is_not_returned() {
     in_virtual_time(async {
-        let mut cluster = Cluster::start(|_| {}).await;
+        let mut cluster = Cluster::recording(|_| {}).await;
         cluster.stop(1).await;
         cluster.stop(2).await;
         let leader = cluster.node(0);
@@ -160,8 +163,8 @@ fn uncommitted_entry_is_not_returned() {
 }
 
 /// Returns a cluster whose leader has entries 2 and 3 only on disk.
-async fn cluster_with_entries_on_disk() -> Cluster {
-    let cluster = Cluster::start(|_| {}).await;
+async fn cluster_with_entries_on_disk() -> Cluster<Recorder> {
+    let cluster = Cluster::recording(|_| {}).await;
     cluster.commit(0..2).await;
     wait_until(|| cluster.node(0).metrics().log.memory_bytes == 0).await;
     cluster
@@ -171,7 +174,7 @@ async fn cluster_with_entries_on_disk() -> Cluster {
 fn read_error_does_not_fail_node() {
     in_virtual_time(async {
         let mut cluster = cluster_with_entries_on_disk().await;
-        let (leader, faults) = (cluster.node(0).clone(), &cluster.disks[0].faults);
+        let (leader, faults) = (cluster.node(0).clone(), &cluster.hosts[0].disk.faults);
         faults.fail_reads.store(true, Ordering::SeqCst);
         assert_failed(read(&leader, 2).await, RaftError::EIO, "entry 2: injected read error");
         faults.fail_reads.store(false, Ordering::SeqCst);
@@ -186,7 +189,7 @@ fn read_error_does_not_fail_node() {
 fn slow_read_blocks_neither_writes_nor_compaction() {
     in_virtual_time(async {
         let cluster = cluster_with_entries_on_disk().await;
-        let faults = &cluster.disks[0].faults;
+        let faults = &cluster.hosts[0].disk.faults;
         faults.block_reads.send_replace(true);
         let mut slow_read = pin!(read(cluster.node(0), 2));
         assert!(poll_once(slow_read.as_mut()).is_pending());
@@ -202,7 +205,7 @@ fn slow_read_blocks_neither_writes_nor_compaction() {
 fn cancelled_reads_do_not_accumulate() {
     in_virtual_time(async {
         let cluster = cluster_with_entries_on_disk().await;
-        let faults = &cluster.disks[0].faults;
+        let faults = &cluster.hosts[0].disk.faults;
         faults.read_threads.lock().unwrap().clear();
         faults.block_reads.send_replace(true);
         for _ in 0..100 {

@@ -133,7 +133,7 @@ struct Member {
     running: Option<(RaftGroupService, History)>,
 }
 
-/// A test group of three members, addressed by index.
+/// A test group, of three members by default, addressed by index.
 pub struct TestCluster {
     group: &'static str,
     members: Vec<Member>,
@@ -151,13 +151,18 @@ impl TestCluster {
 
     /// Like [`Self::unstarted`], but with the clock and network of `world`.
     pub fn unstarted_in(world: &World, group: &'static str) -> Self {
+        Self::with_size::<3>(world, group)
+    }
+
+    /// Like [`Self::unstarted_in`], but with `N` members.
+    pub fn with_size<const N: usize>(world: &World, group: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let member = |(index, address): (usize, String)| Member {
             address,
             data: dir.path().join(index.to_string()),
             running: None,
         };
-        let members = world.addresses::<3>().into_iter().enumerate().map(member).collect();
+        let members = world.addresses::<N>().into_iter().enumerate().map(member).collect();
         Self { group, members, acknowledged: Vec::new(), world: world.clone(), _dir: dir }
     }
 
@@ -183,9 +188,19 @@ impl TestCluster {
     pub fn start_node_on(&mut self, runtime: &Runtime, index: usize, options: &NodeOptions) {
         let addresses: Vec<&str> =
             self.members.iter().map(|member| member.address.as_str()).collect();
-        let peers = addresses.join(",");
+        self.start_with_conf(runtime, index, &addresses.join(","), options);
+    }
+
+    /// Like [`Self::start_node_on`], but with the initial configuration `conf`, which may be empty.
+    pub fn start_with_conf(
+        &mut self,
+        runtime: &Runtime,
+        index: usize,
+        conf: &str,
+        options: &NodeOptions,
+    ) {
         let member = &mut self.members[index];
-        let addresses = (&*member.address, &*peers);
+        let addresses = (&*member.address, conf);
         let started = start_on(&self.world, runtime, self.group, addresses, &member.data, options);
         member.running = Some(started.unwrap());
     }
@@ -302,6 +317,18 @@ impl TestCluster {
         self.world.block_on(self.node(index).propose::<usize>(number.to_be_bytes().to_vec()))
     }
 
+    /// Returns the numbers that member `index` has applied since it started.
+    pub fn applied_numbers(&self, index: usize) -> Vec<i64> {
+        self.members[index].running.as_ref().unwrap().1.numbers()
+    }
+
+    /// Waits until these members have applied exactly the acknowledged numbers, in order.
+    pub fn await_convergence_of(&self, members: &[usize]) {
+        self.world.until("the members apply the acknowledged numbers", || {
+            members.iter().all(|&index| self.applied_numbers(index) == self.acknowledged)
+        });
+    }
+
     /// Waits until every running node has applied exactly the acknowledged numbers, in order.
     pub fn await_convergence(&self) {
         self.world.until("all nodes apply the acknowledged numbers", || {
@@ -325,7 +352,7 @@ impl TestCluster {
 
     /// Shuts down all running nodes.
     pub fn shutdown(mut self) {
-        for index in 0..3 {
+        for index in 0..self.members.len() {
             if self.members[index].running.is_some() {
                 self.stop(index);
             }

@@ -1,26 +1,19 @@
 //! Checks that `--set step_down_when_vote_timedout=false` changes the behavior of `counter-server`.
 
+#[path = "../../jraft-core/tests/support/transport.rs"]
+mod transport;
+
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use clap::Parser;
-use jraft_core::env::BoxFuture;
-use jraft_core::members::Endpoint;
+use jraft_core::env::ready;
 use jraft_core::{NodeOptions, Term};
 use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
 use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteResponse};
-use jraft_spi::rpc::{
-    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
-    UserProcessors,
-};
 use jraft_tests::world::World;
 
-/// A fake network in which the other members grant every pre-vote and reject every vote.
-#[derive(Default)]
-struct PreVoteOnlyPeers {
-    sent: Mutex<Vec<SentRequest>>,
-}
+use transport::{TestTransport, not_connected};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentRequest {
@@ -28,79 +21,31 @@ enum SentRequest {
     Vote(Term),
 }
 
-struct Factory(Arc<PreVoteOnlyPeers>);
-
-impl RaftRpcFactory for Factory {
-    fn client(&self) -> Arc<dyn RaftClientService> {
-        Arc::clone(&self.0) as _
-    }
-
-    fn listen(
-        &self,
-        endpoint: &Endpoint,
-        _raft: Arc<dyn RaftServerService>,
-        _user: Arc<dyn UserProcessors>,
-    ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let listener: Box<dyn RpcListener> = Box::new(NullListener(endpoint.clone()));
-        Box::pin(async { Ok(listener) })
-    }
-}
-
-struct NullListener(Endpoint);
-
-impl RpcListener for NullListener {
-    fn endpoint(&self) -> &Endpoint {
-        &self.0
-    }
-
-    fn close(&self) -> BoxFuture<'static, ()> {
-        Box::pin(async {})
-    }
-}
-
-impl RaftClientService for PreVoteOnlyPeers {
-    fn call(
-        &self,
-        to: &Endpoint,
-        request: RaftRequest,
-        _timeout: Duration,
-    ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let response = match request {
-            RaftRequest::RequestVote(vote) => {
-                let sent_request =
-                    if vote.pre_vote { SentRequest::PreVote } else { SentRequest::Vote(vote.term) };
-                let mut sent = self.sent.lock().unwrap();
-                // Both peers receive the same requests, so record only those sent to `b:2`.
-                if to.port() == 2 {
-                    sent.push(sent_request);
-                }
-                // A pre-vote carries the candidate's next term, so the peer's current term is one
-                // less.
-                let response_term = if vote.pre_vote { vote.term.0 - 1 } else { vote.term.0 };
-                let (term, granted) = (Term(response_term), vote.pre_vote);
-                Ok(RaftResponse::RequestVote(RequestVoteResponse {
-                    term,
-                    granted,
-                    incarnation: 0,
-                    rejection: None,
-                    report: Default::default(),
-                }))
-            }
-            RaftRequest::Ping => Ok(RaftResponse::Ping),
-            _ => Err(RpcError::NotConnected { to: to.clone(), reason: "unsupported".to_owned() }),
+/// Returns a transport on which the other members grant every pre-vote and reject every vote.
+fn pre_vote_only_peers(sent: Arc<Mutex<Vec<SentRequest>>>) -> TestTransport {
+    let transport = TestTransport::default();
+    transport.set_handler(move |to, request| {
+        let vote = match request {
+            RaftRequest::RequestVote(vote) => vote,
+            RaftRequest::Ping => return ready(Ok(RaftResponse::Ping)),
+            _ => return ready(Err(not_connected(to))),
         };
-        Box::pin(async { response })
-    }
-
-    fn invoke(
-        &self,
-        to: &Endpoint,
-        _request: UserMessage,
-        _timeout: Duration,
-    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let error = RpcError::NotConnected { to: to.clone(), reason: "unsupported".to_owned() };
-        Box::pin(async { Err(error) })
-    }
+        // Both peers receive the same requests, so record only those sent to `b:2`.
+        if to.port() == 2 {
+            let request =
+                if vote.pre_vote { SentRequest::PreVote } else { SentRequest::Vote(vote.term) };
+            sent.lock().unwrap().push(request);
+        }
+        ready(Ok(RaftResponse::RequestVote(RequestVoteResponse {
+            // A pre-vote carries the candidate's next term, so the peer's current term is one less.
+            term: Term(vote.term.0 - u64::from(vote.pre_vote)),
+            granted: vote.pre_vote,
+            incarnation: 0,
+            rejection: None,
+            report: Default::default(),
+        })))
+    });
+    transport
 }
 
 /// Runs a server with the extra arguments `settings` until it has sent three vote requests. Returns
@@ -113,17 +58,15 @@ fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
         [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], settings].concat();
     let args = ServerArgs::parse_from(command_line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
-    let peer_stub = Arc::new(PreVoteOnlyPeers::default());
-    let runtime = world.runtime().rpc_factory(Arc::new(Factory(Arc::clone(&peer_stub))));
+    let sent = Arc::default();
+    let runtime = world.runtime().rpc_factory(Arc::new(pre_vote_only_peers(Arc::clone(&sent))));
     let builder = server::builder(&args, options, &runtime.build().unwrap());
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
     let count_votes =
         |sent: &[SentRequest]| sent.iter().filter(|sent| **sent != SentRequest::PreVote).count();
-    world.until("three vote requests are sent", || {
-        count_votes(&peer_stub.sent.lock().unwrap()) >= 3
-    });
+    world.until("three vote requests are sent", || count_votes(&sent.lock().unwrap()) >= 3);
     world.block_on(service.shutdown()).unwrap();
-    peer_stub.sent.lock().unwrap().clone()
+    sent.lock().unwrap().clone()
 }
 
 const SHORT_TIMEOUTS: [&str; 4] =

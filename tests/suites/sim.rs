@@ -418,7 +418,14 @@ fn crash_points_match_source() {
     // The "abandoned" points belong to `Effect::DropUnexecutedEffects`, which occurs only after an
     // invariant violation, so no passing run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
-    // Only plans with several groups reach this point.
-    assert!(named.remove("group removed"));
+    
     assert_eq!(listed, named);
+}
+
+#[test]
+fn plans_can_lower_every_threshold() {
+    let listed = jraft_sim::sim::plan::options::THRESHOLDS.map(|(name, _)| name.to_owned());
+    let named = string_suffixes_in_source("threshold(\"");
+    assert!(named.len() >= 20, "{named:?}");
+    assert_eq!(named.iter().find(|name| !listed.contains(name)), None);
 }

@@ -53,9 +53,9 @@ mod tests {
     use jraft_spi::PeerId;
 
     use super::*;
-    use crate::harness::{in_virtual_time, runtime, wait_until};
     use crate::service::RaftGroupService;
     use crate::state_machine::{ApplyError, Entries, StateMachine};
+    use crate::support::{in_virtual_time, runtime, wait_until};
 
     struct NoopMachine;
 

@@ -95,6 +95,11 @@ impl Inspector<'_> {
         self.0.conf()
     }
 
+    /// Returns whether the node rejects entries until it has saved a snapshot.
+    pub const fn exceeds_log_share(&self) -> bool {
+        self.0.health.disk.over_share.is_some()
+    }
+
     /// Returns the estimated size of the entries in memory, in bytes.
     pub const fn bytes_in_memory(&self) -> usize {
         self.0.log.bytes_in_memory()

@@ -25,8 +25,8 @@ fn finds_leader_and_follows_leader_changes() {
             sleep_ms(200).await;
             group.transport.take_requests();
             assert_eq!(add(&client, 1).await.unwrap(), 2 * round + 2);
-            assert_eq!(group.transport.take_targets(), [group.leader()]);
-            let leader = group.members[&group.leader()].node();
+            assert_eq!(group.transport.take_targets(), [group.leader_address()]);
+            let leader = group.node(&group.leader_address());
             leader.transfer_leadership(None, SECOND).await.unwrap();
         }
     });
@@ -49,7 +49,7 @@ fn client_without_discovery_contacts_only_its_addresses() {
 fn unreachable_leader_delays_no_call() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let leader = group.leader();
+        let leader = group.leader_address();
         group.transport.set_faults(move |sent| {
             if sent.to == leader { Fault::LoseRequest } else { Fault::None }
         });
@@ -61,7 +61,9 @@ fn unreachable_leader_delays_no_call() {
             assert!(started.elapsed() < SECOND / 10, "{:?}", started.elapsed());
             sleep_ms(100).await;
         }
-        assert!(group.transport.take_requests().iter().any(|sent| sent.to == group.leader()));
+        assert!(
+            group.transport.take_requests().iter().any(|sent| sent.to == group.leader_address())
+        );
     });
 }
 
@@ -69,7 +71,7 @@ fn unreachable_leader_delays_no_call() {
 fn lost_response_is_retried_on_another_member_and_applied_once() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let client = group.client(&group.leader());
+        let client = group.client(&group.leader_address());
         group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
         let (first, second) = tokio::join!(add(&client, 5), async {
             sleep_ms(500).await;
@@ -84,7 +86,7 @@ fn lost_response_is_retried_on_another_member_and_applied_once() {
 /// Adds 5 to a total of 0, and loses the response. The client reaches no member until `meanwhile`
 /// has returned the address at which to retry. Returns the reply.
 async fn retry_after(group: &mut Group, meanwhile: impl AsyncFnOnce(&mut Group) -> String) -> i64 {
-    let client = group.connect(&group.leader()).timeout(100 * SECOND).group("g").unwrap();
+    let client = group.connect(&group.leader_address()).timeout(100 * SECOND).group("g").unwrap();
     group.transport.fail_next_call(Fault::LoseResponse, Fault::Refuse);
     let (reply, ()) = tokio::join!(add(&client, 5), async {
         sleep_ms(100).await;
@@ -103,18 +105,18 @@ fn retry_returns_original_reply_after_snapshot_install_and_restart() {
             let follower = group.follower();
             group.stop(&follower).await;
             let reply = retry_after(&mut group, async |group| {
-                let leader = group.members[&group.leader()].handle().clone();
+                let leader = group.handle(&group.leader_address()).clone();
                 // The log is compacted up to the previous snapshot.
                 for _ in 0..2 {
                     leader.propose(Command::Add(50)).await.unwrap();
                     leader.node().snapshot().await.unwrap();
                 }
                 let snapshot = leader.node().status().snapshot;
-                group.start_member(&follower, "").await;
-                wait_until(|| group.members[&follower].node().status().snapshot == snapshot).await;
+                group.start_with_conf(&follower, "").await;
+                wait_until(|| group.node(&follower).status().snapshot == snapshot).await;
                 if restarts {
                     group.stop(&follower).await;
-                    group.start_member(&follower, "").await;
+                    group.start_with_conf(&follower, "").await;
                 }
                 follower.clone()
             });
@@ -128,9 +130,9 @@ fn retry_returns_original_reply_after_snapshot_install_and_restart() {
 #[ignore = "applies 270,000 commands"]
 fn retry_is_exact_after_dedup_table_has_overflowed() {
     in_virtual_time(async {
-        let mut group = Group::start("a:1").await;
+        let mut group = Group::with_members("a:1").await;
         let reply = retry_after(&mut group, async |group| {
-            let member = group.members["a:1"].handle();
+            let member = group.handle("a:1");
             let first_id = member.new_request_id();
             for _ in 0..27 {
                 // A member generates at most 65,536 distinct IDs per millisecond.
@@ -155,7 +157,7 @@ fn call_is_never_rejected_after_attempt_with_unknown_outcome() {
     let rejections = [RaftError::EBUSY, RaftError::EACCES, RaftError::EINVAL, RaftError::ENOENT];
     for rejection in rejections.map(fail).into_iter().chain([Fault::Refuse]) {
         in_virtual_time(async {
-            let group = Group::start("a:1").await;
+            let group = Group::with_members("a:1").await;
             let client = group.client("a:1");
             group.transport.fail_next_call(rejection.clone(), rejection.clone());
             assert!(add(&client, 1).await.unwrap_err().is_rejected());
@@ -170,8 +172,8 @@ fn call_is_never_rejected_after_attempt_with_unknown_outcome() {
 /// Replaces the members one by one. The removed members keep running if `stops` is `false`.
 async fn replace_all_members(group: &mut Group, stops: bool) {
     for (old, new) in [("a:1", "d:1"), ("b:1", "e:1"), ("c:1", "f:1")] {
-        group.start_member(new, "").await;
-        let leader = group.members[&group.leader()].node().clone();
+        group.start_with_conf(new, "").await;
+        let leader = group.node(&group.leader_address()).clone();
         leader.add_peer(new.parse().unwrap()).await.unwrap();
         leader.remove_peer(old.parse().unwrap()).await.unwrap();
         if stops {
@@ -226,10 +228,10 @@ fn idle_client_survives_replacement_of_all_members() {
 fn new_client_finds_group_through_removed_member() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let (leader, removed) = (group.leader(), group.follower());
-        group.members[&leader].node().remove_peer(removed.parse().unwrap()).await.unwrap();
+        let (leader, removed) = (group.leader_address(), group.follower());
+        group.node(&leader).remove_peer(removed.parse().unwrap()).await.unwrap();
         sleep_ms(5000).await;
-        assert_eq!(group.members[&removed].node().leader(), None);
+        assert_eq!(group.node(&removed).leader(), None);
         assert_eq!(add(&group.client(&removed), 1).await.unwrap(), 1);
     });
 }
@@ -267,7 +269,7 @@ fn client_does_not_depend_on_its_wall_clock() {
             group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
             assert_eq!(add(&client, 1).await.unwrap(), 1);
             let id = client.new_request_id().await.unwrap();
-            let group_time = group.members["a:1"].handle().new_request_id().created_at();
+            let group_time = group.handle("a:1").new_request_id().created_at();
             assert!(id.created_at().0.abs_diff(group_time.0) < 1000);
             for _ in 0..2 {
                 assert_eq!(client.propose_once(id, Command::Add(1)).await.unwrap().0, 2);
@@ -283,7 +285,7 @@ fn calls_end_at_their_timeout() {
     let busy = Fault::Fail(Status::new(RaftError::EBUSY, "injected"));
     for fault in [Fault::LoseRequest, Fault::Refuse, busy] {
         in_virtual_time(async {
-            let group = Group::start("a:1").await;
+            let group = Group::with_members("a:1").await;
             let client = group.connect("a:1").timeout(2 * SECOND).group::<Counter>("g").unwrap();
             group.transport.fail_next_call(fault.clone(), fault);
             // More calls than fit into the client's queue, made at different times.
@@ -308,7 +310,7 @@ fn calls_end_at_their_timeout() {
 #[test]
 fn call_succeeds_if_every_response_takes_longer_than_first_attempt() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         group.transport.set_faults(|_| Fault::DelayResponseMs(2000));
         assert_eq!(add(&group.client("a:1"), 5).await.unwrap(), 5);
         assert_eq!(group.total().await, 5);
@@ -318,7 +320,7 @@ fn call_succeeds_if_every_response_takes_longer_than_first_attempt() {
 #[test]
 fn client_backs_off_if_probes_are_rejected() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         group.transport.set_faults(|_| Fault::Fail(Status::new(RaftError::EINVAL, "injected")));
         let error = add(&group.client("a:1"), 1).await.unwrap_err();
         assert!(error.is_rejected() && error.to_string().contains("injected"), "{error}");
@@ -329,7 +331,7 @@ fn client_backs_off_if_probes_are_rejected() {
 #[test]
 fn dropping_all_handles_ends_client_task() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         let client = group.client("a:1");
         let clone = client.clone();
         drop(client);

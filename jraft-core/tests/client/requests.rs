@@ -26,7 +26,7 @@ fn assert_error(error: impl Into<Status>, code: RaftError, text: &str) {
 fn concurrent_calls_are_batched() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let client = group.client(&group.leader());
+        let client = group.client(&group.leader_address());
         let results = join_all((0..1000).map(|_| add(&client, 1))).await;
         let mut totals = Vec::from_iter(results.into_iter().map(Result::unwrap));
         totals.sort_unstable();
@@ -40,8 +40,9 @@ fn concurrent_calls_are_batched() {
 #[test]
 fn error_names_group_that_is_not_served() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
-        let _not_serving = group.builder("b:1", "b:1").start_app(Counter::default()).await.unwrap();
+        let group = Group::with_members("a:1").await;
+        let _not_serving =
+            group.builder_with_conf("b:1", "b:1").start_app(Counter::default()).await.unwrap();
         for (address, name) in [("a:1", "other"), ("b:1", "g")] {
             let client = group.connect(&format!("{address},down:1")).group(name).unwrap();
             let text = format!("{address} serves no clients of group {name}");
@@ -52,7 +53,7 @@ fn error_names_group_that_is_not_served() {
             assert_error(client.query(Query::Text(0)).await.unwrap_err(), RaftError::ENOENT, &text);
             assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
         }
-        let result = group.members["a:1"].serve::<Counter>(|_, _| true, |_, _| (0, String::new()));
+        let result = group.service("a:1").serve::<Counter>(|_, _| true, |_, _| (0, String::new()));
         assert!(matches!(result, Err(StartError::Duplicate { .. })), "{result:?}");
     });
 }
@@ -60,8 +61,8 @@ fn error_names_group_that_is_not_served() {
 #[test]
 fn malformed_request_is_rejected_as_a_whole() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
-        let id = u128::from(group.members["a:1"].handle().new_request_id()).to_be_bytes();
+        let group = Group::with_members("a:1").await;
+        let id = u128::from(group.handle("a:1").new_request_id()).to_be_bytes();
         // The encoding version, no cluster ID, no wait, and the command `Add(5)` with an ID.
         let valid =
             [&b"\x01\0\0\0\0\0\0\0\0\0\x01"[..], &id, b"\0\0\0\x06\x81\xa3Add\x05"].concat();
@@ -139,7 +140,7 @@ fn large_call_is_decoded_outside_the_event_loop() {
 #[test]
 fn ids_do_not_reveal_other_ids() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         let client = group.client("a:1");
         let ids = join_all((0..100).map(|_| client.new_request_id())).await;
         let ids = Vec::from_iter(ids.into_iter().map(|id| u128::from(id.unwrap())));
@@ -152,7 +153,7 @@ fn ids_do_not_reveal_other_ids() {
 fn oversized_call_fails_alone() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let (client, too_large) = (group.client(&group.leader()), MAX_FRAME_BYTES / 2 + 1);
+        let (client, too_large) = (group.client(&group.leader_address()), MAX_FRAME_BYTES / 2 + 1);
         let (command, answer, reply, small_command, small_query) = tokio::join!(
             client.propose(Command::Ignore("x".repeat(too_large))),
             client.query(Query::Text(too_large)),
@@ -178,7 +179,7 @@ fn oversized_call_fails_alone() {
 #[test]
 fn large_results_of_one_batch_arrive_in_order_without_backoff() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         // Eight results fit into one response, and the group stores replies of this size.
         let (client, len) = (group.client("a:1"), 60_000);
         let (started, completed) = (Instant::now(), AtomicU8::new(0));
@@ -198,7 +199,7 @@ fn large_results_of_one_batch_arrive_in_order_without_backoff() {
 #[test]
 fn panic_in_closure_fails_only_its_call() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         let client = group.client("a:1");
         let (before, command, query, after) = tokio::join!(
             add(&client, 1),
@@ -234,9 +235,9 @@ impl ForwardingStateMachine for Sum {}
 #[test]
 fn forwarding_state_machine_serves_clients() {
     in_virtual_time(async {
-        let (group, mut services) = (Group::start("").await, Vec::new());
+        let (group, mut services) = (Group::with_members("").await, Vec::new());
         for address in ["a:1", "b:1", "c:1"] {
-            let (sum, builder) = (Arc::default(), group.builder(address, "a:1,b:1,c:1"));
+            let (sum, builder) = (Arc::default(), group.builder_with_conf(address, "a:1,b:1,c:1"));
             let service = builder.start_forwarding(Sum(Arc::clone(&sum))).await.unwrap();
             let query = move |factor: u8| ready(Ok(factor * sum.load(Ordering::Relaxed)));
             service.serve::<Numbers, _>(|_, _| true, query).unwrap();

@@ -16,7 +16,7 @@ use crate::support::{in_virtual_time, runtime, sleep_ms};
 /// Makes calls at a fixed rate, and returns how many of those that start after an outage fail.
 async fn failures_after_outage() -> usize {
     let (timeout_ms, gap_ms, rtt_ms, outage_ms) = (1000, 2, 5, 1500);
-    let group = Group::start("a:1").await;
+    let group = Group::with_members("a:1").await;
     let client = group.connect("a:1").timeout(Duration::from_millis(timeout_ms));
     let client = client.group::<Counter>("g").unwrap();
     let start = Instant::now();
@@ -58,16 +58,16 @@ fn call_without_quorum_names_the_reason() {
 #[test]
 fn flood_of_request_ids_does_not_evict_session() {
     in_virtual_time(async {
-        let mut group = Group::start("").await;
-        let host = group.runtime().log_memory_bytes(1 << 20);
+        let mut group = Group::with_members("").await;
+        let host = group.runtime_builder().log_memory_bytes(1 << 20);
         let host = host.build().unwrap();
-        group.start_with("a:1", group.builder("a:1", "a:1").runtime(&host)).await;
+        group.try_start("a:1", group.builder_with_conf("a:1", "a:1").runtime(&host)).await.unwrap();
         let idle = RaftGroupService::builder("idle", "a:2").runtime(&host).initial_conf("a:2");
         let _idle = idle.in_memory().start_app(Counter::default()).await.unwrap();
         let client = group.client("a:1");
         add(&client, 1).await.unwrap();
         group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
-        let handle = group.members["a:1"].handle();
+        let handle = group.handle("a:1");
         let flood = async {
             let first = handle.new_request_id();
             handle.propose_once(first, Command::Add(0)).await.unwrap();
@@ -85,11 +85,12 @@ fn flood_of_request_ids_does_not_evict_session() {
 #[test]
 fn full_disks_reject_commands_promptly_while_queries_continue() {
     in_virtual_time(async {
-        let (mut group, disks) = (Group::start("").await, [1, 2, 3].map(SimDisk::new));
+        let (mut group, disks) = (Group::with_members("").await, [1, 2, 3].map(SimDisk::new));
         for (address, disk) in ["a:1", "b:1", "c:1"].into_iter().zip(&disks) {
-            let host = group.runtime().disk(Arc::new(disk.clone()));
-            let builder = group.builder(address, "a:1,b:1,c:1").runtime(&host.build().unwrap());
-            group.start_with(address, builder.data_dir("/data")).await;
+            let host = group.runtime_builder().disk(Arc::new(disk.clone()));
+            let builder =
+                group.builder_with_conf(address, "a:1,b:1,c:1").runtime(&host.build().unwrap());
+            group.try_start(address, builder.data_dir("/data")).await.unwrap();
         }
         let client = group.client("a:1,b:1,c:1");
         add(&client, 1).await.unwrap();
@@ -97,7 +98,7 @@ fn full_disks_reject_commands_promptly_while_queries_continue() {
             disk.set_capacity(Some(disk.files().iter().map(|(_, len)| len).sum()));
         }
         // This command needs a new segment file.
-        let leader = group.members[&group.leader()].handle();
+        let leader = group.handle(&group.leader_address());
         drop(leader.propose(Command::Ignore("x".repeat(200_000))));
         sleep_ms(100).await;
 
@@ -128,7 +129,7 @@ fn full_disks_reject_commands_promptly_while_queries_continue() {
 #[test]
 fn queries_do_not_wait_for_commands() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         let client = group.client("a:1");
         add(&client, 1).await.unwrap();
         let started = Instant::now();
@@ -151,7 +152,7 @@ fn client_ignores_initial_list_of_member_without_cluster() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;
         for address in ["d:1", "e:1"] {
-            group.start_member(address, "d:1,e:1,c:1").await;
+            group.start_with_conf(address, "d:1,e:1,c:1").await;
         }
         assert!(add(&group.client("d:1,e:1"), 1000).await.unwrap_err().is_rejected());
         assert_eq!(group.total().await, 0);
@@ -162,14 +163,14 @@ fn client_ignores_initial_list_of_member_without_cluster() {
 fn removed_member_does_not_lead_client_to_other_cluster() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;
-        let (leader, removed) = (group.leader(), group.follower());
-        group.members[&leader].node().remove_peer(removed.parse().unwrap()).await.unwrap();
-        let others = Vec::from_iter(group.members.keys().filter(|it| **it != removed).cloned());
+        let (leader, removed) = (group.leader_address(), group.follower());
+        group.node(&leader).remove_peer(removed.parse().unwrap()).await.unwrap();
+        let others = Vec::from_iter(group.addresses().iter().filter(|it| **it != removed).cloned());
         for address in &others {
             group.stop(address).await;
-            std::fs::remove_dir_all(group.dirs.path().join(address)).unwrap();
+            std::fs::remove_dir_all(group.root().join(address)).unwrap();
         }
-        group.start_member(&leader, &leader).await;
+        group.start_with_conf(&leader, &leader).await;
         sleep_ms(5000).await;
         assert!(add(&group.client(&removed), 1000).await.unwrap_err().is_rejected());
         assert_eq!(group.total().await, 0);
@@ -179,13 +180,13 @@ fn removed_member_does_not_lead_client_to_other_cluster() {
 #[test]
 fn small_commands_pass_small_frames() {
     in_virtual_time(async {
-        let group = Group::start("").await;
-        let builder = group.builder("a:1", "a:1").configure(|options| {
+        let group = Group::with_members("").await;
+        let builder = group.builder_with_conf("a:1", "a:1").configure(|options| {
             (options.raft.max_body_size, options.raft.max_byte_count_per_rpc) = (32768, 32768);
         });
         let mut options = jraft_core::option::RuntimeOptions::default();
         options.max_frame_bytes = 131_072;
-        let runtime = group.runtime().options(options).build().unwrap();
+        let runtime = group.runtime_builder().options(options).build().unwrap();
         let service = builder.runtime(&runtime).start_app(Counter::default()).await.unwrap();
         service.serve::<Counter>(|_, _| true, |_, _| (0, String::new())).unwrap();
         let client = group.client("a:1");
@@ -217,15 +218,15 @@ impl Clock for Behind {
 #[test]
 fn client_survives_restart_with_clock_behind() {
     in_virtual_time(async {
-        let mut group = Group::start("a:1").await;
+        let mut group = Group::with_members("a:1").await;
         let client = group.client("a:1");
         add(&client, 1).await.unwrap();
         sleep_ms(30_000).await;
         group.stop("a:1").await;
         let mut env = runtime().env();
         env.clock = Arc::new(Behind(env.clock));
-        let skewed = group.runtime().env(env).build().unwrap();
-        let service = group.builder("a:1", "a:1").runtime(&skewed);
+        let skewed = group.runtime_builder().env(env).build().unwrap();
+        let service = group.builder_with_conf("a:1", "a:1").runtime(&skewed);
         let service = service.start_app(Counter::default()).await.unwrap();
         service.serve::<Counter>(|_, _| true, |_, _| (0, String::new())).unwrap();
         sleep_ms(500).await;
@@ -240,13 +241,13 @@ fn client_does_not_move_to_other_group_of_same_name() {
         let old = group.follower();
         let client = group.client(&format!("{old},a:1,b:1,c:1"));
         add(&client, 100).await.unwrap();
-        let leader = group.members[&group.leader()].node().clone();
+        let leader = group.node(&group.leader_address()).clone();
         leader.remove_peer(old.parse().unwrap()).await.unwrap();
         group.stop(&old).await;
         sleep_ms(3000).await;
         // The removed member is wiped, and bootstraps a group of its own.
-        std::fs::remove_dir_all(group.dirs.path().join(&old)).unwrap();
-        group.start_member(&old, &old).await;
+        std::fs::remove_dir_all(group.root().join(&old)).unwrap();
+        group.start_with_conf(&old, &old).await;
         sleep_ms(3000).await;
         assert_eq!(add(&client, 1).await.unwrap(), 101);
         group.transport.allow_only(&old);
@@ -262,12 +263,13 @@ fn client_does_not_move_to_other_group_of_same_name() {
 fn client_follows_group_through_forced_configuration() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;
-        let (client, survivor) = (group.client("a:1,b:1,c:1"), group.leader());
+        let (client, survivor) = (group.client("a:1,b:1,c:1"), group.leader_address());
         add(&client, 1).await.unwrap();
-        let node = group.members[&survivor].node().clone();
+        let node = group.node(&survivor).clone();
         let old_id = node.status().cluster_id;
         for _ in 0..2 {
-            let other = group.members.keys().find(|member| **member != survivor).unwrap().clone();
+            let other =
+                group.addresses().iter().find(|member| **member != survivor).unwrap().clone();
             group.stop(&other).await;
         }
         sleep_ms(5000).await;
@@ -281,8 +283,8 @@ fn client_follows_group_through_forced_configuration() {
 #[test]
 fn member_without_cluster_id_rejects_client_that_has_one() {
     in_virtual_time(async {
-        let mut group = Group::start("a:1").await;
-        group.start_member("b:1", "").await;
+        let mut group = Group::with_members("a:1").await;
+        group.start_with_conf("b:1", "").await;
         // The encoding version, a cluster ID and no wait, without calls.
         let probe = UserMessage::new("jraft.Client/g", &b"\x01\0\0\0\0\0\0\0\x07\0"[..]);
         let response =
@@ -294,7 +296,7 @@ fn member_without_cluster_id_rejects_client_that_has_one() {
 #[test]
 fn longest_timeout_is_usable() {
     in_virtual_time(async {
-        let group = Group::start("a:1").await;
+        let group = Group::with_members("a:1").await;
         let client = group.connect("a:1").timeout(Duration::MAX).group("g").unwrap();
         assert_eq!(add(&client, 1).await.unwrap(), 1);
     });
@@ -304,9 +306,9 @@ fn longest_timeout_is_usable() {
 fn client_stays_away_from_leader_that_only_answers_probes() {
     in_virtual_time(async {
         let group = Group::start_three().await;
-        let leader = group.leader();
+        let leader = group.leader_address();
         group.transport.set_faults(move |sent| {
-            if sent.to == leader && !sent.is_probe { Fault::LoseRequest } else { Fault::None }
+            if sent.to == leader && !sent.is_probe() { Fault::LoseRequest } else { Fault::None }
         });
         let (client, started) = (group.client(&group.follower()), Instant::now());
         for _ in 0..50 {

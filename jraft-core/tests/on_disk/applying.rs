@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_core::{Error, GroupTime, Rejection};
 
 use super::*;
-use crate::support::cluster::Disk;
+use crate::support::disk::Disk;
 use crate::support::{FAIL, in_virtual_time, runtime};
 
 #[test]
@@ -13,7 +13,7 @@ fn change_by_time_alone_is_stored_once() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(1).await;
         let now = GroupTime(cluster.node(A).report().group_time_ms.unwrap());
-        cluster.databases[A].lock().wake_at = Some(now + Duration::from_secs(5));
+        cluster.machine(A).lock().wake_at = Some(now + Duration::from_secs(5));
         cluster.add(A, 1).await;
         let before = cluster.read(B).await;
         sleep_ms(6000).await;
@@ -31,7 +31,7 @@ fn change_by_time_alone_is_stored_once() {
 fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(1).await;
-        [A, C].iter().for_each(|&i| cluster.databases[i].lock().accepts_all_commands = true);
+        [A, C].iter().for_each(|&i| cluster.machine(i).lock().accepts_all_commands = true);
         let (first, id) =
             (cluster.node(B).status().applied.next(), cluster.handle(B).new_request_id());
         let proposal = cluster.handle(B).propose_once(id, encode_number(1));
@@ -44,7 +44,7 @@ fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
         assert!(halted.reason.message().contains(&format!("up to {}", first.next())), "{halted:?}");
         cluster.stop(&[B]).await;
         assert!(cluster.saved(B, "checkpoint_").is_empty());
-        cluster.databases[B].lock().accepts_all_commands = true;
+        cluster.machine(B).lock().accepts_all_commands = true;
         cluster.start(&[B]).await;
         assert_eq!(cluster.add_once(B, id).await.unwrap(), 2);
         cluster.assert_sum(2 + FAIL).await;
@@ -55,7 +55,7 @@ fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
 fn batch_without_position_halts() {
     in_virtual_time(async {
         let cluster = Cluster::with_count(1).await;
-        cluster.databases[B].lock().ignores_positions = true;
+        cluster.machine(B).lock().ignores_positions = true;
         cluster.add(A, 1).await;
         let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
         assert!(reason.contains("did not call `entries.position()`"), "{reason}");
@@ -67,8 +67,8 @@ fn position_without_on_open_halts() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(0).await;
         cluster.kill(&[B]).await;
-        cluster.databases[B].set_rows(Rows::default());
-        cluster.databases[B].lock().lacks_on_open = true;
+        cluster.machine(B).set_rows(Rows::default());
+        cluster.machine(B).lock().lacks_on_open = true;
         cluster.start(&[B]).await;
         cluster.add(A, 1).await;
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
@@ -114,7 +114,7 @@ fn local_read_needs_no_leader_but_fails_after_shutdown() {
         let mut cluster = Cluster::with_count(2).await;
         cluster.stop(&[A, C]).await;
         wait_until(|| cluster.node(B).leader().is_none()).await;
-        let (handle, database) = (cluster.handle(B).clone(), cluster.databases[B].clone());
+        let (handle, database) = (cluster.handle(B).clone(), cluster.machine(B).clone());
         handle.read(|| ()).await.unwrap_err();
         assert_eq!(handle.read_local(move || database.rows().sum).await.unwrap(), 2);
         cluster.stop(&[B]).await;
@@ -127,7 +127,7 @@ fn local_read_needs_no_leader_but_fails_after_shutdown() {
 fn local_read_fails_after_halt() {
     in_virtual_time(async {
         let cluster = Cluster::with_count(1).await;
-        [A, C].iter().for_each(|&i| cluster.databases[i].lock().accepts_all_commands = true);
+        [A, C].iter().for_each(|&i| cluster.machine(i).lock().accepts_all_commands = true);
         cluster.handle(A).propose(encode_number(FAIL)).await.unwrap();
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
         let result = cluster.handle(B).read_local(|| ()).await;

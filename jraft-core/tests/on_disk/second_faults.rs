@@ -11,13 +11,13 @@ impl Cluster {
     /// Deletes the data directory and the database of member `i`.
     fn wipe(&self, i: usize) {
         fs::remove_dir_all(self.dir(i)).unwrap();
-        self.databases[i].set_rows(Rows::default());
+        self.machine(i).set_rows(Rows::default());
     }
 
     /// Saves a snapshot on member `i`, and returns the directory of a copy.
     async fn back_up(&self, i: usize) -> PathBuf {
         let index = self.node(i).snapshot().await.unwrap().index;
-        let backup = self.dirs.path().join(format!("backup_{index}"));
+        let backup = self.root().join(format!("backup_{index}"));
         copy_dir(&self.saved(i, "snapshot_")[0], &backup);
         backup
     }
@@ -27,10 +27,10 @@ impl Cluster {
 fn database_from_before_restore_is_replaced_only_if_backup_covers_it() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(2).await;
-        let (backup, covered_rows) = (cluster.back_up(B).await, cluster.databases[B].rows());
+        let (backup, covered_rows) = (cluster.back_up(B).await, cluster.machine(B).rows());
         cluster.add(A, 5).await;
         cluster.stop(&ALL).await;
-        let later_rows = cluster.databases[B].rows();
+        let later_rows = cluster.machine(B).rows();
         for i in ALL {
             cluster.wipe(i);
             cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
@@ -39,10 +39,10 @@ fn database_from_before_restore_is_replaced_only_if_backup_covers_it() {
         cluster.add(A, 20).await;
         cluster.checkpoint().await;
         cluster.stop(&[B]).await;
-        cluster.databases[B].set_rows(later_rows);
+        cluster.machine(B).set_rows(later_rows);
         let error = cluster.refused_start(B).await;
         assert!(error.contains("they are from different histories"), "{error}");
-        cluster.databases[B].set_rows(covered_rows);
+        cluster.machine(B).set_rows(covered_rows);
         cluster.start(&[B]).await;
         cluster.assert_sum(22).await;
     });
@@ -88,7 +88,7 @@ fn snapshot_does_not_replace_database_with_writes_that_reset_peers_lost() {
         cluster.stop(&[B]).await;
         let error = cluster.refused_start(B).await;
         assert!(error.contains("they are from different histories"), "{error}");
-        assert_eq!(cluster.databases[B].rows().sum, 7);
+        assert_eq!(cluster.machine(B).rows().sum, 7);
     });
 }
 
@@ -96,7 +96,7 @@ fn snapshot_does_not_replace_database_with_writes_that_reset_peers_lost() {
 fn halted_member_without_checkpoint_recovers_as_its_message_says() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
-        [A, C].iter().for_each(|&i| cluster.databases[i].lock().accepts_all_commands = true);
+        [A, C].iter().for_each(|&i| cluster.machine(i).lock().accepts_all_commands = true);
         cluster.handle(A).propose(encode_number(FAIL)).await.unwrap();
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
         let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
@@ -114,7 +114,7 @@ fn empty_members_do_not_bootstrap_beside_lost_database() {
         let mut cluster = Cluster::with_count(2).await;
         cluster.stop(&ALL).await;
         [A, C].iter().for_each(|&i| cluster.wipe(i));
-        cluster.databases[B].set_rows(Rows::default());
+        cluster.machine(B).set_rows(Rows::default());
         cluster.start(&ALL).await;
         sleep_ms(10_000).await;
         assert_eq!(ALL.map(|i| cluster.node(i).leader()), [None, None, None]);
@@ -135,23 +135,23 @@ fn member_that_waits_for_repair_of_database_keeps_persisting_entries() {
             .unwrap();
         cluster.make_leader(A).await;
         cluster.stop(&[B]).await;
-        let rows = cluster.databases[B].rows();
+        let rows = cluster.machine(B).rows();
         let (stall, end) = oneshot::channel();
-        cluster.databases[A].lock().stall = Some(("save", end));
-        cluster.databases[B].set_rows(Rows::default());
+        cluster.machine(A).lock().stall = Some(("save", end));
+        cluster.machine(B).set_rows(Rows::default());
         cluster.start(&[B]).await;
         cluster.add(A, 1).await;
-        wait_until(|| cluster.databases[A].lock().stall.is_none()).await;
+        wait_until(|| cluster.machine(A).lock().stall.is_none()).await;
         cluster.stop(&[C]).await;
         cluster.add(A, 3).await;
 
         cluster.stop(&[B]).await;
-        cluster.databases[B].set_rows(rows);
+        cluster.machine(B).set_rows(rows);
         cluster.start(&[B, C]).await;
         cluster.assert_sum(6).await;
         drop(stall);
         sleep_ms(5000).await;
-        assert_eq!(cluster.databases[B].lock().loads, 0);
+        assert_eq!(cluster.machine(B).lock().loads, 0);
     });
 }
 
@@ -168,10 +168,10 @@ fn only_voter_with_database_is_not_removed() {
             .unwrap();
         cluster.make_leader(A).await;
         let (_stall, end) = oneshot::channel();
-        cluster.databases[A].lock().stall = Some(("save", end));
+        cluster.machine(A).lock().stall = Some(("save", end));
         for i in [B, C] {
             cluster.stop(&[i]).await;
-            cluster.databases[i].set_rows(Rows::default());
+            cluster.machine(i).set_rows(Rows::default());
             cluster.start(&[i]).await;
             cluster.add(A, 1).await;
         }

@@ -18,7 +18,7 @@ fn log_growth_causes_checkpoints_but_no_snapshots() {
             cluster.add(A, 30).await;
         }
         for i in ALL {
-            let (log, contents) = (cluster.node(i).metrics().log, cluster.databases[i].lock());
+            let (log, contents) = (cluster.node(i).metrics().log, cluster.machine(i).lock());
             assert!(log.first.0 > 150, "{log:?}");
             assert!(contents.synced.position.id().index.0 + 1 >= log.first.0);
             assert_eq!(contents.saves, 0);
@@ -34,24 +34,24 @@ fn idle_leader_saves_snapshot_only_for_responsive_peer_and_then_deletes_it() {
         cluster.stop(&[C]).await;
         cluster.add(A, 4).await;
         cluster.stop(&[B, A]).await;
-        cluster.checkpoint_interval_secs = 2;
+        cluster.options.snapshot_interval_secs = 2;
         cluster.start(&[A, B]).await;
         cluster.make_leader(A).await;
         // The next checkpoint covers the whole log, so the snapshot must have the same index.
         sleep_ms(5000).await;
         let status = cluster.node(A).status();
-        assert_eq!((status.snapshot, cluster.databases[A].lock().saves), (status.last_log, 0));
+        assert_eq!((status.snapshot, cluster.machine(A).lock().saves), (status.last_log, 0));
         cluster.start(&[C]).await;
         cluster.assert_sum(5).await;
         sleep_ms(1000).await;
-        assert_eq!(cluster.databases[C].lock().synced.sum, 5);
+        assert_eq!(cluster.machine(C).lock().synced.sum, 5);
         assert_eq!(ALL.map(|i| cluster.saved(i, "snapshot_").len()), [1, 0, 0]);
         sleep_ms(61_000).await;
         assert_eq!(ALL.map(|i| cluster.saved(i, "").len()), [1; 3]);
         assert_eq!(ALL.map(|i| cluster.saved(i, "checkpoint_").len()), [1; 3]);
         cluster.checkpoint().await;
         cluster.assert_sum(5).await;
-        assert_eq!((cluster.databases[A].lock().saves, cluster.databases[C].lock().loads), (1, 1));
+        assert_eq!((cluster.machine(A).lock().saves, cluster.machine(C).lock().loads), (1, 1));
     });
 }
 
@@ -67,7 +67,7 @@ fn leader_replaces_corrupt_snapshot() {
         fs::write(cluster.saved(A, "snapshot_")[0].join("rows"), [9; 16]).unwrap();
         cluster.start(&[C]).await;
         cluster.assert_sum(5).await;
-        assert_eq!(cluster.databases[A].lock().saves, 2);
+        assert_eq!(cluster.machine(A).lock().saves, 2);
     });
 }
 
@@ -90,18 +90,18 @@ fn backup_outlives_checkpoints_and_restores_group() {
         // The database is newer than the backup.
         let result = cluster.try_start(A, cluster.builder(A).recover_from(&backup)).await;
         assert!(result.as_ref().unwrap_err().contains("Nothing was deleted"), "{result:?}");
-        assert_eq!(cluster.databases[A].rows().sum, 7);
+        assert_eq!(cluster.machine(A).rows().sum, 7);
         for _ in 0..2 {
             for i in ALL {
-                if cluster.databases[i].rows().sum == 7 {
-                    cluster.databases[i].set_rows(Rows::default());
+                if cluster.machine(i).rows().sum == 7 {
+                    cluster.machine(i).set_rows(Rows::default());
                 }
                 cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
             }
             cluster.assert_sum(5).await;
             cluster.stop(&ALL).await;
         }
-        assert_eq!(ALL.map(|i| cluster.databases[i].lock().loads), [1; 3]);
+        assert_eq!(ALL.map(|i| cluster.machine(i).lock().loads), [1; 3]);
     });
 }
 
@@ -110,8 +110,10 @@ fn backup_outlives_later_snapshots_until_next_backup() {
     for is_in_memory in [true, false] {
         in_virtual_time(async {
             let mut cluster = Cluster::stopped("sum");
-            cluster.checkpoint_interval_secs = 1;
-            cluster.databases.iter().for_each(|database| database.set_in_memory(is_in_memory));
+            cluster.options.snapshot_interval_secs = 1;
+            ALL.iter()
+                .map(|&i| cluster.machine(i))
+                .for_each(|database| database.set_in_memory(is_in_memory));
             cluster.start(&ALL).await;
             cluster.make_leader(A).await;
             cluster.add(A, 1).await;
@@ -134,10 +136,10 @@ fn backup_outlives_later_snapshots_until_next_backup() {
 fn failed_sync_stops_node_before_compaction() {
     in_virtual_time(async {
         let mut cluster = Cluster::stopped("sum");
-        cluster.checkpoint_interval_secs = 5;
+        cluster.options.snapshot_interval_secs = 5;
         cluster.start(&ALL).await;
         cluster.add(A, 5).await;
-        cluster.databases[B].lock().fails_to_sync = true;
+        cluster.machine(B).lock().fails_to_sync = true;
         sleep_ms(11_000).await;
         let error = cluster.node(B).status().error.unwrap().to_string();
         assert!(error.contains("injected fsync error"), "{error}");
@@ -155,8 +157,8 @@ fn load_without_position_halts() {
         let mut cluster = Cluster::with_count(5).await;
         cluster.checkpoint().await;
         cluster.stop(&[B]).await;
-        cluster.databases[B].set_rows(Rows::default());
-        cluster.databases[B].lock().ignores_positions = true;
+        cluster.machine(B).set_rows(Rows::default());
+        cluster.machine(B).lock().ignores_positions = true;
         cluster.start(&[B]).await;
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
         let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
@@ -168,14 +170,14 @@ fn load_without_position_halts() {
 fn failing_snapshots_for_peer_do_not_stop_checkpoints() {
     in_virtual_time(async {
         let mut cluster = Cluster::stopped("sum");
-        cluster.checkpoint_interval_secs = 1;
+        cluster.options.snapshot_interval_secs = 1;
         cluster.start(&ALL).await;
         cluster.make_leader(A).await;
         cluster.add(A, 1).await;
         cluster.stop(&[C]).await;
         cluster.add(A, 1).await;
         sleep_ms(3000).await;
-        cluster.databases[A].lock().fails_to_save = true;
+        cluster.machine(A).lock().fails_to_save = true;
         cluster.start(&[C]).await;
         for _ in 0..5 {
             cluster.add(A, 1).await;
@@ -183,8 +185,8 @@ fn failing_snapshots_for_peer_do_not_stop_checkpoints() {
             let status = cluster.node(A).status();
             assert_eq!(status.snapshot, status.last_log);
         }
-        assert_eq!(cluster.databases[A].lock().saves, 3, "one attempt every 10 s");
-        cluster.databases[A].lock().fails_to_save = false;
+        assert_eq!(cluster.machine(A).lock().saves, 3, "one attempt every 10 s");
+        cluster.machine(A).lock().fails_to_save = false;
         cluster.assert_sum(7).await;
     });
 }
@@ -197,16 +199,16 @@ fn start_deletes_backup_only_if_database_is_intact() {
         cluster.checkpoint().await;
         cluster.node(B).snapshot().await.unwrap();
         cluster.stop(&[B, C, A]).await;
-        let rows = cluster.databases[B].rows();
-        cluster.databases[B].set_rows(Rows::default());
+        let rows = cluster.machine(B).rows();
+        cluster.machine(B).set_rows(Rows::default());
         for (rows, backups) in [(rows, 1), (Rows::default(), 0)] {
             cluster.start(&[B]).await;
             sleep_ms(1000).await;
             assert_eq!(cluster.saved(B, "snapshot_").len(), backups);
             cluster.stop(&[B]).await;
-            cluster.databases[B].set_rows(rows);
+            cluster.machine(B).set_rows(rows);
         }
-        assert_eq!(cluster.databases[B].lock().loads, 0);
+        assert_eq!(cluster.machine(B).lock().loads, 0);
     });
 }
 

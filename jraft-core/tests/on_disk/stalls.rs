@@ -21,14 +21,14 @@ async fn check_stalled_call(call: &'static str) {
     cluster.add(A, 1).await;
     cluster.stop(&[C]).await;
     if call == "load" {
-        cluster.databases[C].set_rows(Rows::default());
+        cluster.machine(C).set_rows(Rows::default());
     }
     cluster.start_c_on(&runtime).await.unwrap();
     let (stall, end) = oneshot::channel();
-    let database = cluster.databases[C].clone();
+    let database = cluster.machine(C).clone();
     database.lock().stall = Some((call, end));
     cluster.add(A, 4).await;
-    let service = cluster.services[C].take().unwrap();
+    let service = cluster.take(C);
     let handle = service.handle().clone();
     match call {
         "save" => drop(poll_once(Box::pin(handle.node().snapshot()).as_mut())),
@@ -41,7 +41,7 @@ async fn check_stalled_call(call: &'static str) {
     }
     sleep_ms(2000).await;
     assert!(service.shutdown().await.unwrap_err().is(RaftError::ETIMEDOUT));
-    assert!(cluster.databases[C].lock().stall.is_none(), "{call} must have been called");
+    assert!(cluster.machine(C).lock().stall.is_none(), "{call} must have been called");
 
     let error = cluster.start_c_on(&runtime).await.expect_err(call);
     assert!(error.contains("has not stopped"), "{error}");

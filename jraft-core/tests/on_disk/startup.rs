@@ -16,7 +16,7 @@ fn resumes_at_checkpoint_that_ends_after_last_command() {
             cluster.assert_sum(5).await;
         }
         for i in ALL {
-            let (status, contents) = (cluster.node(i).status(), cluster.databases[i].lock());
+            let (status, contents) = (cluster.node(i).status(), cluster.machine(i).lock());
             assert!(contents.synced.position.id().index < status.snapshot.index);
             assert!(cluster.node(i).metrics().log.first.0 > 5, "the log must be compacted");
             assert_eq!((contents.saves, contents.loads), (0, 0));
@@ -38,10 +38,10 @@ fn restores_request_ids_replies_and_time_from_log() {
             let new_id = cluster.handle(A).new_request_id();
             assert_eq!(cluster.add_once(B, new_id).await.unwrap(), 2);
             cluster.add(A, 3).await;
-            let synced = cluster.databases[B].lock().synced.clone();
+            let synced = cluster.machine(B).lock().synced.clone();
             cluster.kill(&[B]).await;
             if loses_power {
-                cluster.databases[B].set_rows(synced);
+                cluster.machine(B).set_rows(synced);
             }
             cluster.start(&[B]).await;
             assert_eq!(cluster.add_once(B, old_id).await.unwrap(), 1);
@@ -49,7 +49,7 @@ fn restores_request_ids_replies_and_time_from_log() {
             cluster.assert_sum(5).await;
             let (restarted, other) = (cluster.read(B).await, cluster.read(C).await);
             assert_eq!((restarted.ticks, restarted.position), (other.ticks, other.position));
-            assert_eq!(cluster.databases[B].lock().loads, 0);
+            assert_eq!(cluster.machine(B).lock().loads, 0);
         });
     }
 }
@@ -61,8 +61,8 @@ fn retry_without_stored_reply_is_neither_applied_nor_given_empty_reply() {
         let id = cluster.handle(B).new_request_id();
         cluster.add_once(B, id).await.unwrap();
         cluster.kill(&[B]).await;
-        let rows = Rows { replies: [].into(), ..cluster.databases[B].rows() };
-        cluster.databases[B].set_rows(rows);
+        let rows = Rows { replies: [].into(), ..cluster.machine(B).rows() };
+        cluster.machine(B).set_rows(rows);
         cluster.start(&[B]).await;
         let result = cluster.add_once(B, id).await;
         assert!(matches!(result, Err(Error::ReplyUnavailable { .. })), "{result:?}");
@@ -90,14 +90,15 @@ fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
         let encoded = rmp_serde::to_vec(&command).unwrap();
         cluster.handle(B).propose_once(id, encoded).await.unwrap();
         cluster.kill(&[B]).await;
-        cluster.databases[B].set_rows(Rows { replies: [].into(), ..cluster.databases[B].rows() });
+        cluster.machine(B).set_rows(Rows { replies: [].into(), ..cluster.machine(B).rows() });
         cluster.start(&[B]).await;
         cluster.make_leader(B).await;
-        for service in cluster.services.iter().flatten() {
+        for service in ALL.map(|i| cluster.service(i)) {
             service.serve::<EightBytes, _>(|_, _| true, async |()| Ok(())).unwrap();
         }
 
-        let (runtime, net) = (crate::support::runtime(), std::sync::Arc::new(cluster.net.clone()));
+        let (runtime, net) =
+            (crate::support::runtime(), std::sync::Arc::new(cluster.pipes.clone()));
         let rpc = jraft_rpc::BoltRpcFactory::new(runtime.env(), net, Default::default());
         let client = Client::with_rpc_client(&runtime, rpc.client(), PEERS[B]).unwrap();
         let retry = async |client: Client| {
@@ -125,11 +126,11 @@ fn refuses_database_of_other_group_or_cluster() {
                 } else {
                     cluster.kill(&[B]).await
                 }
-                let own_rows = cluster.databases[B].rows();
-                cluster.databases[B].set_rows(other.databases[B].rows());
+                let own_rows = cluster.machine(B).rows();
+                cluster.machine(B).set_rows(other.machine(B).rows());
                 let error = cluster.refused_start(B).await;
                 assert!(error.contains(expected), "{error}");
-                cluster.databases[B].set_rows(own_rows);
+                cluster.machine(B).set_rows(own_rows);
                 cluster.start(&[B]).await;
                 cluster.assert_sum(9).await;
             });
@@ -141,11 +142,11 @@ fn refuses_database_of_other_group_or_cluster() {
 fn refuses_database_that_is_ahead_of_data_directory() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(2).await;
-        let old_dir = cluster.dirs.path().join("old");
+        let old_dir = cluster.root().join("old");
         copy_dir(&cluster.dir(B), &old_dir);
         cluster.add(A, 3).await;
         cluster.stop(&[B]).await;
-        let position = cluster.databases[B].rows().position.to_string();
+        let position = cluster.machine(B).rows().position.to_string();
         for has_old_copy in [true, false] {
             fs::remove_dir_all(cluster.dir(B)).unwrap();
             if has_old_copy {
@@ -154,7 +155,7 @@ fn refuses_database_that_is_ahead_of_data_directory() {
             let error = cluster.refused_start(B).await;
             assert!(error.contains(&position) && error.contains("the log ends at"), "{error}");
         }
-        cluster.databases[B].set_rows(Rows::default());
+        cluster.machine(B).set_rows(Rows::default());
         cluster.start(&[B]).await;
         cluster.assert_sum(5).await;
     });
@@ -165,16 +166,16 @@ fn leader_repairs_lost_or_stale_database() {
     for is_stale in [false, true] {
         in_virtual_time(async {
             let mut cluster = Cluster::with_count(2).await;
-            let stale_rows = cluster.databases[B].rows();
+            let stale_rows = cluster.machine(B).rows();
             let id = cluster.handle(A).new_request_id();
             assert_eq!(cluster.add_once(A, id).await.unwrap(), 3);
             cluster.checkpoint().await;
             cluster.stop(&[B]).await;
-            cluster.databases[B].set_rows(if is_stale { stale_rows } else { Rows::default() });
+            cluster.machine(B).set_rows(if is_stale { stale_rows } else { Rows::default() });
             cluster.start(&[B]).await;
             cluster.assert_sum(3).await;
             assert_eq!(cluster.add_once(B, id).await.unwrap(), 3);
-            assert_eq!(cluster.databases[B].lock().loads, 1);
+            assert_eq!(cluster.machine(B).lock().loads, 1);
             // The repaired member counts toward the quorum.
             cluster.stop(&[A]).await;
             cluster.add(B, 1).await;
@@ -188,18 +189,18 @@ fn group_recovers_when_databases_of_both_followers_return() {
         in_virtual_time(async {
             let mut cluster = Cluster::with_count(5).await;
             cluster.checkpoint().await;
-            cluster.databases[A].lock().fails_to_save = !does_snapshot_arrive;
+            cluster.machine(A).lock().fails_to_save = !does_snapshot_arrive;
             cluster.stop(&[B, C]).await;
-            let rows = ALL.map(|i| cluster.databases[i].rows());
-            [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+            let rows = ALL.map(|i| cluster.machine(i).rows());
+            [B, C].iter().for_each(|&i| cluster.machine(i).set_rows(Rows::default()));
             cluster.start(&[B, C]).await;
             sleep_ms(3000).await;
             cluster.stop(&[B, C]).await;
             wait_until(|| !cluster.node(A).is_leader()).await;
-            [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(rows[i].clone()));
+            [B, C].iter().for_each(|&i| cluster.machine(i).set_rows(rows[i].clone()));
             cluster.start(&[B, C]).await;
             cluster.assert_sum(5).await;
-            assert_eq!(cluster.databases[B].lock().loads > 0, does_snapshot_arrive);
+            assert_eq!(cluster.machine(B).lock().loads > 0, does_snapshot_arrive);
         });
     }
 }
@@ -209,8 +210,8 @@ fn members_that_start_without_their_databases_lose_nothing() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
         cluster.stop(&ALL).await;
-        let rows = ALL.map(|i| cluster.databases[i].rows());
-        ALL.iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+        let rows = ALL.map(|i| cluster.machine(i).rows());
+        ALL.iter().for_each(|&i| cluster.machine(i).set_rows(Rows::default()));
         cluster.start(&ALL).await;
         assert!(cluster.node(A).wait_for_leader(Duration::from_secs(20)).await.is_err());
         let reason = cluster.node(B).status().no_leader.unwrap().to_string();
@@ -222,10 +223,10 @@ fn members_that_start_without_their_databases_lose_nothing() {
         assert!(cluster.node(B).reset_peers(PEERS[B].parse().unwrap()).await.is_err());
         assert!(cluster.node(B).snapshot().await.is_err());
         cluster.stop(&ALL).await;
-        [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(rows[i].clone()));
+        [B, C].iter().for_each(|&i| cluster.machine(i).set_rows(rows[i].clone()));
         cluster.start(&[B, C]).await;
         assert_eq!(cluster.read(B).await.sum, 5);
-        assert_eq!(cluster.databases[B].lock().loads, 0);
+        assert_eq!(cluster.machine(B).lock().loads, 0);
     });
 }
 
@@ -234,7 +235,7 @@ fn member_with_last_database_repairs_others() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
         cluster.stop(&[B, C, A]).await;
-        [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+        [B, C].iter().for_each(|&i| cluster.machine(i).set_rows(Rows::default()));
         cluster.start(&ALL).await;
         cluster.assert_sum(5).await;
         cluster.add(A, 1).await;
@@ -249,15 +250,15 @@ fn member_without_database_votes_and_replicates() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
         cluster.stop(&[B, C, A]).await;
-        let rows = cluster.databases[B].rows();
-        cluster.databases[B].set_rows(Rows::default());
-        cluster.databases[A].lock().fails_to_save = true;
+        let rows = cluster.machine(B).rows();
+        cluster.machine(B).set_rows(Rows::default());
+        cluster.machine(A).lock().fails_to_save = true;
         cluster.start(&[A, B]).await;
         cluster.add(A, 2).await;
-        assert_eq!(cluster.databases[B].rows(), Rows::default());
+        assert_eq!(cluster.machine(B).rows(), Rows::default());
         // Only B has the last two commands now.
         cluster.stop(&[A, B]).await;
-        cluster.databases[B].set_rows(rows);
+        cluster.machine(B).set_rows(rows);
         cluster.start(&[B, C]).await;
         assert_eq!(cluster.read(C).await.sum, 7);
     });
@@ -287,8 +288,8 @@ fn loads_snapshot_from_local_files_after_failed_load() {
         let mut cluster = Cluster::with_count(5).await;
         cluster.checkpoint().await;
         cluster.stop(&[B]).await;
-        cluster.databases[B].set_rows(Rows::default());
-        cluster.databases[B].lock().fails_to_load = true;
+        cluster.machine(B).set_rows(Rows::default());
+        cluster.machine(B).lock().fails_to_load = true;
         cluster.start(&[B]).await;
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
         sleep_ms(10_000).await;
@@ -297,11 +298,11 @@ fn loads_snapshot_from_local_files_after_failed_load() {
         cluster.stop(&[B]).await;
         let error = cluster.refused_start(B).await;
         assert!(error.contains("injected load error"), "{error}");
-        cluster.databases[B].lock().fails_to_load = false;
+        cluster.machine(B).lock().fails_to_load = false;
         cluster.start(&[B]).await;
-        assert_eq!(cluster.databases[B].rows().sum, 5);
+        assert_eq!(cluster.machine(B).rows().sum, 5);
         cluster.assert_sum(5).await;
-        assert_eq!(cluster.databases[A].lock().saves, 1);
+        assert_eq!(cluster.machine(A).lock().saves, 1);
     });
 }
 

@@ -1,256 +1,316 @@
-//! Three restartable nodes with snapshots and instrumented disks, like SOFAJRaft's `TestCluster`.
+//! The members of a group in one process, like SOFAJRaft's `TestCluster`.
+//!
+//! A test names a member by its index or by its address: 0 is `a:1`, 1 is `b:1`, and so on. Test
+//! modules add the methods that are specific to their state machine.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread::{self, ThreadId};
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::{
-    LogEngine, LogEntry, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit,
-    SharedLogEngine, StorageError, SyncCallback,
-};
+use jraft_core::admin::CliService;
 use jraft_core::{
-    ApplyError, Configuration, Entries, ForwardingStateMachine, GroupId, LogId, LogIndex, Node,
-    NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime, StateMachine, Status,
+    App, AppHandle, Node, NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime, StartError,
+    StateMachine,
 };
-use tokio::sync::watch;
+use jraft_spi::rpc::RaftRpcFactory;
 
-use super::{PEERS, block, blocking_runtime, test_options, wait_until};
+use super::disk::Disk;
+use super::transport::TestTransport;
+use super::{PEERS, TEST_TIMEOUT, runtime, runtime_with_rpc, sleep_ms, wait_until};
 
-/// A state machine that records the commands that it applies, and the calls of its other callbacks.
-/// Clones share their state.
-#[derive(Clone, Default)]
-pub(crate) struct Recorder {
-    commands: Arc<Mutex<Vec<String>>>,
-    calls: Arc<Mutex<Vec<String>>>,
+/// The members of the default configuration.
+pub(crate) const ALL: [usize; 3] = [0, 1, 2];
+
+/// What a host runs. The value outlives the restarts of the member.
+pub(crate) trait Machine: Default {
+    type Handle;
+
+    async fn start(&mut self, builder: RaftGroupBuilder) -> Started<Self::Handle>;
 }
 
-impl Recorder {
-    pub(crate) fn commands(&self) -> Vec<String> {
-        self.commands.lock().unwrap().clone()
-    }
+pub(crate) type Started<H> = Result<RaftGroupService<H>, StartError>;
 
-    pub(crate) fn calls(&self) -> Vec<String> {
-        self.calls.lock().unwrap().clone()
-    }
+/// A state machine whose clones share their state is replaced by a new one at each start.
+impl<M: StateMachine + Clone + Default> Machine for M {
+    type Handle = Node;
 
-    fn record(&self, call: impl Into<String>) {
-        self.calls.lock().unwrap().push(call.into());
-    }
-}
-
-impl StateMachine for Recorder {
-    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        for entry in entries {
-            self.commands.lock().unwrap().push(String::from_utf8(entry.data().to_vec())?);
-            entry.reply(bytes::Bytes::new());
-        }
-        Ok(())
-    }
-
-    fn on_configuration_committed(&mut self, _: &Configuration, id: LogId) {
-        self.record(format!("configuration {}", id.index));
-    }
-
-    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        self.record("save");
-        let state = self.commands().join("\n");
-        Some(SaveSnapshot::new(move |writer| Ok(writer.write("state", state.as_bytes())?)))
-    }
-
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.record("load");
-        let state = String::from_utf8(snapshot.read("state")?)?;
-        *self.commands.lock().unwrap() = state.lines().map(Into::into).collect();
-        Ok(())
-    }
-
-    fn on_error(&mut self, reason: &Status) {
-        self.record(format!("error {}", reason.error()));
+    async fn start(&mut self, builder: RaftGroupBuilder) -> Started<Node> {
+        *self = Self::default();
+        builder.start(self.clone()).await
     }
 }
 
-impl ForwardingStateMachine for Recorder {}
-
-/// Observes a node's disk and injects faults.
+/// Runs the application `A`.
 #[derive(Default)]
-pub(crate) struct Faults {
-    /// For each call of `LogReader::read` so far, the thread that made it.
-    pub(crate) read_threads: Mutex<Vec<ThreadId>>,
-    /// The highest index that `LogReader::read` has returned.
-    pub(crate) highest_read: Mutex<LogIndex>,
-    pub(crate) fail_reads: AtomicBool,
-    /// While this is `true`, calls of `LogReader::read` do not return. Needs a
-    /// [`blocking_runtime`].
-    pub(crate) block_reads: watch::Sender<bool>,
-    /// While this is `Some`, fsyncs of the log do not complete: their completion callbacks are
-    /// collected here.
-    pub(crate) stalled_syncs: Mutex<Option<Vec<SyncCallback>>>,
-    pub(crate) fail_meta_writes: AtomicBool,
+pub(crate) struct Typed<A>(PhantomData<A>);
+
+impl<A: App + Default> Machine for Typed<A> {
+    type Handle = AppHandle<A>;
+
+    async fn start(&mut self, builder: RaftGroupBuilder) -> Started<Self::Handle> {
+        builder.start_app(A::default()).await
+    }
 }
 
-/// A storage that consults [`Faults`].
-struct Faulty<T>(T, Arc<Faults>);
+/// An index, an address, a list of indexes or a comma-separated list of addresses.
+pub(crate) trait Members: Sized {
+    fn indexes(self) -> Vec<usize>;
 
-impl LogEngine for Faulty<MemoryLogEngine> {
-    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        let mut opened = self.0.open(group)?;
-        opened.reader = Arc::new(Faulty(opened.reader, Arc::clone(&self.1)));
-        opened.storage = Box::new(Faulty(opened.storage, Arc::clone(&self.1)));
-        Ok(opened)
+    fn index(self) -> usize {
+        let [index] = self.indexes()[..] else { panic!("expected exactly one member") };
+        index
+    }
+}
+
+impl Members for usize {
+    fn indexes(self) -> Vec<usize> {
+        vec![self]
+    }
+}
+
+impl Members for &[usize] {
+    fn indexes(self) -> Vec<usize> {
+        self.to_vec()
+    }
+}
+
+impl<const N: usize> Members for &[usize; N] {
+    fn indexes(self) -> Vec<usize> {
+        self.to_vec()
+    }
+}
+
+impl Members for &str {
+    fn indexes(self) -> Vec<usize> {
+        self.split_terminator(',').map(|it| usize::from(it.as_bytes()[0] - b'a')).collect()
+    }
+}
+
+impl Members for &String {
+    fn indexes(self) -> Vec<usize> {
+        self.as_str().indexes()
+    }
+}
+
+pub(crate) fn address(member: impl Members) -> String {
+    format!("{}:1", char::from(b'a' + member.index() as u8))
+}
+
+/// The resources of a member that outlive its restarts.
+#[derive(Default)]
+pub(crate) struct Host<M> {
+    pub(crate) machine: M,
+    /// The storage, unless the cluster has data directories.
+    pub(crate) disk: Disk,
+    /// Replaces the runtime that the cluster would provide.
+    pub(crate) runtime: Option<Runtime>,
+}
+
+/// The hosts `a:1` to `z:1`, and the members that run on them.
+pub(crate) struct Cluster<M: Machine> {
+    /// The runtime that the members share by default.
+    pub(crate) runtime: Runtime,
+    pub(crate) group: &'static str,
+    /// The initial configuration of the members that start next. It may be empty.
+    pub(crate) conf: String,
+    pub(crate) options: NodeOptions,
+    pub(crate) hosts: [Host<M>; 26],
+    /// Affects only those who use it, such as the members after [`Self::with_faults`].
+    pub(crate) transport: Arc<TestTransport>,
+    /// Members of other groups, which are kept so that they keep running.
+    pub(crate) others: Vec<RaftGroupService<M::Handle>>,
+    #[cfg(feature = "bolt")]
+    pub(crate) pipes: jraft_rpc::io::PipeNet,
+    /// Creates the runtime for one start of the member at an address.
+    new_runtime: Option<Box<NewRuntime>>,
+    running: BTreeMap<usize, RaftGroupService<M::Handle>>,
+    directories: Option<tempfile::TempDir>,
+}
+
+type NewRuntime = dyn Fn(&str) -> Runtime + Send + Sync;
+
+impl<M: Machine> Cluster<M> {
+    /// Creates the group `g` of three voters, with default options and no running member.
+    pub(crate) fn new() -> Self {
+        Self::on(runtime())
     }
 
-    fn sync(&mut self, done: SyncCallback) {
-        match &mut *self.1.stalled_syncs.lock().unwrap() {
-            Some(stalled) => stalled.push(done),
-            None => done.succeed(),
+    pub(crate) fn on(runtime: Runtime) -> Self {
+        Self {
+            transport: Arc::default(),
+            runtime,
+            group: "g",
+            conf: PEERS.join(","),
+            options: NodeOptions::default(),
+            hosts: std::array::from_fn(|_| Host::default()),
+            others: Vec::new(),
+            #[cfg(feature = "bolt")]
+            pipes: jraft_rpc::io::PipeNet::new(),
+            new_runtime: None,
+            running: BTreeMap::new(),
+            directories: None,
         }
     }
-}
 
-impl LogReader for Faulty<Arc<dyn LogReader>> {
-    fn read(
+    /// Makes the members send their requests through [`Self::transport`], and from there to `inner`.
+    pub(crate) fn with_faults(mut self, inner: Arc<dyn RaftRpcFactory>) -> Self {
+        self.transport = Arc::new(TestTransport::wrap(inner));
+        let transport = Arc::clone(&self.transport);
+        let new_runtime = move |address: &str| runtime_with_rpc(transport.for_sender(address));
+        Self { new_runtime: Some(Box::new(new_runtime)), ..self }
+    }
+
+    /// Creates a cluster whose members have data directories, and speak bolt over [`Self::pipes`].
+    #[cfg(feature = "bolt")]
+    pub(crate) fn with_directories(options: jraft_spi::RuntimeOptions) -> Self {
+        let cluster = Self::new();
+        let pipes = cluster.pipes.clone();
+        let new_runtime = move |_: &str| {
+            let builder = super::runtime_builder().transport(Arc::new(pipes.clone()));
+            builder.options(options.clone()).build().unwrap()
+        };
+        let directories = Some(tempfile::tempdir().unwrap());
+        Self { new_runtime: Some(Box::new(new_runtime)), directories, ..cluster }
+    }
+
+    /// Returns the parent of the data directories.
+    pub(crate) fn root(&self) -> &std::path::Path {
+        self.directories.as_ref().expect("the cluster must have data directories").path()
+    }
+
+    pub(crate) fn dir(&self, member: impl Members) -> PathBuf {
+        self.root().join(address(member))
+    }
+
+    pub(crate) fn runtime_of(&self, member: impl Members) -> Runtime {
+        let i = member.index();
+        let own = || Some(self.new_runtime.as_ref()?(&address(i)));
+        self.hosts[i].runtime.clone().or_else(own).unwrap_or_else(|| self.runtime.clone())
+    }
+
+    /// Returns a builder for a member of any group, which has no storage yet.
+    pub(crate) fn builder_without_storage(
         &self,
-        from: LogIndex,
-        limit: ReadLimit,
-        out: &mut Vec<LogEntry>,
-    ) -> Result<(), StorageError> {
-        self.1.read_threads.lock().unwrap().push(thread::current().id());
-        let mut blocked = self.1.block_reads.subscribe();
-        while *blocked.borrow_and_update() {
-            block(blocked.changed()).unwrap();
+        group: &str,
+        member: impl Members,
+        conf: &str,
+    ) -> RaftGroupBuilder {
+        let i = member.index();
+        let builder = RaftGroupService::builder(group, &*address(i)).runtime(&self.runtime_of(i));
+        let builder = builder.options(self.options.clone());
+        if conf.is_empty() { builder } else { builder.initial_conf(conf) }
+    }
+
+    pub(crate) fn builder(&self, member: impl Members) -> RaftGroupBuilder {
+        self.builder_with_conf(member, &self.conf)
+    }
+
+    pub(crate) fn builder_with_conf(&self, member: impl Members, conf: &str) -> RaftGroupBuilder {
+        let i = member.index();
+        let builder = self.builder_without_storage(self.group, i, conf);
+        #[cfg(feature = "wal")]
+        if self.directories.is_some() {
+            return builder.data_dir(self.dir(i));
         }
-        if self.1.fail_reads.load(Ordering::SeqCst) {
-            return Err(StorageError::Other("injected read error".to_owned()));
-        }
-        self.0.read(from, limit, out)?;
-        let mut highest = self.1.highest_read.lock().unwrap();
-        *highest = out.iter().map(|entry| entry.id.index).fold(*highest, LogIndex::max);
+        self.hosts[i].disk.attach(builder.in_memory())
+    }
+
+    pub(crate) async fn try_start(
+        &mut self,
+        member: impl Members,
+        builder: RaftGroupBuilder,
+    ) -> Result<(), String> {
+        let i = member.index();
+        let service = self.hosts[i].machine.start(builder).await;
+        self.running.insert(i, service.map_err(|error| error.to_string())?);
         Ok(())
     }
-}
 
-impl RaftMetaStorage for Faulty<Box<dyn LogStorage>> {
-    fn load_meta(&self) -> Result<Option<bytes::Bytes>, StorageError> {
-        self.0.load_meta()
+    pub(crate) async fn start(&mut self, members: impl Members) {
+        self.start_with_conf(members, &self.conf.clone()).await;
     }
 
-    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
-        if self.1.fail_meta_writes.load(Ordering::SeqCst) {
-            return Err(StorageError::Other("injected write error".to_owned()));
+    /// Starts members with the initial configuration `conf`. Without one, they wait to be added.
+    pub(crate) async fn start_with_conf(&mut self, members: impl Members, conf: &str) {
+        for i in members.indexes() {
+            self.try_start(i, self.builder_with_conf(i, conf)).await.unwrap();
         }
-        self.0.save_meta(meta)
-    }
-}
-
-impl LogStorage for Faulty<Box<dyn LogStorage>> {
-    fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
-        self.0.append(entries)
     }
 
-    fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        self.0.truncate_prefix(first_kept)
-    }
-
-    fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
-        self.0.truncate_suffix(last_kept)
-    }
-
-    fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
-        self.0.reset(next)
-    }
-}
-
-/// The log, metadata and snapshot storage of one node, which survive restarts of the node.
-pub(crate) struct Disk {
-    pub(crate) faults: Arc<Faults>,
-    log: SharedLogEngine,
-    snapshots: MemorySnapshotStorage,
-}
-
-impl Default for Disk {
-    fn default() -> Self {
-        let faults = Arc::<Faults>::default();
-        let log = SharedLogEngine::new(Faulty(MemoryLogEngine::new(), Arc::clone(&faults)));
-        Self { faults, log, snapshots: MemorySnapshotStorage::new() }
-    }
-}
-
-impl Disk {
-    pub(crate) fn attach(&self, builder: RaftGroupBuilder) -> RaftGroupBuilder {
-        builder.log_engine(&self.log).snapshot_storage(self.snapshots.clone())
-    }
-}
-
-pub(crate) struct Cluster {
-    pub(crate) runtime: Runtime,
-    pub(crate) disks: [Disk; 3],
-    pub(crate) machines: [Recorder; 3],
-    services: [Option<RaftGroupService>; 3],
-    options: NodeOptions,
-}
-
-impl Cluster {
-    /// Starts three nodes as group `g`, and waits until node 0 is the leader. Log retention is
-    /// disabled, so a snapshot compacts all entries that it covers.
-    pub(crate) async fn start(configure: impl FnOnce(&mut NodeOptions)) -> Self {
-        let mut options = test_options();
-        (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
-        configure(&mut options);
-        let runtime = blocking_runtime();
-        let (disks, machines, services) = Default::default();
-        let mut cluster = Self { runtime, disks, machines, services, options };
-        for i in 0..3 {
-            cluster.start_node(i).await;
+    /// Starts members of another group with empty storage, and adds them to [`Self::others`].
+    pub(crate) async fn start_other(&mut self, group: &str, members: impl Members, conf: &str) {
+        for i in members.indexes() {
+            let builder = self.builder_without_storage(group, i, conf).in_memory();
+            self.others.push(M::default().start(builder).await.unwrap());
         }
-        wait_until(|| (0..3).all(|i| cluster.node(i).status().applied.0 > 0)).await;
-        assert!(
-            cluster.node(0).is_leader(),
-            "the node with the highest priority must be the leader"
-        );
-        cluster
     }
 
-    /// Starts node `i` with a new state machine.
-    pub(crate) async fn start_node(&mut self, i: usize) {
-        self.machines[i] = Recorder::default();
-        let builder = RaftGroupService::builder("g", PEERS[i]);
-        // The numbers after `::` are election priorities, so node 0 is preferred as leader.
-        let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").runtime(&self.runtime);
-        let builder = builder.options(self.options.clone()).in_memory();
-        let started = self.disks[i].attach(builder).start(self.machines[i].clone()).await;
-        self.services[i] = Some(started.unwrap());
+    /// Hands a running member over to the caller.
+    pub(crate) fn take(&mut self, member: impl Members) -> RaftGroupService<M::Handle> {
+        self.running.remove(&member.index()).expect("the member must be running")
     }
 
-    pub(crate) async fn stop(&mut self, i: usize) {
-        self.services[i].take().unwrap().shutdown().await.unwrap();
+    pub(crate) async fn stop(&mut self, members: impl Members) {
+        for i in members.indexes() {
+            self.take(i).shutdown().await.unwrap();
+        }
     }
 
-    pub(crate) fn node(&self, i: usize) -> &Node {
-        self.services[i].as_ref().unwrap().node()
+    pub(crate) fn service(&self, member: impl Members) -> &RaftGroupService<M::Handle> {
+        &self.running[&member.index()]
     }
 
-    /// Proposes `hello{n}` on node 0 for each `n` in `numbers`, and waits until it is committed.
-    /// Retries rejected proposals.
-    pub(crate) async fn commit(&self, numbers: std::ops::Range<u32>) {
-        for n in numbers {
-            while let Err(error) = self.node(0).propose::<bytes::Bytes>(format!("hello{n}")).await {
-                assert!(error.is_rejected(), "{error}");
-                super::sleep_ms(10).await;
+    pub(crate) fn handle(&self, member: impl Members) -> &M::Handle {
+        self.service(member).handle()
+    }
+
+    pub(crate) fn node(&self, member: impl Members) -> &Node {
+        self.service(member).node()
+    }
+
+    pub(crate) fn machine(&self, member: impl Members) -> &M {
+        &self.hosts[member.index()].machine
+    }
+
+    pub(crate) fn cli(&self) -> CliService {
+        CliService::new(&self.runtime)
+    }
+
+    /// Returns the running nodes of the group, ordered by address.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.running.values().map(RaftGroupService::node)
+    }
+
+    /// Waits until there is a leader that all its running voters know, and returns its index.
+    pub(crate) async fn leader(&self) -> usize {
+        let is_known = |leader: &Node| {
+            let conf = leader.status().conf;
+            let mut voters = self.nodes().filter(|node| conf.contains(node.id()));
+            leader.is_leader() && voters.all(|node| node.leader().as_ref() == Some(leader.id()))
+        };
+        loop {
+            match self.running.iter().find(|(_, service)| is_known(service.node())) {
+                Some((i, _)) => return *i,
+                None => sleep_ms(1).await,
             }
         }
     }
 
-    /// Waits until all nodes have applied exactly `hello0` to `hello{count - 1}`.
-    pub(crate) async fn wait_for_commands(&self, count: u32) {
-        let expected: Vec<_> = (0..count).map(|n| format!("hello{n}")).collect();
-        wait_until(|| self.machines.iter().all(|machine| machine.commands() == expected)).await;
+    pub(crate) async fn leader_node(&self) -> Node {
+        self.node(self.leader().await).clone()
     }
 
-    /// Saves a snapshot on node `i`, and waits until its log is compacted.
-    pub(crate) async fn compact(&self, i: usize) {
-        let last = self.node(i).snapshot().await.unwrap();
-        wait_until(|| self.node(i).metrics().log.first.0 > last.index.0).await;
+    /// Transfers leadership to member `i`.
+    pub(crate) async fn make_leader(&self, i: usize) {
+        let leader = self.node(i).wait_for_leader(TEST_TIMEOUT).await.unwrap().to_string();
+        let target = Some(self.node(i).id().clone());
+        self.node(&leader).transfer_leadership(target, TEST_TIMEOUT).await.unwrap();
+        wait_until(|| self.node(i).is_leader()).await;
+    }
+
+    /// Waits until all running members are ready.
+    pub(crate) async fn wait_until_ready(&self) {
+        wait_until(|| self.nodes().all(|node| node.report().is_ready())).await;
     }
 }

@@ -12,9 +12,9 @@ use jraft_core::{
 use jraft_spi::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
 use tokio::sync::oneshot;
 
-use super::scripted_transport::{RemoteSnapshot, ScriptedTransport, not_connected};
-use super::{PEERS, block, blocking_runtime};
-use crate::support::runtime_builder;
+use super::remote_snapshot::RemoteSnapshot;
+use super::transport::{TestTransport, not_connected};
+use super::{PEERS, block, blocking_runtime, runtime_builder};
 
 /// A command that makes [`TextMachine`] panic.
 pub(crate) const POISON_COMMAND: &str = "bad";
@@ -73,7 +73,7 @@ impl StateMachine for TextMachine {
 
 pub(crate) struct Follower {
     /// The follower's transport, through which the test plays the leader.
-    pub(crate) transport: ScriptedTransport,
+    pub(crate) transport: TestTransport,
     pub(crate) machine: TextMachine,
     pub(crate) service: RaftGroupService,
     _runtime: Runtime,
@@ -82,7 +82,7 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the node `PEERS[1]` with `dir` as its data directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (transport, machine) = (ScriptedTransport::new(), TextMachine::default());
+        let (transport, machine) = (TestTransport::default(), TextMachine::default());
         let runtime = runtime_builder().env(blocking_runtime().env());
         let runtime = runtime.rpc_factory(Arc::new(transport.clone())).build().unwrap();
         let mut options = NodeOptions::default();

@@ -1,5 +1,4 @@
-//! Runs tests that use whole nodes, on virtual time by default. The unit tests also include this
-//! file.
+//! Runs tests that use whole nodes, on virtual time by default.
 //!
 //! See "Whole-node tests" in `tests/README.md`.
 #![allow(dead_code, reason = "not every test binary uses every helper")]

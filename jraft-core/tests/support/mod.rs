@@ -1,17 +1,19 @@
-//! Test support, and a three-node cluster in one process that uses no files or sockets.
+//! Test support. The unit tests also include this module.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 #![allow(dead_code, reason = "not every test binary uses every helper")]
 
 pub(crate) mod cluster;
 pub(crate) mod counter;
-pub(crate) mod faulty_transport;
+pub(crate) mod disk;
 #[cfg(feature = "wal")]
 pub(crate) mod follower;
 mod harness;
 pub(crate) mod ports;
-pub(crate) mod scripted_transport;
+pub(crate) mod recorder;
+pub(crate) mod remote_snapshot;
+pub(crate) mod transport;
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -24,6 +26,7 @@ use jraft_core::{
     StateMachine, Status, Term,
 };
 
+pub(crate) use cluster::Cluster;
 #[allow(unused_imports, reason = "the helpers in use depend on the features")]
 pub(crate) use harness::{
     TEST_TIMEOUT, block, blocking_runtime, blocking_runtime_with_log, in_memory_runtime,
@@ -156,53 +159,13 @@ pub(crate) async fn start_single_voter(
     service
 }
 
-pub(crate) struct TestCluster {
-    pub(crate) runtime: Runtime,
-    pub(crate) services: Vec<RaftGroupService>,
-    /// The [`Sum::events`] of each node.
-    pub(crate) events: Vec<Arc<Mutex<Vec<String>>>>,
-}
-
-impl TestCluster {
-    pub(crate) async fn start(options: NodeOptions) -> Self {
-        let runtime = runtime();
-        let (mut services, mut events) = (Vec::new(), Vec::new());
-        for address in PEERS {
-            let machine = Sum::default();
-            events.push(Arc::clone(&machine.events));
-            let builder = RaftGroupService::builder("test", address).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory().options(options.clone());
-            services.push(builder.start(machine).await.unwrap());
-        }
-        Self { runtime, services, events }
-    }
-
-    /// Waits until all nodes agree on a leader, and returns the leader's position in `services`.
-    pub(crate) async fn leader(&self) -> usize {
-        let mut watches: Vec<_> =
-            self.services.iter().map(|service| service.node().watch()).collect();
-        loop {
-            for (i, service) in self.services.iter().enumerate() {
-                let leader = Some(service.node().id().clone());
-                if self.services.iter().all(|other| other.node().leader() == leader) {
-                    return i;
-                }
-            }
-            // Wait for a change on any node, because any of them may be the last to learn of the
-            // leader.
-            let mut changes: Vec<_> =
-                watches.iter_mut().map(|watch| Box::pin(watch.changed())).collect();
-            poll_fn(|context| {
-                let has_changed =
-                    changes.iter_mut().any(|change| change.as_mut().poll(context).is_ready());
-                if has_changed { Poll::Ready(()) } else { Poll::Pending }
-            })
-            .await;
-        }
-    }
-
-    pub(crate) async fn leader_node(&self) -> Node {
-        self.services[self.leader().await].node().clone()
+impl Cluster<Sum> {
+    /// Starts three nodes.
+    pub(crate) async fn summing(options: NodeOptions) -> Self {
+        let mut cluster = Self::new();
+        cluster.options = options;
+        cluster.start(&cluster::ALL).await;
+        cluster
     }
 }
 

@@ -32,7 +32,7 @@ const MAX_TIMEOUTS: u64 = 10;
 const PRIORITY_0_EXTRA_ROUNDS: usize = 5;
 /// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
 /// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the
-/// installing node is needed for a quorum.
+/// installing node is needed for a quorum. A save that failed is retried within the same time.
 const LOST_CHUNK_DELAY: u64 = 11_000_000_000;
 
 /// The period during which the check has been waiting for the next commit.
@@ -49,7 +49,8 @@ struct Window {
     quorum: Vec<usize>,
     /// The highest term in the healthy quorum at the time when its leader became stable.
     stable_term: Option<Term>,
-    /// Whether a running node has needed entries that the leader has already compacted.
+    /// Whether a running node has needed entries that the leader has already compacted, or has had
+    /// to save a snapshot before it accepts entries.
     needs_snapshot: bool,
 }
 
@@ -144,6 +145,7 @@ impl Check for Progress {
             |node: &NodeFacts| node.up && node.last.index.next() < view.first_log_index();
         window.needs_snapshot |=
             view.role().is_leader_like() && facts.nodes.iter().any(needs_compacted_entries);
+        window.needs_snapshot |= view.exceeds_log_share();
         let snapshot_delay = if window.needs_snapshot { LOST_CHUNK_DELAY } else { 0 };
         if waited <= commit_timeout(facts) + snapshot_delay {
             return Ok(());

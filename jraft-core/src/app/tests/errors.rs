@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::{Counter, TestHost, in_virtual_time, rejection_status};
 use crate::app::App;
 use crate::error::Error;
-use crate::harness::{sleep_ms, wait_until};
 use crate::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, SharedLogEngine};
 use crate::state_machine::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, StateMachine,
 };
+use crate::support::{sleep_ms, wait_until};
 
 /// A group in which `a:1` has the highest election priority, and becomes the leader.
 const THREE: &str = "a:1::100,b:1::10,c:1::1";

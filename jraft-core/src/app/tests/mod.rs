@@ -1,7 +1,6 @@
 //! Tests of `App` groups in one process: rejections, replies and reentrant calls.
 
 mod errors;
-pub(crate) mod faults;
 mod hooks;
 mod waiters;
 
@@ -18,15 +17,17 @@ use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
 use crate::command::tests::send_forward_request;
 use crate::error::{Error, Rejection};
-pub(crate) use crate::harness::in_virtual_time;
-use crate::harness::{
-    block, blocking_runtime, in_real_time, network, runtime, runtime_builder, runtime_options,
-};
 use crate::node::Node;
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
+use crate::support::cluster::{Cluster, Machine};
+pub(crate) use crate::support::counter::Counter;
+pub(crate) use crate::support::in_virtual_time;
+use crate::support::{
+    block, blocking_runtime, in_real_time, network, runtime, runtime_builder, runtime_options,
+};
 
-/// A runtime and an in-memory shared by all members of a test.
+/// A runtime that is shared by all members of a test.
 pub(crate) struct TestHost {
     pub(crate) runtime: Runtime,
 }
@@ -66,6 +67,13 @@ impl TestHost {
     }
 }
 
+/// Returns a cluster whose members use its transport.
+pub(crate) fn faulty_cluster<M: Machine>() -> Cluster<M> {
+    let cluster = Cluster::new();
+    let inner = network().factory(&cluster.runtime.env());
+    cluster.with_faults(inner)
+}
+
 async fn wait_for_leader<H>(service: &RaftGroupService<H>, leader: &Node) {
     service
         .node()
@@ -82,19 +90,6 @@ async fn wait_for_leadership<H>(service: &RaftGroupService<H>) {
 fn rejection_status(error: &Error) -> &Status {
     let Error::Rejected(error) = error else { panic!("{error}") };
     error.status()
-}
-
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Counter(pub(crate) i64);
-
-impl App for Counter {
-    type Command = i64;
-    type Reply = i64;
-
-    fn apply(&mut self, amount: i64) -> i64 {
-        self.0 += amount;
-        self.0
-    }
 }
 
 #[test]
@@ -215,7 +210,7 @@ fn rejects_invalid_command_without_retry() {
 fn rejects_unsent_commands_on_shutdown() {
     // Uses real time, so that dropping the runtime stops an event loop thread.
     in_real_time(async {
-        let host = TestHost { runtime: crate::harness::in_memory_runtime() };
+        let host = TestHost { runtime: crate::support::in_memory_runtime() };
         let builder = host.follower_builder("b:1", "a:1,b:1");
         let builder = builder.configure(|options| options.request_timeout_ms = 600_000);
         let service = builder.start_app(Counter::default()).await.unwrap();

@@ -11,13 +11,15 @@ use jraft_spi::LogIndex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::faults::{Fault, FaultyHost, address_of};
-use super::{Counter, TestHost, in_virtual_time};
+use super::{Counter, TestHost, faulty_cluster, in_virtual_time};
 use crate::app::{App, AppHandle};
 use crate::error::Rejection;
-use crate::harness::{block, blocking_runtime, sleep_ms, wait_until};
 use crate::service::RaftGroupService;
+use crate::support::cluster::{Cluster, Typed};
+use crate::support::transport::Link;
+use crate::support::{block, blocking_runtime, sleep_ms, wait_until};
 
+type Faulty = Cluster<Typed<Counter>>;
 type Service = RaftGroupService<AppHandle<Counter>>;
 type Watch = Pin<Box<dyn Future<Output = Result<i64, Rejection>>>>;
 
@@ -26,10 +28,10 @@ const VOTERS: &str = "a:1,b:1,c:1";
 const MAX_FAILURE_DELAY_MS: u64 = 1000 + 5000 + 3000;
 
 /// Starts the members of `conf` with the counter at 5. Returns the leader first, and learners last.
-async fn start(faulty: &FaultyHost, conf: &str) -> Vec<Service> {
+async fn start(faulty: &Faulty, conf: &str) -> Vec<Service> {
     let mut members = Vec::new();
     for address in conf.split(',').map(|member| member.trim_end_matches("/learner")) {
-        let builder = faulty.builder(address, conf);
+        let builder = faulty.builder_without_storage("g", address, conf).in_memory();
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
         members.push(builder.start_app(Counter::default()).await.unwrap());
     }
@@ -74,39 +76,49 @@ fn current_value(member: &Service) -> impl Future<Output = Result<i64, Rejection
 #[test]
 fn watch_on_restarted_member_waits_for_replay() {
     in_virtual_time(async {
-        let (faulty, dir) = (FaultyHost::new(), tempfile::tempdir().unwrap());
+        let (faulty, dir) = (faulty_cluster::<Typed<Counter>>(), tempfile::tempdir().unwrap());
         let conf = "a:1,b:1/learner";
-        let leader = faulty.builder("a:1", conf).start_app(Counter::default()).await.unwrap();
-        let start = || faulty.durable_builder("b:1", conf, dir.path()).start_app(Counter(0));
+        let leader = faulty
+            .builder_without_storage("g", "a:1", conf)
+            .in_memory()
+            .start_app(Counter::default())
+            .await
+            .unwrap();
+        let start = || {
+            faulty
+                .builder_without_storage("g", "b:1", conf)
+                .data_dir(dir.path())
+                .start_app(Counter(0))
+        };
         let member = start().await.unwrap();
         assert_eq!(member.handle().propose(5).await.unwrap(), 5);
         member.shutdown().await.unwrap();
         let member = start().await.unwrap();
         assert_eq!(current_value(&member).await, Ok(5));
         drop(leader);
-        faulty.host.runtime.shutdown().await.unwrap();
+        faulty.runtime.shutdown().await.unwrap();
     });
 }
 
 #[test]
 fn watch_on_lagging_member_sees_earlier_writes() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let members = start(&faulty, VOTERS).await;
-        faulty.inject(&address_of(members[2].node()), Fault::Lagging);
+        faulty.transport.set_link(&members[2].node().id().to_string(), Link::OnlyHeartbeats);
         members[0].handle().propose(1).await.unwrap();
         let mut watch = Box::pin(current_value(&members[2]));
         assert_eq!(within(1000, &mut watch).await, None);
-        faulty.heal();
+        faulty.transport.heal();
         assert_eq!(watch.await, Ok(6));
-        faulty.host.runtime.shutdown().await.unwrap();
+        faulty.runtime.shutdown().await.unwrap();
     });
 }
 
 #[test]
 fn watch_fails_on_removed_member() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let members = start(&faulty, VOTERS).await;
         let watch = start_watch(&members[2]).await;
         members[0].node().remove_peer(members[2].node().id().clone()).await.unwrap();
@@ -115,24 +127,24 @@ fn watch_fails_on_removed_member() {
         {
             assert!(matches!(error, Rejection::NotMember { .. }), "{error}");
         }
-        faulty.host.runtime.shutdown().await.unwrap();
+        faulty.runtime.shutdown().await.unwrap();
     });
 }
 
 #[test]
 fn watch_fails_without_leader() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let members = start(&faulty, VOTERS).await;
         let watches = [start_watch(&members[0]).await, start_watch(&members[1]).await];
-        faulty.inject(&address_of(members[0].node()), Fault::Isolated);
-        faulty.inject(&address_of(members[2].node()), Fault::Isolated);
+        faulty.transport.set_link(&members[0].node().id().to_string(), Link::Isolated);
+        faulty.transport.set_link(&members[2].node().id().to_string(), Link::Isolated);
         for watch in watches {
             let error = expect_failure(watch).await;
             assert!(matches!(error, Rejection::Timeout(_)), "{error}");
             assert!(error.to_string().contains("no leader"), "{error}");
         }
-        faulty.host.runtime.shutdown().await.unwrap();
+        faulty.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -140,16 +152,16 @@ fn watch_fails_without_leader() {
 /// receives heartbeats.
 #[test]
 fn watch_fails_on_isolated_learner_and_on_lagging_member() {
-    for (position, fault) in [(3, Fault::Isolated), (2, Fault::Lagging)] {
+    for (position, fault) in [(3, Link::Isolated), (2, Link::OnlyHeartbeats)] {
         in_virtual_time(async {
-            let faulty = FaultyHost::new();
+            let faulty = faulty_cluster::<Typed<Counter>>();
             let members = start(&faulty, "a:1,b:1,c:1,d:1/learner").await;
             let watch = start_watch(&members[position]).await;
-            faulty.inject(&address_of(members[position].node()), fault);
+            faulty.transport.set_link(&members[position].node().id().to_string(), fault);
             members[0].handle().propose(5).await.unwrap();
             let error = expect_failure(watch).await;
             assert!(matches!(error, Rejection::Timeout(_)), "{fault:?}: {error}");
-            faulty.host.runtime.shutdown().await.unwrap();
+            faulty.runtime.shutdown().await.unwrap();
         });
     }
 }
@@ -157,23 +169,23 @@ fn watch_fails_on_isolated_learner_and_on_lagging_member() {
 #[test]
 fn watch_survives_idle_group_election_and_snapshot() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let mut members = start(&faulty, "a:1,b:1,c:1,d:1/learner").await;
         let mut watch = start_watch(&members[3]).await;
         assert_eq!(within(2 * MAX_FAILURE_DELAY_MS, &mut watch).await, None);
-        faulty.inject(&address_of(members[0].node()), Fault::Isolated);
+        faulty.transport.set_link(&members[0].node().id().to_string(), Link::Isolated);
         assert_eq!(within(MAX_FAILURE_DELAY_MS, &mut watch).await, None);
         members[1..3].sort_by_key(|member| !member.node().is_leader());
-        faulty.inject("d:1", Fault::Isolated);
+        faulty.transport.set_link("d:1", Link::Isolated);
         members[1].handle().propose(5).await.unwrap();
         // Compaction keeps the entries of a member that has responded recently.
         sleep_ms(2500).await;
         let snapshot = members[1].node().snapshot().await.unwrap();
         sleep_ms(300).await;
-        faulty.heal();
+        faulty.transport.heal();
         assert_eq!(watch.await, Ok(10));
         wait_until(|| members[3].node().status().snapshot == snapshot).await;
-        faulty.host.runtime.shutdown().await.unwrap();
+        faulty.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -257,7 +269,7 @@ fn waiters_fail_while_state_machine_is_blocked() {
 #[test]
 fn shutdown_fails_all_waiters() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let member = start(&faulty, "a:1").await.remove(0);
         let handle = member.handle().clone();
         let watch = start_watch(&member).await;
@@ -279,7 +291,7 @@ fn shutdown_fails_all_waiters() {
 #[test]
 fn dropped_event_loop_fails_all_waiters() {
     let (member, mut status_watch, watch) = in_virtual_time(async {
-        let member = start(&FaultyHost::new(), "a:1").await.remove(0);
+        let member = start(&faulty_cluster::<Typed<Counter>>(), "a:1").await.remove(0);
         let (status_watch, watch) = (member.node().watch(), start_watch(&member).await);
         (member, status_watch, watch)
     });

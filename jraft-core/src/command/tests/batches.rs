@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use jraft_spi::rpc::UserMessage;
-use jraft_spi::{ApplyTaskMode, RaftError};
+use jraft_spi::{ApplyTaskMode, RaftError, Status};
 
 use super::faults::{Fault, Group, Link, lossy};
 use super::{Journal, start_three};
@@ -13,9 +13,9 @@ use crate::app::tests::{TestHost, in_virtual_time};
 use crate::command::RequestId;
 use crate::command::forward::batch::{self, BatchCommand, BatchResponse};
 use crate::error::{Error, Rejection};
-use crate::harness::network;
-use crate::harness::sleep_ms;
 use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
+use crate::support::network;
+use crate::support::sleep_ms;
 
 fn is_busy<T>(result: &Result<T, Error>) -> bool {
     matches!(result, Err(Error::Rejected(Rejection::Busy(_))))
@@ -25,11 +25,11 @@ fn is_busy<T>(result: &Result<T, Error>) -> bool {
 fn commands_apply_once_and_in_call_order_despite_lost_requests_and_transfers() {
     const COMMANDS: u64 = 1500;
     in_virtual_time(async {
-        let group = Group::start(|options| options.raft.max_body_size = 64).await;
-        group.inject(lossy());
+        let group = Group::start_three(|options| options.raft.max_body_size = 64).await;
+        group.transport.set_faults(lossy());
         let (mut proposals, mut transfers) = (Vec::new(), Vec::new());
         for number in 0..COMMANDS {
-            let member = group.members[number as usize % 3].handle();
+            let member = group.handle(number as usize % 3);
             if member.node().is_leader() && number % 90 < 3 {
                 let transfer = member.node().transfer_leadership(None, Duration::from_secs(1));
                 transfers.push(Box::pin(transfer.map(|result| result.is_ok())).shared());
@@ -58,10 +58,10 @@ fn commands_apply_once_and_in_call_order_despite_lost_requests_and_transfers() {
 fn lost_and_rejected_batches_are_resent_in_order() {
     in_virtual_time(async {
         // Each command is a batch of its own.
-        let group = Group::start(|options| options.raft.max_body_size = 1).await;
+        let group = Group::start_three(|options| options.raft.max_body_size = 1).await;
         let mut faults =
-            [Fault::DeliverLate(500), Fault::NotSent, Fault::DeliverLate(500)].into_iter();
-        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+            [Fault::DeliverLateMs(500), Fault::Refuse, Fault::DeliverLateMs(500)].into_iter();
+        group.transport.set_faults(move |_| faults.next().unwrap_or(Fault::None));
         let results = join_all((0..6).map(|number| group.follower().propose(number))).await;
         assert!(results.into_iter().map(Result::unwrap).eq(1..=6));
         sleep_ms(1000).await;
@@ -72,11 +72,11 @@ fn lost_and_rejected_batches_are_resent_in_order() {
 #[test]
 fn batch_rejected_by_busy_server_is_resent_in_order_without_fence() {
     in_virtual_time(async {
-        let group = Group::start(|options| options.raft.max_body_size = 1).await;
+        let group = Group::start_three(|options| options.raft.max_body_size = 1).await;
         // The third batch reaches the leader, although the second does not.
-        let mut faults = [Fault::None, Fault::Busy].into_iter();
-        group.inject(move |_| faults.next().unwrap_or(Fault::None));
-        let last_index = || group.leader().node().status().last_log.index.0;
+        let mut faults = [Fault::None, Fault::Fail(Status::new(RaftError::EBUSY, ""))].into_iter();
+        group.transport.set_faults(move |_| faults.next().unwrap_or(Fault::None));
+        let last_index = || group.handle(0).node().status().last_log.index.0;
         let start = last_index();
         let results = join_all((0..6).map(|number| group.follower().propose(number))).await;
         assert!(results.into_iter().map(Result::unwrap).eq(1..=6));
@@ -90,9 +90,10 @@ fn batch_rejected_by_busy_server_is_resent_in_order_without_fence() {
 #[test]
 fn batch_that_reaches_another_process_is_resent_in_order() {
     in_virtual_time(async {
-        let group = Group::start(|_| {}).await;
-        let mut faults = [Fault::NoProcessor, Fault::NotSent].into_iter();
-        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let group = Group::start_three(|_| {}).await;
+        let mut faults =
+            [Fault::Fail(Status::new(RaftError::ENOENT, "")), Fault::Refuse].into_iter();
+        group.transport.set_faults(move |_| faults.next().unwrap_or(Fault::None));
         let results = join_all((0..4).map(|number| group.follower().propose(number))).await;
         assert!(results.into_iter().map(Result::unwrap).eq(1..=4));
     });
@@ -102,10 +103,10 @@ fn batch_that_reaches_another_process_is_resent_in_order() {
 #[test]
 fn one_fence_covers_all_earlier_commands() {
     in_virtual_time(async {
-        let group = Group::start(|options| options.raft.max_body_size = 1).await;
+        let group = Group::start_three(|options| options.raft.max_body_size = 1).await;
         group.set_follower_link(Link::OnlyHeartbeats);
-        let mut faults = [Fault::DeliverLate(60_000); 3].into_iter();
-        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let mut faults = std::iter::repeat_n(Fault::DeliverLateMs(60_000), 3);
+        group.transport.set_faults(move |_| faults.next().unwrap_or(Fault::None));
         let proposals = join_all((0..3).map(|number| group.follower().propose(number)));
         sleep_ms(900).await;
         assert_eq!(group.request_count("jraft.Batch"), 3 + 1, "three batches and one fence");
@@ -117,8 +118,8 @@ fn one_fence_covers_all_earlier_commands() {
 #[test]
 fn follower_sends_one_batch_and_applies_it_without_waiting_for_a_timer() {
     in_virtual_time(async {
-        let group = Group::start(|_| {}).await;
-        let clock = group.host.runtime.env().clock;
+        let group = Group::start_three(|_| {}).await;
+        let clock = group.runtime.env().clock;
         let started = clock.now();
         let results = join_all((0..1000).map(|number| group.follower().propose(number))).await;
         assert!(results.into_iter().map(Result::unwrap).eq(1..=1000));
@@ -129,8 +130,8 @@ fn follower_sends_one_batch_and_applies_it_without_waiting_for_a_timer() {
 #[test]
 fn full_queue_rejects_commands_until_results_arrive() {
     in_virtual_time(async {
-        let group = Group::start(|options| options.raft.disruptor_buffer_size = 8).await;
-        for member in [group.leader(), group.follower()] {
+        let group = Group::start_three(|options| options.raft.disruptor_buffer_size = 8).await;
+        for member in [group.handle(0), group.follower()] {
             // Commands count even if their futures are dropped.
             (0..7).for_each(|number| drop(member.propose(number)));
             let last = member.propose(7);
@@ -140,7 +141,7 @@ fn full_queue_rejects_commands_until_results_arrive() {
             member.propose(9).await.unwrap();
         }
         // The leader has also proposed the entry that records the protocol version.
-        for (member, committed) in [(group.leader(), 10), (group.follower(), 9)] {
+        for (member, committed) in [(group.handle(0), 10), (group.follower(), 9)] {
             let report = member.node().metrics().proposals;
             assert_eq!(
                 (report.committed, report.rejected["busy"], report.queued),
@@ -167,7 +168,7 @@ fn queue_is_bounded_in_bytes() {
 #[test]
 fn blocked_commands_keep_their_order_unless_their_futures_are_dropped() {
     in_virtual_time(async {
-        let group = Group::start(|options| {
+        let group = Group::start_three(|options| {
             options.raft.disruptor_buffer_size = 2;
             options.apply_task_mode = ApplyTaskMode::Blocking;
         })
@@ -185,11 +186,11 @@ fn blocked_commands_keep_their_order_unless_their_futures_are_dropped() {
 #[test]
 fn invalid_commands_do_not_fail_or_delay_their_batch() {
     in_virtual_time(async {
-        let group = Group::start(|_| {}).await;
+        let group = Group::start_three(|_| {}).await;
         let future_id: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
-        let clock = group.host.runtime.env().clock;
+        let clock = group.runtime.env().clock;
         let started = clock.now();
-        for member in [group.leader(), group.follower()] {
+        for member in [group.handle(0), group.follower()] {
             let propose = |number| match number % 2 {
                 0 => member.propose(number),
                 _ => member.propose_once(future_id, number),
@@ -207,17 +208,17 @@ fn invalid_commands_do_not_fail_or_delay_their_batch() {
 #[test]
 fn timeout_distinguishes_unsent_commands_from_those_in_flight() {
     in_virtual_time(async {
-        let group = Group::start(|_| {}).await;
-        group.inject(|_| Fault::NotSent);
+        let group = Group::start_three(|_| {}).await;
+        group.transport.set_faults(|_| Fault::Refuse);
         assert!(group.follower().propose(1).await.unwrap_err().is_rejected());
-        group.inject(|_| Fault::DeliverLate(6000));
+        group.transport.set_faults(|_| Fault::DeliverLateMs(6000));
         let in_flight = group.follower().propose(2);
         sleep_ms(100).await;
         assert!(group.follower().propose(3).await.unwrap_err().is_rejected());
         assert!(matches!(in_flight.await, Err(Error::Unknown(_))));
         let report = group.follower().node().metrics().proposals;
         assert_eq!((report.rejected.values().sum::<u64>(), report.unknown), (2, 1));
-        group.inject(|_| Fault::None);
+        group.transport.set_faults(|_| Fault::None);
         group.follower().propose(4).await.unwrap();
         sleep_ms(10_000).await;
         assert_eq!(group.applied().await, [4], "command 2 must not be applied after command 4");
@@ -228,9 +229,9 @@ fn timeout_distinguishes_unsent_commands_from_those_in_flight() {
 fn graceful_shutdown_completes_pending_commands() {
     for position in [0, 1] {
         in_virtual_time(async {
-            let mut group = Group::start(|options| options.raft.max_body_size = 64).await;
-            group.inject(lossy());
-            let member = group.members.remove(position);
+            let mut group = Group::start_three(|options| options.raft.max_body_size = 64).await;
+            group.transport.set_faults(lossy());
+            let member = group.take(position);
             let handle = member.handle().clone();
             let proposals: Vec<_> = (0..50).map(|number| handle.propose(number)).collect();
             member.shutdown().await.unwrap();
@@ -244,7 +245,7 @@ fn graceful_shutdown_completes_pending_commands() {
 #[test]
 fn only_idempotent_commands_are_resent_after_snapshot() {
     in_virtual_time(async {
-        let group = Group::start(|options| {
+        let group = Group::start_three(|options| {
             (options.raft.log_retention_bytes, options.request_timeout_ms) = (0, 20_000);
         })
         .await;
@@ -263,9 +264,9 @@ fn only_idempotent_commands_are_resent_after_snapshot() {
 #[test]
 fn member_that_needs_snapshot_rejects_commands() {
     in_virtual_time(async {
-        let group = Group::start(|options| options.raft.log_retention_bytes = 0).await;
+        let group = Group::start_three(|options| options.raft.log_retention_bytes = 0).await;
         group.set_follower_link(Link::Down);
-        group.leader().propose(1).await.unwrap();
+        group.handle(0).propose(1).await.unwrap();
         group.compact_leader_log().await;
         group.set_follower_link(Link::OnlyHeartbeats);
         let result = group.follower().propose(2).await;

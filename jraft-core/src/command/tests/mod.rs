@@ -20,7 +20,6 @@ use super::{RawHandle, RequestId};
 use crate::admin::CliService;
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::error::Error;
-use crate::harness::runtime_builder;
 use crate::node::Node;
 use crate::node_status::Role;
 use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
@@ -28,6 +27,7 @@ use crate::service::{RaftGroupBuilder, RaftGroupService};
 use crate::state_machine::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,
 };
+use crate::support::runtime_builder;
 
 /// Sends an envelope to a leader, in a batch of its own. Fails if the command is invalid.
 pub(crate) async fn send_forward_request(

@@ -6,26 +6,27 @@ use std::path::Path;
 use jraft_spi::RaftError;
 
 use super::Journal;
-use crate::app::tests::faults::FaultyHost;
-use crate::app::tests::in_virtual_time;
+use crate::app::tests::{Counter, faulty_cluster, in_virtual_time};
 use crate::command::{RawHandle, RequestId};
 use crate::error::Error;
-use crate::harness::sleep_ms;
 use crate::service::RaftGroupService;
 use crate::state_machine::GroupTime;
+use crate::support::cluster::{Cluster, Typed};
+use crate::support::sleep_ms;
 
+type Faulty = Cluster<Typed<Counter>>;
 type Service = RaftGroupService<RawHandle>;
 
 const MINUTE_MS: i64 = 60_000;
 
-async fn start(faulty: &FaultyHost, address: &str, conf: &str) -> Service {
-    let builder = faulty.builder(address, conf);
+async fn start(faulty: &Faulty, address: &str, conf: &str) -> Service {
+    let builder = faulty.builder_without_storage("g", address, conf).in_memory();
     builder.start_forwarding(Journal::default()).await.unwrap()
 }
 
 /// Starts a group with a single member that keeps its data in `dir`, and waits until it serves.
-async fn start_durable(faulty: &FaultyHost, dir: &Path) -> Service {
-    let builder = faulty.durable_builder("a:1", "a:1", dir);
+async fn start_durable(faulty: &Faulty, dir: &Path) -> Service {
+    let builder = faulty.builder_without_storage("g", "a:1", "a:1").data_dir(dir);
     let service = builder.start_forwarding(Journal::default()).await.unwrap();
     sleep_ms(500).await;
     service
@@ -67,7 +68,7 @@ fn is_stale<T>(result: &Result<T, Error>) -> bool {
 #[test]
 fn future_ids_do_not_lock_out_other_clients() {
     in_virtual_time(async {
-        let (faulty, dir) = (FaultyHost::new(), tempfile::tempdir().unwrap());
+        let (faulty, dir) = (faulty_cluster::<Typed<Counter>>(), tempfile::tempdir().unwrap());
         let member = start_durable(&faulty, dir.path()).await;
         let applied = flood(&member, 9 * MINUTE_MS, "flood").await;
         assert_serves_new_request(&member).await;
@@ -88,7 +89,7 @@ fn future_ids_do_not_lock_out_other_clients() {
 #[test]
 fn lockout_ends_5_seconds_after_flood() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let member = start(&faulty, "a:1", "a:1").await;
         sleep_ms(500).await;
         assert_eq!(flood(&member, 4_800, "flood").await, 250);
@@ -104,7 +105,7 @@ fn lockout_ends_5_seconds_after_flood() {
 #[test]
 fn future_ids_do_not_evict_replies_of_other_clients() {
     in_virtual_time(async {
-        let faulty = FaultyHost::new();
+        let faulty = faulty_cluster::<Typed<Counter>>();
         let member = start(&faulty, "a:1", "a:1").await;
         sleep_ms(500).await;
         // These 90 replies exceed the limit of 4 MiB. They are sent in two halves, each of which
@@ -124,7 +125,7 @@ fn future_ids_do_not_evict_replies_of_other_clients() {
 #[test]
 fn reused_id_is_detected_also_after_snapshot() {
     in_virtual_time(async {
-        let (faulty, dir) = (FaultyHost::new(), tempfile::tempdir().unwrap());
+        let (faulty, dir) = (faulty_cluster::<Typed<Counter>>(), tempfile::tempdir().unwrap());
         let mut member = start_durable(&faulty, dir.path()).await;
         let id = member.handle().new_request_id();
         for _ in 0..2 {
@@ -150,7 +151,7 @@ fn reused_id_is_detected_also_after_snapshot() {
 #[test]
 fn idle_group_forgets_old_ids() {
     in_virtual_time(async {
-        let (faulty, dir) = (FaultyHost::new(), tempfile::tempdir().unwrap());
+        let (faulty, dir) = (faulty_cluster::<Typed<Counter>>(), tempfile::tempdir().unwrap());
         let member = start_durable(&faulty, dir.path()).await;
         let table_file_len = async || {
             let index = member.node().snapshot().await.unwrap().index;

@@ -37,6 +37,7 @@ impl NodeState {
             return self.step_down(self.term, reason, step);
         }
         self.transfer_if_halted(step);
+        self.transfer_if_over_share(step);
         self.maybe_transfer_to_higher_priority(step);
         // A member's *incarnation* is the random ID of its data directory. A voter whose
         // incarnation has changed has lost its data, and counts toward the quorum again only after
@@ -92,13 +93,18 @@ impl NodeState {
     ) -> bool {
         // `observe` returns `n` if the `n`-th warning about this call is now due, and 0 otherwise.
         let warning_number = self.health.fsm.observe(elapsed);
-        if warning_number > 1
-            && let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now)
-        {
-            let (timeout, responder) = (self.timing().election_timeout, None);
-            self.start_transfer(successor, timeout, Cause::StateMachineFailed, responder, step);
+        if warning_number > 1 {
+            self.transfer_to_best_successor(Cause::StateMachineFailed, step);
         }
         warning_number > 0
+    }
+
+    /// Starts a leadership transfer, if this node is the leader and another member can lead.
+    pub(in crate::raft) fn transfer_to_best_successor(&mut self, cause: Cause, step: &mut Step) {
+        if let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) {
+            let (timeout, responder) = (self.timing().election_timeout, None);
+            self.start_transfer(successor, timeout, cause, responder, step);
+        }
     }
 
     /// Records that the state machine has halted. Only a restart clears this.

@@ -21,7 +21,7 @@ pub(crate) struct DiskWatchdog {
     /// Set while a write is blocked for lack of space.
     pub(crate) full: Option<FullDisk>,
     /// Set while this node rejects entries because it cannot compact its log to its share.
-    pub(crate) over_share: Option<Status>,
+    pub(crate) over_share: Option<OverShare>,
     /// The write that is being timed. There is at most one.
     timed_write: Option<TimedWrite>,
 }
@@ -52,6 +52,16 @@ pub(crate) struct FullDisk {
     /// The error that this node returns while the disk is full. A leader rejects proposals with it,
     /// and a follower rejects the leader's entries with it.
     pub(crate) reason: Status,
+}
+
+/// The condition in which a node rejects entries because its log exceeds its share.
+#[derive(Debug)]
+pub(crate) struct OverShare {
+    /// The error that this node returns meanwhile.
+    pub(crate) reason: Status,
+    pub(crate) since: MonoTime,
+    /// How long the condition must have lasted before the next attempt to transfer leadership.
+    pub(crate) transfer_after: Duration,
 }
 
 impl DiskWatchdog {

@@ -15,14 +15,18 @@
 //! more entries after its latest snapshot than its share allows (`raft::log::LogShare`). The
 //! cause does not matter. Compaction itself limits the entries that a snapshot covers.
 
-use jraft_spi::{LogIndex, RaftError, Status};
+use jraft_spi::{Cause, LogIndex, RaftError, Status};
 
-use super::disk_watchdog::FullDisk;
+use super::disk_watchdog::{FullDisk, OverShare};
 use crate::raft::effect::Step;
 use crate::raft::ids::WriteId;
 use crate::raft::log_event::LogEvent;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
+
+/// A leader that exceeds its share transfers leadership after this many election timeouts. A shorter
+/// period of backpressure is normal while a snapshot is being saved.
+const MAX_TIMEOUTS_OVER_SHARE: u32 = 10;
 
 impl NodeState {
     /// Handles a write that failed for lack of space. The log worker retries `blocked_write` and
@@ -75,13 +79,27 @@ impl NodeState {
                 );
                 let reason = Status::new(RaftError::EBUSY, message);
                 step.record(LogEvent::DiskFull(reason.clone()));
-                self.health.disk.over_share = Some(reason);
+                let transfer_after = self.timing().election_timeout * MAX_TIMEOUTS_OVER_SHARE;
+                self.health.disk.over_share =
+                    Some(OverShare { reason, since: step.now, transfer_after });
             }
             None if was_rejecting => {
                 self.health.disk.over_share = None;
                 step.record(LogEvent::DiskSpaceAvailable);
             }
             _ => {}
+        }
+    }
+
+    /// Starts a leadership transfer if this leader has exceeded its share for too long, because the
+    /// other members may be able to compact. A member that cannot rejects the transfer, so the
+    /// interval between the attempts doubles.
+    pub(in crate::raft) fn transfer_if_over_share(&mut self, step: &mut Step) {
+        let Some(over_share) = &mut self.health.disk.over_share else { return };
+        let elapsed = step.now.since(over_share.since);
+        if elapsed >= over_share.transfer_after {
+            over_share.transfer_after = elapsed * 2;
+            self.transfer_to_best_successor(Cause::DiskFull, step);
         }
     }
 
@@ -103,7 +121,8 @@ impl NodeState {
     /// Returns the error if the disk is currently full, or this group has used up its share of it.
     pub(crate) fn disk_full_status(&self) -> Option<&Status> {
         let disk = &self.health.disk;
-        disk.full.as_ref().map(|full_disk| &full_disk.reason).or(disk.over_share.as_ref())
+        let over_share = disk.over_share.as_ref().map(|over_share| &over_share.reason);
+        disk.full.as_ref().map(|full_disk| &full_disk.reason).or(over_share)
     }
 
     /// Returns the reason for rejecting new entries: a full disk, or an exhausted memory budget.

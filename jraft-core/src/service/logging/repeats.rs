@@ -152,8 +152,8 @@ impl Drain for GroupDrain {
 #[cfg(all(test, not(feature = "shuttle")))]
 mod tests {
     use super::*;
-    use crate::harness::{in_virtual_time, runtime_with_log, sleep_ms};
     use crate::service::logging::logger::tests::callback_logger;
+    use crate::support::{in_virtual_time, runtime_with_log, sleep_ms};
 
     #[test]
     fn counts_warning_that_many_groups_log() {

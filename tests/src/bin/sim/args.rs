@@ -95,7 +95,7 @@ pub(crate) struct PlanVariant {
     /// Change the membership of each group continuously
     #[arg(long)]
     change_members: bool,
-    /// Run five groups on each node, with one log and one port
+    /// Run 2 to 18 groups on each node, which share one log, one port and scarce resources
     #[arg(long, conflicts_with = "change_members")]
     groups: bool,
     /// Keep the state in a database for all seeds, not only for some

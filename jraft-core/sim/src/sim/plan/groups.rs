@@ -13,7 +13,7 @@ use crate::sim::rng::SimRng;
 use crate::sim::storage::log::DiskLatency;
 
 /// The maximum number of groups that are not quiet.
-const MAX_BUSY_GROUPS: usize = 6;
+const MAX_BUSY_GROUPS: usize = 4;
 
 /// Generates a plan with several groups for `seed`. A quarter are ordinary plans. In the others,
 /// the groups compete for disk space, memory and snapshot transfers, under a load that does not stop.

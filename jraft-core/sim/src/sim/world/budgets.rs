@@ -77,8 +77,9 @@ impl Budgets {
                 "disk_budget: {live} bytes of entries exceed the limit of {limit}"
             ));
         }
-        // Files are freed some time after their entries, so compare them with the peak.
-        let limit = 3 * self.peak_live_bytes + 5 * segment;
+        // Files are freed some time after their entries, so compare them with the peak, which may
+        // have been between two measurements.
+        let limit = 3 * (self.peak_live_bytes + self.peak_growth) + 5 * segment;
         if file_bytes > limit {
             return Err(format!(
                 "disk_budget: {file_bytes} bytes of log files exceed the limit of {limit}"
