@@ -1,6 +1,6 @@
 //! Saving, restoring and installing snapshots. Follows SOFAJRaft's `NodeTest`.
 
-use crate::support::cluster::{ALL, Cluster, Typed};
+use crate::support::cluster::{ALL, Cluster, Members, Typed};
 use crate::support::disk::Disk;
 use crate::support::{in_virtual_time, runtime, sleep_ms};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};

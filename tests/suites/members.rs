@@ -1,6 +1,5 @@
 //! Membership changes through the public API, with file storage, on virtual time.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,10 +7,8 @@ use std::time::Duration;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{
-    Configuration, Error, Node, NodeOptions, PeerId, RaftGroupService, Rejection, StartError,
-};
-use jraft_tests::cluster::{self, History, TestCluster};
+use jraft_core::{Configuration, Error, Node, NodeOptions, PeerId, Rejection, StartError};
+use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
 
 const GROUP: &str = "unit";

@@ -418,7 +418,7 @@ fn crash_points_match_source() {
     // The "abandoned" points belong to `Effect::DropUnexecutedEffects`, which occurs only after an
     // invariant violation, so no passing run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
-    
+
     assert_eq!(listed, named);
 }
 

@@ -1,8 +1,8 @@
 //! The limits that apply to all nodes of a runtime together.
 
-use jraft_spi::sim::threshold;
-
 use std::sync::Arc;
+
+use jraft_spi::sim::threshold;
 
 use super::slots::Slots;
 use crate::sync::atomic::{AtomicUsize, Ordering};

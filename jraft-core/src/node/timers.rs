@@ -148,10 +148,8 @@ fn heartbeat_period(timing: &Timing, nodes: usize) -> Duration {
     let interval = timing.heartbeat_interval;
     let longest = timing.leader_lease / MIN_HEARTBEATS_PER_LEASE;
     let max_multiple = (longest.as_nanos() / interval.as_nanos()) as usize;
-    interval
-        * (nodes / threshold("nodes_per_heartbeat_interval", NODES_PER_INTERVAL))
-            .min(max_multiple)
-            .max(1) as u32
+    let multiple = nodes / threshold("nodes_per_heartbeat_interval", NODES_PER_INTERVAL);
+    interval * multiple.min(max_multiple).max(1) as u32
 }
 
 /// The points in time `n * step - offset` on the event loop's clock.

@@ -32,6 +32,8 @@ pub trait NodeView {
     fn conf(&self) -> &ConfigurationEntry;
     /// Returns the estimated size of the entries in memory, in bytes.
     fn bytes_in_memory(&self) -> usize;
+    /// Returns whether the node rejects entries until it has saved a snapshot.
+    fn exceeds_log_share(&self) -> bool;
     /// Returns the number of messages waiting for an fsync.
     fn deferred_message_count(&self) -> usize;
     /// Calls `visit` for each peer that a leader replicates to, in a stable order.
@@ -81,6 +83,10 @@ impl NodeView for Inspector<'_> {
 
     fn conf(&self) -> &ConfigurationEntry {
         Inspector::conf(self)
+    }
+
+    fn exceeds_log_share(&self) -> bool {
+        Inspector::exceeds_log_share(self)
     }
 
     fn bytes_in_memory(&self) -> usize {

@@ -154,6 +154,10 @@ impl NodeView for FakeNode {
         &self.conf
     }
 
+    fn exceeds_log_share(&self) -> bool {
+        false
+    }
+
     fn bytes_in_memory(&self) -> usize {
         self.bytes
     }

@@ -125,11 +125,7 @@ impl Stream {
             bytes += COMMAND_OVERHEAD + command.envelope.len();
             bytes <= max_bytes && command.was_sent == was_sent
         };
-        unsent
-            .iter()
-            .take(threshold("commands_per_batch", MAX_COMMANDS))
-            .take_while(fits)
-            .count()
-            .max(1)
+        let max_commands = threshold("commands_per_batch", MAX_COMMANDS);
+        unsent.iter().take(max_commands).take_while(fits).count().max(1)
     }
 }

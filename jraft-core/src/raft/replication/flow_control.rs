@@ -88,10 +88,8 @@ impl FlowControl {
     /// the leader can send them the same batch of entries.
     pub(crate) fn request_bytes(&self) -> usize {
         let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
-        bytes
-            .min(MAX_WINDOW)
-            .next_power_of_two()
-            .max(threshold("min_request_bytes", MIN_REQUEST_BYTES))
+        let min_bytes = threshold("min_request_bytes", MIN_REQUEST_BYTES);
+        bytes.min(MAX_WINDOW).next_power_of_two().max(min_bytes)
     }
 }
 

@@ -20,6 +20,8 @@ const SNAPSHOT_BYTES: u64 = 24 << 10;
 /// The part of a segment that holds no entries: its header, its index and its reserve. The
 /// documented limit neglects it, but the segments of a simulation are tiny.
 const SEGMENT_OVERHEAD: u64 = 6 << 10;
+/// Each segment also repeats the state of every group.
+const GROUP_STATE_BYTES: u64 = 256;
 
 /// The limits of a run, and the earlier measurements.
 pub(super) struct Budgets {
@@ -113,7 +115,8 @@ impl World {
         let files = sim_node.disk.files().into_iter().filter(|(path, _)| {
             !is_exempt && path.starts_with(LOG_DIR) && path.extension() == Some(OsStr::new("wal"))
         });
-        let file_bytes = files.map(|(_, length)| length.saturating_sub(SEGMENT_OVERHEAD)).sum();
+        let overhead = SEGMENT_OVERHEAD + GROUP_STATE_BYTES * self.groups.len() as u64;
+        let file_bytes = files.map(|(_, length)| length.saturating_sub(overhead)).sum();
         budgets.check_log(node, live_bytes, file_bytes, self.plan.segment_bytes)?;
 
         let members = self.groups.iter().filter_map(|group| group.node(node));
