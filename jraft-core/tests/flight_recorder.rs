@@ -28,7 +28,7 @@ fn records_caller_of_leadership_transfer() {
         let node = cluster.leader_node().await;
         node.propose::<i64>(encode_number(1)).await.unwrap();
         let request = RaftRequest::Cli(CliRequest {
-            group: "test".parse().unwrap(),
+            group: "g".parse().unwrap(),
             peer: Some(node.id().clone()),
             command: CliCommand::TransferLeader(/* target */ None),
             caller: "10.0.0.7 (alice)".to_owned(),

@@ -127,7 +127,7 @@ impl Group {
     }
 
     fn set_skews(&self, skews_ms: &[i64]) {
-        for (i, skew_ms) in skews_ms.iter().enumerate() {
+        for (i, skew_ms) in self.conf.indexes().into_iter().zip(skews_ms) {
             self.clock(i).1.store(*skew_ms, Ordering::Relaxed);
         }
     }

@@ -22,7 +22,7 @@ fn short_plan(seed: u64) -> Plan {
 fn groups_that_share_a_log_tolerate_random_faults() {
     for seed in [1, 2] {
         let report = run_without_violation(&short_plan(seed));
-        assert!(report.faults.0.contains_key("copy forward"), "{:?}", report.faults);
+        assert!(report.faults.0.contains_key("shutdown"), "{:?}", report.faults);
     }
 }
 

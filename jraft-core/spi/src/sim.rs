@@ -1,5 +1,5 @@
-//! Simulator hooks: named crash points, lower thresholds, and a strict mode that forbids waiting for
-//! a lock.
+//! Simulator hooks: named crash points, lower thresholds, and a strict mode that forbids waiting
+//! for a lock.
 //!
 //! They require the `sim` feature, which the production crates do not enable. Without it,
 //! [`sim_point!`] expands to nothing.

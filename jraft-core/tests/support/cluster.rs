@@ -153,7 +153,8 @@ impl<M: Machine> Cluster<M> {
         }
     }
 
-    /// Makes the members send their requests through [`Self::transport`], and from there to `inner`.
+    /// Makes the members send their requests through [`Self::transport`], and from there to
+    /// `inner`.
     pub(crate) fn with_faults(mut self, inner: Arc<dyn RaftRpcFactory>) -> Self {
         self.transport = Arc::new(TestTransport::wrap(inner));
         let transport = Arc::clone(&self.transport);

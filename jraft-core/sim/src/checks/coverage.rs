@@ -509,6 +509,7 @@ mod tests {
         }
         let waiting_follower = FakeNode { deferred: 2, ..FakeNode::new(Role::Follower, 1, &[]) };
         world.inspect(0, &waiting_follower).unwrap();
+        world.facts.nodes[0].exited_at = 1;
         world.start(0).unwrap();
         world.inspect(0, &waiting_follower).unwrap();
         let coverage = &world.check.coverage;

@@ -42,8 +42,8 @@ const EXPIRY_STEP_MS: u64 = 60_000;
 /// Returns the capacity of the table. It must never change between versions, because members with
 /// different capacities would evict different requests and diverge.
 ///
-/// Simulations and unit tests use a small capacity, because they are too short to fill a table of the
-/// production size.
+/// Simulations and unit tests use a small capacity, because they are too short to fill a table of
+/// the production size.
 pub(crate) fn max_requests() -> usize {
     threshold("request_ids", if cfg!(test) { 200 } else { 262_144 })
 }

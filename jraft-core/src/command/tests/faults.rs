@@ -44,10 +44,12 @@ impl Group {
     pub(super) async fn start_three(configure: fn(&mut NodeOptions)) -> Self {
         let mut group = faulty_cluster::<Typed<List>>();
         configure(&mut group.options);
+        // The numbers after `::` are election priorities.
+        group.conf = "a:1::100,b:1::10,c:1::10".to_owned();
         group.start(&ALL).await;
-        group.make_leader(0).await;
-        // Wait for the entry that records the protocol version.
+        // Wait for a leader, and for the entry that records the protocol version.
         group.runtime.env().sleep(Duration::from_secs(3)).await;
+        assert!(group.node(0).is_leader());
         group
     }
 
@@ -79,7 +81,7 @@ impl Group {
     }
 
     pub(super) async fn applied(&self) -> Vec<u64> {
-        self.handle(&self.nodes().last().unwrap().id().to_string())
+        self.handle(&self.nodes().last().unwrap().id().endpoint().to_string())
             .read(|list| list.0.clone())
             .await
             .unwrap()

@@ -24,8 +24,8 @@ use crate::raft::log_event::LogEvent;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
 
-/// A leader that exceeds its share transfers leadership after this many election timeouts. A shorter
-/// period of backpressure is normal while a snapshot is being saved.
+/// A leader that exceeds its share transfers leadership after this many election timeouts. A
+/// shorter period of backpressure is normal while a snapshot is being saved.
 const MAX_TIMEOUTS_OVER_SHARE: u32 = 10;
 
 impl NodeState {

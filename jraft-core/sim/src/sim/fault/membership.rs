@@ -132,7 +132,8 @@ impl World {
         self.await_readmission();
         // Wait for messages delayed during the fault phase, which could depose the leader.
         self.run_until(self.last_delayed_arrival(), |_| false);
-        // `run_until` retries `restore_backup` until it has restored a node, or the deadline passes.
+        // `run_until` retries `restore_backup` until it has restored a node, or the deadline
+        // passes.
         let deadline = self.executor.now() + self.election_and_commit_limit_nanos();
         let has_backup = self.nodes.iter().any(|node| node.backup.lock().is_some());
         if (has_backup || !self.plan().sustained_load)

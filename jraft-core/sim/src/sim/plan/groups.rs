@@ -16,7 +16,8 @@ use crate::sim::storage::log::DiskLatency;
 const MAX_BUSY_GROUPS: usize = 4;
 
 /// Generates a plan with several groups for `seed`. A quarter are ordinary plans. In the others,
-/// the groups compete for disk space, memory and snapshot transfers, under a load that does not stop.
+/// the groups compete for disk space, memory and snapshot transfers, under a load that does not
+/// stop.
 pub fn plan_with_groups(seed: u64) -> Plan {
     let rng = &mut SimRng::new(seed, "groups");
     if rng.chance(250) {

@@ -82,8 +82,9 @@ pub(super) fn lacks_entry(group: &SimGroup, node: usize, id: LogId) -> Option<St
     (!has_entry).then(|| format!("it lacks entry {}, which committed long ago", id.index))
 }
 
-/// Runs until the signals permit stopping `node`, and checks them meanwhile. Each of `old_commits`, by group, must have
-/// committed at least `MAX_LAG_TIMEOUTS` election timeouts ago. Calls `on_poll` regularly.
+/// Runs until the signals permit stopping `node`, and checks them meanwhile. Each of `old_commits`,
+/// by group, must have committed at least `MAX_LAG_TIMEOUTS` election timeouts ago. Calls `on_poll`
+/// regularly.
 ///
 /// Returns `false` on timeout, which is not a violation: a member may be unable to catch up while
 /// clients write.

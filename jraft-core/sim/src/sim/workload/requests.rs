@@ -472,12 +472,12 @@ mod tests {
         let requests = RequestTracker::default();
         let apply =
             |request, index| requests.record_apply(request, log_id(index), Output::Written, 9);
-        let restarted = ProcessId { epoch: 2, ..PID };
-        let calls = [(1, PID), (2, PID), (3, PID), (4, restarted), (5, PID), (2, restarted)];
-        let attempts = calls.map(|(request, pid)| requests.begin(request, None, pid, 0));
+        let attempts = [1, 2, 3, 5].map(|request| requests.begin(request, None, PID, 0));
+        requests.record_stop(PID.node);
+        let _after_restart = [4, 2].map(|request| requests.begin(request, None, PID, 0));
         apply(4, 1).unwrap();
         apply(3, 2).unwrap();
-        apply(2, 3).expect("the retry on another process may have been applied");
+        apply(2, 3).expect("the retry after the restart may have been applied");
         apply(5, 4).unwrap();
         apply(3, 2).expect("another member applies the same entry later");
         // A call counts even after its outcome was reported as unknown.
