@@ -83,6 +83,8 @@ pub struct Facts {
     pub assumes_no_power_loss: bool,
     /// Whether the state machines are on disk.
     pub is_on_disk: bool,
+    /// Whether the clients of the group rarely submit a command.
+    pub is_quiet: bool,
     /// The peer ID of each node.
     pub peers: Vec<PeerId>,
     /// The configurations in the logs.
@@ -137,6 +139,7 @@ impl Facts {
             options,
             assumes_no_power_loss,
             is_on_disk: false,
+            is_quiet: false,
             peers,
             confs,
             nodes,

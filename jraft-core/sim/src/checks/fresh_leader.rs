@@ -8,6 +8,7 @@
 //! global time. The check is skipped if the node's clock has jumped since the contact.
 
 use jraft_core::status::Role;
+use jraft_spi::Term;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
@@ -18,8 +19,8 @@ use super::{Check, Observation, Verdict};
 struct ContactHistory {
     /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
-    /// When the node last voted for another node.
-    voted_at: Option<u64>,
+    /// When the node last voted for another node, and in which term.
+    vote: Option<(u64, Term)>,
     /// When a TimeoutNow or a refused connection last allowed the node to campaign early.
     early_campaign_allowed_at: Option<u64>,
 }
@@ -33,8 +34,10 @@ impl FreshLeader {
         Self(vec![ContactHistory::default(); nodes])
     }
 
-    fn check_campaign(&self, node: usize, kind: &str, facts: &Facts) -> Verdict {
-        let ContactHistory { contact, voted_at, early_campaign_allowed_at } = self.0[node];
+    fn check_campaign(&self, node: usize, kind: &str, term: Term, facts: &Facts) -> Verdict {
+        let ContactHistory { contact, vote, early_campaign_allowed_at } = self.0[node];
+        // A request for the term of the vote was created before it, and is sent late.
+        let voted_at = vote.filter(|(_, vote_term)| term > *vote_term).map(|(at, _)| at);
         if let Some(voted_at) = voted_at.filter(|_| voted_at > early_campaign_allowed_at)
             && has_recent_contact(node, voted_at, facts)
         {
@@ -77,7 +80,7 @@ impl Check for FreshLeader {
                     (before.term, before.voted_for.as_ref()) != (view.term(), view.voted_for());
                 let is_for_other = view.voted_for().is_some_and(|peer| *peer != facts.peers[*node]);
                 if is_new && is_for_other && before.role != Role::Uninitialized {
-                    self.0[*node].voted_at = Some(facts.now);
+                    self.0[*node].vote = Some((facts.now, view.term()));
                 }
             }
             Observation::ConnectionRefused { node } => {
@@ -92,8 +95,8 @@ impl Check for FreshLeader {
                 let contact = &mut self.0[*node].contact;
                 *contact = Some(*received_at).max(*contact);
             }
-            Observation::Sends { node, request: request @ RaftRequest::RequestVote(_) } => {
-                return self.check_campaign(*node, request.name(), facts);
+            Observation::Sends { node, request: request @ RaftRequest::RequestVote(vote) } => {
+                return self.check_campaign(*node, request.name(), vote.term, facts);
             }
             _ => {}
         }

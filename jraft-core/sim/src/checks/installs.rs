@@ -25,6 +25,8 @@ struct Install {
     is_complete: bool,
     /// The size of the entries that the leader has appended since it sent the snapshot.
     appended_bytes: u64,
+    /// Whether the leader may have considered the node unresponsive since then.
+    was_unresponsive: bool,
 }
 
 /// Checks that a responsive node is not sent a second snapshot (`single_install`). Holds the latest
@@ -54,7 +56,7 @@ impl Installs {
             _ => return,
         };
         let Some(peer) = facts.node_index(peer) else { return };
-        self.forget_unresponsive(node, peer, facts);
+        self.mark_if_unresponsive(node, peer, facts);
         if let Some(tracked) = self.0.get_mut(&(node, peer)).filter(|tracked| tracked.term == term)
         {
             tracked.last_contact = facts.now;
@@ -64,17 +66,16 @@ impl Installs {
         }
     }
 
-    /// Stops tracking `peer` if it has not responded to leader `node` for an election timeout, or
-    /// if the leader's clock has jumped since the last response. The leader may then consider the
-    /// peer unresponsive, and need not retain entries for it.
-    fn forget_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
+    /// Marks the install on `peer` if it has not responded to leader `node` for an election
+    /// timeout, or if the leader's clock has jumped since the last response. The leader may then
+    /// consider the peer unresponsive, and need not retain entries for it.
+    fn mark_if_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
         let timeout_ns = facts.options.election_timeout_ms * 1_000_000;
         let clock_jumped_at = facts.nodes[node].clock_jumped_at.unwrap_or_default();
-        self.0.retain(|key, tracked| {
-            *key != (node, peer)
-                || facts.now - tracked.last_contact <= timeout_ns
-                    && clock_jumped_at <= tracked.last_contact
-        });
+        if let Some(tracked) = self.0.get_mut(&(node, peer)) {
+            tracked.was_unresponsive |= facts.now - tracked.last_contact > timeout_ns
+                || clock_jumped_at > tracked.last_contact;
+        }
     }
 
     /// Stops tracking the peers to which leader `node` no longer replicates.
@@ -93,9 +94,21 @@ impl Installs {
     ) -> Verdict {
         let (term, last) = (install.term, install.last.id);
         let Some(peer) = facts.node_index(&install.peer) else { return Ok(()) };
-        self.forget_unresponsive(node, peer, facts);
-        let new =
-            Install { term, last, last_contact: facts.now, is_complete: false, appended_bytes: 0 };
+        self.mark_if_unresponsive(node, peer, facts);
+        // The leader repeats its request during a long transfer, which does not renew the
+        // retention.
+        let is_repeated = |old: &Install| (old.term, old.last) == (term, last) && !old.is_complete;
+        if self.0.get(&(node, peer)).is_some_and(is_repeated) {
+            return Ok(());
+        }
+        let new = Install {
+            term,
+            last,
+            last_contact: facts.now,
+            is_complete: false,
+            appended_bytes: 0,
+            was_unresponsive: false,
+        };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
         let NodeOptions { raft, runtime, .. } = &facts.options;
         let retains_enough = old.appended_bytes + SAMPLING_ERROR
@@ -103,6 +116,7 @@ impl Installs {
             && runtime.log_dir_bytes >= NodeOptions::default().runtime.log_dir_bytes;
         // A leader with a corrupt log may be unable to read the entries that it has retained.
         if !old.is_complete
+            || old.was_unresponsive
             || old.term != term
             || !retains_enough
             || facts.nodes[node].was_corrupted

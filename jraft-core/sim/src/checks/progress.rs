@@ -134,7 +134,8 @@ impl Check for Progress {
             view.role().is_leader_like() && view.committed() == view.last_log().index;
         // In the first phase, clients keep submitting commands, so even a leader that has committed
         // its whole log must commit more. `window.quorum` is empty only in the second phase.
-        let is_commit_optional = !has_quorum || is_fully_committed && window.quorum.is_empty();
+        let may_be_idle = window.quorum.is_empty() || facts.is_quiet;
+        let is_commit_optional = !has_quorum || is_fully_committed && may_be_idle;
         if is_commit_optional || facts.committed.len() > window.initial_commit_count {
             (window.started_at, window.initial_commit_count) = (facts.now, facts.committed.len());
             window.needs_snapshot = false;

@@ -12,9 +12,6 @@ use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
 use crate::sim::storage::log::DiskLatency;
 
-/// The maximum number of groups that are not quiet.
-const MAX_BUSY_GROUPS: usize = 4;
-
 /// Generates a plan with several groups for `seed`. A quarter are ordinary plans. In the others,
 /// the groups compete for disk space, memory and snapshot transfers, under a load that does not
 /// stop.
@@ -51,8 +48,8 @@ pub fn plan_with_groups(seed: u64) -> Plan {
 
 fn generate_settings(seed: u64, rng: &mut SimRng) -> Plan {
     let latency = rng.choose(&[(0, 0), (0, 300), (0, 3_000), (0, 15_000)]);
-    let groups = rng.choose(&[2, 2, 3, 3, 5, 7, 7, 18]);
-    let busy_groups = (groups - 1).min(MAX_BUSY_GROUPS);
+    let sizes = [(2, 1), (2, 1), (3, 2), (3, 2), (5, 4), (7, 6), (7, 6), (18, 4)];
+    let (groups, busy_groups) = rng.choose(&sizes);
     let forwarding = rng.chance(600);
     Plan {
         seed,

@@ -243,7 +243,7 @@ impl World {
             let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
             facts.has_inaccurate_clock =
                 plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
-            facts.is_on_disk = plan.on_disk;
+            (facts.is_on_disk, facts.is_quiet) = (plan.on_disk, plan.is_quiet(number));
             facts.confs = Confs::new(initial_conf(plan, &peers));
             SimGroup::new(plan, number, &executor, facts, &timeline)
         };
