@@ -97,8 +97,12 @@ impl Installs {
         self.mark_if_unresponsive(node, peer, facts);
         // The leader repeats its request during a long transfer, which does not renew the
         // retention.
-        let is_repeated = |old: &Install| (old.term, old.last) == (term, last) && !old.is_complete;
-        if self.0.get(&(node, peer)).is_some_and(is_repeated) {
+        // It must not repeat it for a snapshot that became obsolete while the peer was
+        // unresponsive.
+        if let Some(old) = self.0.get_mut(&(node, peer))
+            && (old.term, old.last, old.is_complete) == (term, last, false)
+        {
+            (old.last_contact, old.was_unresponsive) = (facts.now, false);
             return Ok(());
         }
         let new = Install {

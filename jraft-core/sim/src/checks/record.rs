@@ -303,8 +303,11 @@ impl DurabilityTracker {
             );
             self.violation.get_or_insert(violation);
         }
-        self.log_pending.clear();
-        self.log_pending.push_back((Change::Recovered(recovered.clone()), Some(op)));
+        // A member that reopens its log in the same process sees compactions that are not durable.
+        let is_compaction = |(change, _): &(Change, _)| matches!(change, Change::CompactBefore(_));
+        if self.lost_writes_on_restart || !self.log_pending.iter().all(is_compaction) {
+            self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
+        }
     }
 
     /// Records the log that remains after the storage has reported data loss. A crash alone must

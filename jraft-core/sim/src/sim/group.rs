@@ -7,6 +7,7 @@ use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::task::RawHandle;
 use jraft_core::{GroupId, Node};
 use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::storage::StorageError;
 use parking_lot::Mutex;
 
 use super::app::checker::AppChecker;
@@ -164,12 +165,15 @@ impl SimGroup {
     // Starting and stopping members.
 
     /// Records that a member opens its log. `is_stored` returns whether the log contains the group.
-    pub(crate) fn on_log_opening(&self, node: usize, is_stored: impl FnOnce() -> Option<bool>) {
+    pub(crate) fn on_log_opening(
+        &self,
+        node: usize,
+        is_stored: impl FnOnce() -> Result<bool, StorageError>,
+    ) -> Result<(), StorageError> {
         let member = &self.members[node];
         let removal = *member.removal.lock();
         if let Some(removal) = removal {
-            let Some(is_stored) = is_stored() else { return };
-            if !is_stored {
+            if !is_stored()? {
                 self.on_data_erased(node, Contents::default());
             } else if removal == Removal::Confirmed {
                 self.fail(format!("destroyed_member: node {node} stores a removed group again"));
@@ -179,6 +183,7 @@ impl SimGroup {
             }
         }
         self.observe(&Observation::Started { node });
+        Ok(())
     }
 
     /// Records that the log and the snapshots of a stopped member were erased. What replaces them

@@ -134,6 +134,23 @@ fn queued_request_does_not_override_exit_detection() {
 }
 
 #[test]
+fn vote_in_current_term_cancels_early_campaign() {
+    // Node 2 is down during the election, so it has not voted in term 1.
+    let mut group = Group::bootstrapped(3, NodeOptions::default());
+    group.crash(2);
+    group.elect(0);
+    group.start(2);
+    group.heartbeat_round();
+    group.crash(0);
+    assert!(group.detect_leader_exit(2));
+    let (term, last) = (group.state(2).term().0, group.state(1).log.last());
+    assert_eq!(group.vote(1, 2, term, last).vote_result(), Some((term, true)));
+    group.advance_ms(900);
+    group.campaign_early(2);
+    assert!(group.take(|packet| packet.from == 2).is_empty(), "node 2 must not campaign");
+}
+
+#[test]
 fn lease_delays_early_campaign() {
     let mut options = NodeOptions::default();
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;

@@ -100,7 +100,7 @@ fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
         ("raft.max_body_size", 8_000),
         ("raft.snapshot_log_bytes", rng.choose(&[4_000, 12_000])),
         ("raft.log_retention_bytes", rng.choose(&[0, 4_000])),
-        ("raft.log_retention_for_peer_bytes", rng.choose(&[20_000, 60_000, 100_000])),
+        ("raft.log_retention_for_peer_bytes", rng.choose(&[20_000, 40_000, 60_000])),
         ("raft.max_byte_count_per_rpc", rng.choose(&[500, 100_000])),
     ];
     options.map(|(name, value): (&str, u64)| (name.to_owned(), value.to_string())).into()

@@ -11,6 +11,9 @@ use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::storage::log::DiskLatency;
 
+/// The maximum number of groups in a plan.
+const MAX_GROUPS: usize = 100;
+
 impl fmt::Display for CrashMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -219,6 +222,13 @@ impl<'a> Words<'a> {
         })
     }
 
+    fn expect_end(&mut self) -> Result<(), String> {
+        match self.rest() {
+            rest if rest.is_empty() => Ok(()),
+            rest => Err(format!("unexpected trailing text {rest:?}")),
+        }
+    }
+
     fn rest(&mut self) -> String {
         self.0.by_ref().collect::<Vec<_>>().join(" ")
     }
@@ -289,10 +299,7 @@ impl FromStr for Action {
             "hostile-client" => Self::HostileClient(words.value()?),
             other => return Err(format!("unknown action {other:?}")),
         };
-        match words.rest() {
-            rest if rest.is_empty() => Ok(action),
-            rest => Err(format!("unexpected trailing text {rest:?}")),
-        }
+        words.expect_end().map(|()| action)
     }
 }
 
@@ -486,7 +493,7 @@ impl Plan {
             "expect" => self.expect = Some(words.value()?),
             other => return Err(format!("unknown setting {other:?}")),
         }
-        Ok(())
+        words.expect_end()
     }
 
     /// Validates the plan.
@@ -534,12 +541,32 @@ impl Plan {
         self.check_groups_and_events()
     }
 
-    fn check_groups_and_events(&self) -> Result<(), String> {
-        if self.quiet_groups >= self.groups {
-            return Err(format!("{} `groups` leave none that is not quiet", self.groups));
+    /// Returns what `action` needs, if an argument would make it ineffective or the run unsound.
+    const fn invalid_argument(&self, action: &Action) -> Option<&'static str> {
+        match *action {
+            Action::UnmountDatabases(mask, _) if mask == 0 || mask >> self.nodes > 0 => {
+                Some("a mask with a bit for each affected node")
+            }
+            Action::FailOp(_, 0) => Some("an operation number of at least 1"),
+            // The end of the faults does not end the pause.
+            Action::RestartMember(_, _, 5_000_001..)
+            | Action::RecreateMember(_, _, 5_000_001..) => Some("a pause of at most 5000000"),
+            Action::StallCallback(.., Some(3_600_000_001..)) => {
+                Some("at most an hour, or `forever`")
+            }
+            _ => None,
         }
-        if self.thresholds.iter().any(|(_, value)| *value == 0) {
-            return Err("a threshold must be at least 1".to_owned());
+    }
+
+    fn check_groups_and_events(&self) -> Result<(), String> {
+        if !(1..=MAX_GROUPS).contains(&self.groups) {
+            return Err(format!("invalid group count {}: expected 1 to {MAX_GROUPS}", self.groups));
+        }
+        if self.quiet_groups >= self.groups {
+            return Err("`quiet-groups` must be less than `groups`".to_owned());
+        }
+        if let Some((name, _)) = self.thresholds.iter().find(|(_, value)| *value == 0) {
+            return Err(format!("the threshold `{name}` must be at least 1"));
         }
         let changes_members = self.events.iter().any(|it| matches!(it.action, Action::Members(..)));
         let is_group_fixed = self.learners + self.non_members == 0 && !changes_members;
@@ -556,6 +583,9 @@ impl Plan {
         for Event { action, .. } in &self.events {
             if action.group().is_some_and(|group| group >= self.groups) {
                 return Err(format!("{action}: the plan has {} `groups`", self.groups));
+            }
+            if let Some(expected) = self.invalid_argument(action) {
+                return Err(format!("{action}: expected {expected}"));
             }
             if action.needs_database() && !self.on_disk {
                 return Err(format!("{action}: the plan lacks the line `on-disk`"));

@@ -252,8 +252,8 @@ impl LogEngine for SimLogEngine {
     fn open(&mut self, id: &GroupId) -> Result<OpenedLog, StorageError> {
         let (wal, context) = (&self.wal, &self.wal.context);
         let group = self.groups.iter().find(|group| group.id == *id).expect("a simulated group");
-        let is_stored = || Some(wal.engine.lock().groups().ok()?.contains(id));
-        group.on_log_opening(context.pid.node, is_stored);
+        let is_stored = || Ok(wal.engine.lock().groups()?.contains(id));
+        group.on_log_opening(context.pid.node, is_stored)?;
         // The log verifies old entries only when they are read, and repairs them when the group is
         // opened again. The checks need all entries, so do both now.
         let (mut opened, recovered_log) = match wal.open_and_read(group) {
