@@ -113,9 +113,10 @@ fn limit_resources(plan: &mut Plan, rng: &mut SimRng) {
         plan.options.push(("runtime.log_dir_bytes".to_owned(), "40000".to_owned()));
         thresholds.extend([("min_log_share_bytes", 8_000), ("min_log_margin_bytes", 8_000)]);
     } else {
-        // With these rates, a transfer takes up to a second.
+        // With the higher rates, a transfer takes up to a second.
         plan.load.payload = 600;
-        thresholds.push(("snapshot_bytes_per_sec", if plan.forwarding { 20_000 } else { 8_000 }));
+        let rates = if plan.forwarding { [5_000, 20_000] } else { [2_500, 8_000] };
+thresholds.push(("snapshot_bytes_per_sec", rng.choose(&rates)));
         thresholds.push(("snapshot_transfers", 1));
     }
     plan.thresholds = thresholds.into_iter().map(|(name, n)| (name.to_owned(), n)).collect();
