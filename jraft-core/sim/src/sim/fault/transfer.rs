@@ -53,7 +53,9 @@ pub(crate) fn check_transfer(world: &Arc<World>, group: &SimGroup) {
     let deadline = world.executor.now() + 2 * TRANSFER_TIMEOUT.as_nanos() as u64;
     world.run_until(deadline, |_| result.lock().is_some());
     let response = result.lock().take();
-    if !matches!(&response, Some(Ok(_))) {
+    // A member that must save a snapshot before it accepts entries declines to lead.
+    let may_decline = group.node(to).is_some_and(|node| node.status().disk_full.is_some());
+    if !matches!(&response, Some(Ok(_))) && !may_decline {
         group.fail(format!(
             "progress: the transfer from leader {leader} to node {to} failed: {response:?}"
         ));

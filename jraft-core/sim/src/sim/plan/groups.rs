@@ -113,10 +113,16 @@ fn limit_resources(plan: &mut Plan, rng: &mut SimRng) {
         plan.options.push(("runtime.log_dir_bytes".to_owned(), "40000".to_owned()));
         thresholds.extend([("min_log_share_bytes", 8_000), ("min_log_margin_bytes", 8_000)]);
     } else {
-        // With the higher rates, a transfer takes up to a second.
+        // With these rates, a transfer takes up to a second.
         plan.load.payload = 600;
-        let rates = if plan.forwarding { [5_000, 20_000] } else { [2_500, 8_000] };
-thresholds.push(("snapshot_bytes_per_sec", rng.choose(&rates)));
+        let mut rate = if plan.forwarding { 20_000 } else { 8_000 };
+        // The retained log must outlast one transfer, but not the queue of all groups.
+        if rng.chance(500) && plan.groups - plan.quiet_groups > 4 {
+            rate /= 4;
+            plan.options.retain(|(name, _)| name != "raft.log_retention_for_peer_bytes");
+            plan.options.push(("raft.log_retention_for_peer_bytes".to_owned(), "60000".to_owned()));
+        }
+        thresholds.push(("snapshot_bytes_per_sec", rate));
         thresholds.push(("snapshot_transfers", 1));
     }
     plan.thresholds = thresholds.into_iter().map(|(name, n)| (name.to_owned(), n)).collect();

@@ -63,7 +63,8 @@ pub(super) fn run(world: &Arc<World>) {
             }
             stall_all_snapshots(world);
             if world.plan().remote_clients > 0 {
-                remote::start_full_disk_client(&world.groups[0], &world.net, world.plan());
+                let until = world.executor.now() + 5 * SECOND;
+                remote::start_full_disk_client(&world.groups[0], &world.net, world.plan(), until);
             }
             world.run_for(5 * SECOND);
         }
@@ -98,7 +99,16 @@ fn fill_and_free_disk(world: &Arc<World>, node: usize, rng: &mut SimRng) {
     });
     await_service(world, "a full disk", |_, other| other != node);
     world.end_stalls(node);
-    if has_filled && world.is_ok() && world.recreate_member(node, group, REMOVAL_PAUSE) {
+    // The first group must free enough space for the snapshots of the others, which have no
+    // reserve.
+    let log_bytes =
+        |group: &Arc<SimGroup>| group.node(node).map_or(0, |it| it.metrics().log.disk_bytes);
+    let is_largest = log_bytes(group) > world.groups[1..].iter().map(log_bytes).sum();
+    if has_filled
+        && is_largest
+        && world.is_ok()
+        && world.recreate_member(node, group, REMOVAL_PAUSE)
+    {
         world.fault_counts.lock().increment("full disk freed");
         let others = &world.groups[1..];
         let mut has_resumed = vec![false; others.len()];

@@ -80,11 +80,16 @@ pub(crate) fn start(group: &Arc<SimGroup>, net: &Arc<MessageNet>, plan: &Plan) {
 }
 
 /// Starts a remote client that checks what a leader with a full disk responds (`full_disk`).
-pub(crate) fn start_full_disk_client(group: &Arc<SimGroup>, net: &Arc<MessageNet>, plan: &Plan) {
+pub(crate) fn start_full_disk_client(
+    group: &Arc<SimGroup>,
+    net: &Arc<MessageNet>,
+    plan: &Plan,
+    until: u64,
+) {
     let mut rng = SimRng::new(group.seed, "client of full disks");
     let client = RemoteClient::new(group, net, plan, plan.remote_clients as u64, &mut rng);
     group.history.add_running_clients(1);
-    group.executor.spawn(/* pid */ None, "client", Box::pin(client.call_full_leader()));
+    group.executor.spawn(/* pid */ None, "client", Box::pin(client.call_full_leader(until)));
 }
 
 /// Returns a client with wrong clocks, and its timeout in nanoseconds of simulated time.
@@ -131,12 +136,13 @@ impl RemoteClient {
         }
     }
 
-    /// Sends commands and queries together. While the leader's disk stays full, each command must
-    /// be rejected, and each query must succeed.
-    async fn call_full_leader(self) {
+    /// Sends commands and queries together. Before the time `until`, while the leader's disk stays
+    /// full, each command must be rejected, and each query must succeed.
+    async fn call_full_leader(self, until: u64) {
         let full_leader = || {
             let status = self.group.node(self.group.leaders().next()?)?.status();
-            status.disk_full.is_some().then_some(status.last_log)
+            let is_full = status.disk_full.is_some() && self.group.executor.now() < until;
+            is_full.then_some(status.last_log)
         };
         let first = FIRST_FLOOD_NUMBER + self.number * FLOOD_LEN;
         for number in first..first + FULL_DISK_CALLS {
