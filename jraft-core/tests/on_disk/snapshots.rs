@@ -91,20 +91,18 @@ fn backup_outlives_checkpoints_and_restores_group() {
         let result = cluster.try_start(A, cluster.builder(A).recover_from(&backup)).await;
         assert!(result.as_ref().unwrap_err().contains("Nothing was deleted"), "{result:?}");
         assert_eq!(cluster.machine(A).rows().sum, 7);
-        let mut loads = Vec::new();
-        for _ in 0..2 {
+        // The second start must not restore the backup again.
+        for sum in [5, 6] {
             for i in ALL {
                 if cluster.machine(i).rows().sum == 7 {
                     cluster.machine(i).set_rows(Rows::default());
                 }
                 cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
             }
-            cluster.assert_sum(5).await;
+            cluster.assert_sum(sum).await;
+            cluster.add(A, i64::from(sum == 5)).await;
             cluster.stop(&ALL).await;
-            loads.push(ALL.map(|i| cluster.machine(i).lock().loads));
         }
-        assert!(!loads[0].contains(&0), "{loads:?}");
-        assert_eq!(loads[0], loads[1], "the second start must not restore the backup again");
     });
 }
 

@@ -16,6 +16,7 @@
 //! elections.
 
 use jraft_core::{LogId, LogIndex, PeerId, Term};
+use jraft_spi::message::RaftRequest;
 
 use super::confs::is_quorum;
 use super::facts::{Facts, NodeFacts};
@@ -112,6 +113,12 @@ impl Check for Progress {
             (Observation::Healed, window) => *window = Some(Window::start(facts, &[])),
             (Observation::HealthyQuorum { members }, window) => {
                 *window = Some(Window::start(facts, members))
+            }
+            // A leader outside the quorum may have a fault that makes it transfer its leadership.
+            (Observation::Sends { node, request: RaftRequest::TimeoutNow(_) }, Some(window))
+                if !window.quorum.contains(node) =>
+            {
+                window.stable_term = None;
             }
             (Observation::StableLeader, Some(window)) => {
                 window.stable_term =
