@@ -61,6 +61,15 @@ fn wait_until_healthy(world: &World, seed: &str) {
     world.until("all groups are healthy", is_healthy);
 }
 
+/// Rebalances until each of three processes leads two groups. One pass skips the members that are
+/// not ready at that moment.
+fn rebalance(world: &World, seed: &str) {
+    world.until("the leaders are balanced", || {
+        let (exit_code, text) = admin(&format!("{seed} --all rebalance"));
+        exit_code == 0 && text.matches("leads 2 of 6 groups").count() == 3
+    });
+}
+
 fn start_three(world: &World) -> ([String; 3], [Process; 3]) {
     let addresses = world.addresses();
     let peers = addresses.join(",");
@@ -75,7 +84,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let world = World::with_tcp();
     let ([a, b, c], [first, second, third]) = start_three(&world);
     let all = format!("{a} --all");
-    assert_prints(&format!("{all} rebalance"), 0, &format!("{c} leads 2 of 6 groups"));
+    rebalance(&world, &a);
     assert_prints(&format!("{all} status"), 0, "tolerates 1 failure");
     assert_prints(&format!("{all} transfer best"), 2, "applies to one group");
     assert_prints(&format!("{a} groups --on 127.0.0.1:1"), 1, "is not a member of any group");
@@ -119,7 +128,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let _services: Vec<_> = remaining["groups"].as_array().unwrap().iter().map(start).collect();
     assert_prints(&replace, 0, "in 2 groups\n");
     wait_until_healthy(&world, &d);
-    assert_prints(&format!("{all} rebalance"), 0, &format!("{d} leads 2 of 6 groups"));
+    rebalance(&world, &a);
     [first, second, fourth].into_iter().for_each(Process::stop);
     assert_prints(&format!("{all} status"), 1, "No groups found");
 }

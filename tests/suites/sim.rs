@@ -88,13 +88,12 @@ const FAULTS: [&str; 51] = [
 ];
 
 /// The faults and events that the seeds with several groups per node must cover.
-const GROUP_FAULTS: [&str; 23] = [
+const GROUP_FAULTS: [&str; 33] = [
     "database lost",
     "database refused",
     "stale database",
     "bit flip",
     "block zeroed",
-    "copy forward",
     "disk full",
     "disk stall",
     "disk wiped",
@@ -108,10 +107,21 @@ const GROUP_FAULTS: [&str; 23] = [
     "member restarted",
     "partition",
     "power loss",
-    "snapshot install",
-    "state machine stall",
+    "stall in apply",
     "torn power loss",
     "write error",
+    "stall in save",
+    "endless callback",
+    "incomplete shutdown",
+    "exit on error",
+    "file operation error",
+    "latent corruption",
+    "database unmounted",
+    "hostile client",
+    "stalled-disk",
+    "stalled-group",
+    "full disk freed",
+    "call to a full leader",
 ];
 
 /// Runs the simulator from the repository root.
@@ -240,6 +250,7 @@ fn groups_that_share_a_log_pass_with_full_coverage() {
     let summary = json(&output);
     let faults = &summary["faults"];
     assert!(summary["points"]["group removed"].is_u64(), "no group was removed");
+    assert!(summary["coverage"]["snapshots_installed"].as_u64() > Some(0), "{summary}");
     for kind in GROUP_FAULTS {
         assert!(faults[kind].as_u64().is_some_and(|count| count > 0), "no {kind:?} in {faults}");
     }

@@ -25,12 +25,14 @@ fn measures_each_call_in_each_place() {
 }
 
 /// One call at a time cannot keep up with 20,000 per second. Each call then waits for all earlier
-/// ones, so the median latency is hundreds of times the interval between two completions.
+/// ones, so the median latency is about 30 times the interval between two completions. With 60
+/// calls, the program never compares the delay with its limit, so the speed of the disk is
+/// irrelevant.
 #[test]
 #[ignore = "takes several seconds"]
 fn open_loop_latency_includes_the_delay_before_a_call() {
     let case = "propose:follower:1@20000";
-    let arguments = ["app", case, "--rounds", "1", "--seconds", "0.02", "--warmup", "0"];
+    let arguments = ["app", case, "--rounds", "1", "--seconds", "0.003", "--warmup", "0"];
     let (status, out, err) = run(PROGRAM, &arguments);
     assert_eq!(status, Some(0), "{err}");
     let row: Vec<_> = out.lines().last().unwrap().split_whitespace().collect();

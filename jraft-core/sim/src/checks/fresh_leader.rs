@@ -36,8 +36,9 @@ impl FreshLeader {
 
     fn check_campaign(&self, node: usize, kind: &str, term: Term, facts: &Facts) -> Verdict {
         let ContactHistory { contact, vote, early_campaign_allowed_at } = self.0[node];
-        // A request for the term of the vote was created before it, and is sent late.
-        let voted_at = vote.filter(|(_, vote_term)| term > *vote_term).map(|(at, _)| at);
+        // A request may be older than the vote if it is for its term, or is sent in the same step.
+        let is_earlier = |(at, vote_term): &(u64, Term)| term > *vote_term && *at < facts.now;
+        let voted_at = vote.filter(is_earlier).map(|(at, _)| at);
         if let Some(voted_at) = voted_at.filter(|_| voted_at > early_campaign_allowed_at)
             && has_recent_contact(node, voted_at, facts)
         {
