@@ -9,8 +9,9 @@ use jraft_core::env::BoxFuture;
 use jraft_core::sim::{StandaloneApp, encode_command, required_version, state_hash};
 use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 
-use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_bytes};
-use crate::sim::app::sessions::ClientFn;
+use crate::sim::app::checker::{
+    AppHash, AppSpec, AppUnderTest, ClientFn, CommandGenerator, hash_bytes,
+};
 use crate::sim::rng::SimRng;
 use crate::sim::storage::file::SimFile;
 use crate::sim::workload::command::{COMMAND_BYTES, Call, Command};

@@ -2,9 +2,39 @@
 
 use std::fmt;
 
-use jraft_core::LogIndex;
+use jraft_core::storage::LogEntry;
+use jraft_core::{LogId, LogIndex, PeerId};
 
-use super::record::Fingerprint;
+/// Identifies an entry and its contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint {
+    /// The entry's index and term.
+    pub id: LogId,
+    /// A hash of the entry's kind, configuration and payload.
+    pub hash: u64,
+}
+
+impl Fingerprint {
+    /// Computes the fingerprint of `entry`.
+    pub fn from_entry(entry: &LogEntry) -> Self {
+        let mut hash = entry.kind as u64 ^ 0xcbf2_9ce4_8422_2325;
+        for chunk in entry.data.chunks(8) {
+            let mut word = [0; 8];
+            word[..chunk.len()].copy_from_slice(chunk);
+            hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            hash ^= hash >> 29;
+        }
+        if let Some(conf) = &entry.conf {
+            let lists = [&conf.peers, &conf.old_peers, &conf.learners, &conf.old_learners];
+            for list in lists {
+                hash = (hash ^ list.len() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                let peers = list.iter().map(PeerId::checksum);
+                hash = peers.fold(hash, |hash, peer| hash.rotate_left(7) ^ peer);
+            }
+        }
+        Self { id: entry.id, hash: hash ^ entry.data.len() as u64 }
+    }
+}
 
 /// The entries of a log, starting at index `first`. Earlier entries are in a snapshot. Each entry
 /// is represented by its fingerprint: its ID and a hash of its contents.

@@ -11,8 +11,9 @@ use parking_lot::Mutex;
 
 use super::Observation;
 use super::confs::Confs;
+use super::disk_log::Fingerprint;
 use super::node_view::NodeView;
-use super::record::{DiskCopy, DurabilityTracker, Fingerprint};
+use super::record::{DiskCopy, DurabilityTracker};
 
 /// The drift of a monotonic clock that the group time tolerates, in parts per million.
 pub const MAX_ACCURATE_DRIFT: i64 = 1_000;

@@ -5,8 +5,8 @@ use jraft_core::Term;
 use jraft_core::storage::LogEntry;
 use jraft_spi::message::RaftRequest;
 
+use super::disk_log::Fingerprint;
 use super::facts::Facts;
-use super::record::Fingerprint;
 use super::{Check, Observation, Verdict};
 
 /// An observed entry.

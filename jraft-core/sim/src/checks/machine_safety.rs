@@ -6,8 +6,8 @@
 //! error. The check does not know the type of an entry. It therefore reports that a node skipped an
 //! entry only if another node applies that entry, whether earlier or later.
 
+use super::disk_log::Fingerprint;
 use super::facts::Facts;
-use super::record::Fingerprint;
 use super::{Check, Observation, Verdict};
 
 /// Checks state machine safety (`state_machine_safety`).

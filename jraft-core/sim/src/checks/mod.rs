@@ -48,9 +48,9 @@ use jraft_core::{GroupTime, LogId, LogIndex, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use self::coverage::CoverageTracker;
+use self::disk_log::Fingerprint;
 use self::facts::Facts;
 use self::node_view::NodeView;
-use self::record::Fingerprint;
 
 /// An event that the simulator reports to the checks. While they examine it, the [`Facts`] (their
 /// shared knowledge about the group) still describe the state before the event.

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     /// Reports that node 0 found the entries `recovered` in its log when it started.
-    fn open_log(world: &World<Recovery>, recovered: &[super::super::record::Fingerprint]) {
+    fn open_log(world: &World<Recovery>, recovered: &[super::super::disk_log::Fingerprint]) {
         let recovered = DiskLog::new(LogIndex(1), recovered.to_vec());
         // The number of the disk operation, 9, is arbitrary.
         world.facts.nodes[0].durability.lock().on_log_opened(&recovered, 9);

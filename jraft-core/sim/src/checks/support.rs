@@ -18,9 +18,10 @@ use jraft_spi::message::{
 use jraft_spi::snapshot::SnapshotUri;
 use parking_lot::Mutex;
 
+use super::disk_log::Fingerprint;
 use super::facts::Facts;
 use super::node_view::NodeView;
-use super::record::{Durability, DurabilityTracker, Fingerprint};
+use super::record::{Durability, DurabilityTracker};
 use super::{Check, Observation, Verdict};
 
 /// The sequence number that the fixture reports for every disk operation.

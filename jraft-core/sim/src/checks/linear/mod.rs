@@ -8,6 +8,7 @@
 //! value only once and spread the operations over many keys, with at most 8 clients and 2,000
 //! operations per key.
 
+mod by_key;
 mod counter;
 mod describe;
 mod events;
@@ -20,8 +21,9 @@ mod zones;
 
 use std::fmt::Debug;
 
+pub use by_key::check_registers;
 pub use counter::{Counter, CounterCall, check_counter};
-pub use register::{Register, RegisterCall, RegisterResponse, check_registers};
+pub use register::{Register, RegisterCall, RegisterResponse};
 
 /// The sequential specification of an object.
 pub trait Model {

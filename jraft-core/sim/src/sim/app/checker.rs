@@ -16,17 +16,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use jraft_core::env::BoxFuture;
 use jraft_core::sim::apply_standalone;
+use jraft_core::task::RawHandle;
 use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime, LogIndex, Position};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
-use super::sessions::ClientFn;
 use super::stats::AppStats;
 use crate::sim::executor::panics;
 use crate::sim::rng::SimRng;
 use crate::sim::storage::file::SimFile;
 use crate::value::Value;
+
+/// A function that starts a session, given a handle to the local member and a random number
+/// generator.
+pub type ClientFn = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// One instance of an application's state machine, with the invariants that its test defines.
 pub trait AppUnderTest: Send {

@@ -15,16 +15,13 @@ use jraft_core::env::BoxFuture;
 use jraft_core::task::RawHandle;
 use tokio::runtime::{Builder, Runtime};
 
+use super::checker::ClientFn;
 use super::interceptor::Interceptor;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics;
 use crate::sim::group::SimGroup;
 use crate::sim::plan::Plan;
 use crate::sim::rng::SimRng;
-
-/// A function that starts a session, given a handle to the local member and a random number
-/// generator.
-pub type ClientFn = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A simulated client, which runs in the same process as a member.
 struct Client {

@@ -5,12 +5,11 @@
 use super::member_faults::{Steps, add_steps, generate_member_fault, lower_thresholds};
 use super::on_disk::enable_on_disk;
 use super::swarm::generate_plan_for_groups;
-use super::{Action, CrashMode, Damage, Plan, Shortage, Workload};
+use super::{Action, CrashMode, Damage, DiskLatency, Plan, Shortage, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
-use crate::sim::storage::log::DiskLatency;
 
 /// Generates a plan with several groups for `seed`. A quarter are ordinary plans. In the others,
 /// the groups compete for disk space, memory and snapshot transfers, under a load that does not

@@ -13,6 +13,7 @@ pub mod on_disk;
 pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
+mod snapshots;
 pub mod swarm;
 pub mod text;
 mod wall_clocks;
@@ -20,7 +21,17 @@ mod wall_clocks;
 use crate::checks::facts::MAX_ACCURATE_DRIFT;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
-use crate::sim::storage::log::DiskLatency;
+
+/// The disk latency of a node, in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskLatency {
+    /// The minimum and maximum delay before a log fsync. After the fsync, its completion is
+    /// reported with a second delay from the same range.
+    pub log: (u64, u64),
+    /// The corresponding range for an fsync that persists the term and vote. If it also persists
+    /// entries, the slower range applies.
+    pub meta: (u64, u64),
+}
 
 /// The parts of a data directory. These are both their paths and their names in simulation plans.
 pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "END", "snapshot"];

@@ -2,7 +2,7 @@
 //!
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
-use super::rare_faults::add_snapshots;
+use super::snapshots::add_snapshots;
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::points::{SNAPSHOT_POINTS, SYNC_POINTS};
 use crate::sim::rng::SimRng;

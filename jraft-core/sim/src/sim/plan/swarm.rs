@@ -1,11 +1,10 @@
 //! Generates a plan from a seed by swarm testing: each plan omits most kinds of faults, because one
 //! kind can mask another.
 
-use super::{Action, CrashMode, Event, Plan, Workload};
+use super::{Action, CrashMode, DiskLatency, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::rng::SimRng;
-use crate::sim::storage::log::DiskLatency;
 
 /// Generates the plan for `seed`.
 pub fn generate_plan(seed: u64) -> Plan {

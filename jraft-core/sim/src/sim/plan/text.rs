@@ -6,10 +6,9 @@ use std::str::FromStr;
 
 use super::DATA_DIR_PARTS;
 use super::options::THRESHOLDS;
-use super::{Action, Callback, CrashMode, Damage, Event, Plan, Shortage, Workload};
+use super::{Action, Callback, CrashMode, Damage, DiskLatency, Event, Plan, Shortage, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
-use crate::sim::storage::log::DiskLatency;
 
 /// The maximum number of groups in a plan.
 const MAX_GROUPS: usize = 100;

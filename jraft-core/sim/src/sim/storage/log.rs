@@ -21,24 +21,14 @@ use jraft_storage::{DataDir, DataDirEngine, WalOptions};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::checks::Observation;
-use crate::checks::disk_log::DiskLog;
-use crate::checks::record::{DATA_DIR, DurabilityTracker, Fingerprint};
+use crate::checks::disk_log::{DiskLog, Fingerprint};
+use crate::checks::record::{DATA_DIR, DurabilityTracker};
 use crate::sim::executor::env::{Sleep, process_env};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::fault::armed::ArmedFaults;
 use crate::sim::group::SimGroup;
+use crate::sim::plan::DiskLatency;
 use crate::sim::rng::KeyedRng;
-
-/// The disk latency of a node, in microseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskLatency {
-    /// The minimum and maximum delay before a log fsync. After the fsync, its completion is
-    /// reported with a second delay from the same range.
-    pub log: (u64, u64),
-    /// The corresponding range for an fsync that persists the term and vote. If it also persists
-    /// entries, the slower range applies.
-    pub meta: (u64, u64),
-}
 
 /// The kinds of writes that an fsync covers.
 #[derive(Clone, Copy, Default)]

@@ -17,9 +17,10 @@ use parking_lot::Mutex;
 use super::command::{COMMAND_BYTES, Call, Command, Output};
 use super::state::MachineState;
 use crate::checks::Observation;
-use crate::checks::record::Fingerprint;
-use crate::sim::app::checker::{AppChecker, AppUnderTest, RequiredVersionFn, Step, hash_bytes};
-use crate::sim::app::sessions::ClientFn;
+use crate::checks::disk_log::Fingerprint;
+use crate::sim::app::checker::{
+    AppChecker, AppUnderTest, ClientFn, RequiredVersionFn, Step, hash_bytes,
+};
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics::INJECTED_PANIC;
 use crate::sim::fault::armed::ArmedFaults;

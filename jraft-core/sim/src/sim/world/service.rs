@@ -7,7 +7,8 @@ use jraft_core::storage::{SharedLogEngine, StorageError};
 use jraft_core::task::RawHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
 
-use crate::sim::app::sessions::{self, ClientFn};
+use crate::sim::app::checker::ClientFn;
+use crate::sim::app::sessions;
 use crate::sim::executor::ProcessId;
 use crate::sim::group::SimGroup;
 use crate::sim::plan::Plan;
