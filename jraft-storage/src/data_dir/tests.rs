@@ -135,6 +135,9 @@ fn rejects_directory_without_log_on_every_start() {
         assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
         disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     }
+    disk.remove_file(Path::new("/data/GROUPS"));
+    let error = open(&disk).err().expect("open must fail").to_string();
+    assert!(error.contains("no usable log found in /data/log"), "{error}");
 }
 
 #[test]
