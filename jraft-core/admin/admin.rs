@@ -143,13 +143,9 @@ impl Admin {
         let health = self.assess(&inventory, /* previous */ None);
         // Groups without a leader and unhealthy members were left out of the balance.
         for group in &health.groups {
-            if let Some(problem) = group.problems.first()
-                && results.get(&group.group).is_none_or(Result::is_ok)
-            {
-                results.insert(
-                    group.group.clone(),
-                    Err(rejection(RaftError::EAGAIN, problem.cause.clone())),
-                );
+            if let Some(problem) = group.problems.first() {
+                let error = rejection(RaftError::EAGAIN, problem.cause.clone());
+                results.entry(group.group.clone()).or_insert(Err(error));
             }
         }
         let mut output = summarize("transferred the leadership of", &results);

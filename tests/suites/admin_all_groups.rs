@@ -112,6 +112,10 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
         1,
         &format!("{c} lost the leadership of 2 groups: shut_down"),
     );
+    for group in GROUPS {
+        assert_prints(&format!("{a},{b} -g {group} transfer {a}"), 0, &a);
+    }
+    assert_prints(&format!("{all} rebalance"), 1, "transferred the leadership of 3 groups\n");
     assert_prints(&format!("{all} reset-peers {a},{b} --yes"), 0, "nothing changed");
     let [d] = world.addresses();
     let (dir, options) = (tempfile::tempdir().unwrap(), cluster::options(1000));
