@@ -145,7 +145,9 @@ impl Check for Installs {
             Observation::Wiped { node }
             | Observation::Corrupted { node }
             | Observation::DatabaseReplaced { node } => {
-                self.0.retain(|(_, peer), _| peer != node);
+                // A transfer in flight continues, and so does the count of its retained entries.
+                let installs = self.0.iter_mut().filter(|((_, peer), _)| peer == node);
+                installs.for_each(|(_, install)| install.was_unresponsive = true);
             }
             Observation::Appends { node, entries, .. } => {
                 let bytes: u64 =

@@ -155,7 +155,10 @@ impl Check for Progress {
             view.role().is_leader_like() && facts.nodes.iter().any(needs_compacted_entries);
         window.needs_snapshot |= view.exceeds_log_share();
         let snapshot_delay = if window.needs_snapshot { LOST_CHUNK_DELAY } else { 0 };
-        if waited <= commit_timeout(facts) + snapshot_delay {
+        // A single client may time out on each outsider in turn before it reaches the quorum.
+        let outsiders = facts.nodes.len().saturating_sub(window.quorum.len()) as u64;
+        let client_delay = u64::from(is_fully_committed) * outsiders * CLIENT_TIMEOUT;
+        if waited <= commit_timeout(facts) + snapshot_delay + client_delay {
             return Ok(());
         }
         let millis = waited / 1_000_000;
@@ -166,6 +169,9 @@ impl Check for Progress {
         ))
     }
 }
+
+/// The timeout of the clients in generated plans, in nanoseconds.
+const CLIENT_TIMEOUT: u64 = 3_000_000_000;
 
 /// Returns the maximum time until the next commit, in nanoseconds.
 fn commit_timeout(facts: &Facts) -> u64 {
@@ -324,7 +330,8 @@ mod tests {
         let mut world = healthy_quorum_world();
         world.advance_ms(16_999);
         (0..2).for_each(|_| world.inspect(0, &leader(9)).unwrap());
-        world.advance_ms(17_000);
+        // The client may first time out on the outsider.
+        world.advance_ms(17_000 + 3000);
         world.inspect(0, &leader(9)).unwrap();
         world.advance_ms(1);
         assert_violates(&world.inspect(0, &leader(9)), "progress");

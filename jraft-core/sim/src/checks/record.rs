@@ -274,7 +274,11 @@ impl DurabilityTracker {
         }
         // A member that reopens its log in the same process sees compactions that are not durable.
         let is_compaction = |(change, _): &(Change, _)| matches!(change, Change::CompactBefore(_));
-        if self.lost_writes_on_restart || !self.log_pending.iter().all(is_compaction) {
+        // It also sees writes that the engine only buffers, and that the next fsync completes.
+        let is_buffered = self.log_pending.back().is_some_and(|(_, op)| op.is_none());
+        if self.lost_writes_on_restart
+            || !(is_buffered || self.log_pending.iter().all(is_compaction))
+        {
             self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
         }
     }
@@ -365,6 +369,15 @@ impl DurabilityTracker {
         {
             self.violation
                 .get_or_insert_with(|| format!("crash_recovery: recovered {last} before its term"));
+        }
+        // A member that restarts in the same process sees a write that the engine only buffers. The
+        // start waits for an fsync, which completes that write.
+        if self
+            .meta_pending
+            .back()
+            .is_some_and(|(meta, op)| Some(meta) == recovered && op.is_none())
+        {
+            return;
         }
         self.meta_pending.clear();
         if let Some(recovered) = recovered {

@@ -66,8 +66,9 @@ fn entries_being_truncated_are_not_durable() {
     disk.make_durable_below(0);
     tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
     assert!(!tracker.lost_writes_on_restart());
-    assert_eq!(terms(&mut tracker), [1]);
     disk.make_durable_below(u64::MAX);
+    assert_eq!(terms(&mut tracker), [1], "the engine may only have buffered the entry");
+    tracker.on_log_synced(8, &Ok(()));
     assert_eq!(terms(&mut tracker), [1, 2]);
 }
 
