@@ -199,7 +199,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The p99 event loop lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
-      description: "The process is starved of CPU, or a task blocks the event loop. Late heartbeats trigger elections."
+      description: "The process is starved of CPU, or the event loop is saturated or blocked by a task. Late heartbeats trigger elections."
 
   - alert: JraftFollowerLagging
     expr: |

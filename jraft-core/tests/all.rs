@@ -39,3 +39,4 @@ mod status_watch;
 mod support;
 mod upgrades;
 mod user_log;
+mod write_cost;

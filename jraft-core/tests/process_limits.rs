@@ -1,7 +1,9 @@
 //! What the groups of one runtime share: connections, leaderships, memory and snapshot slots.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Wake};
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -137,6 +139,42 @@ fn last_process_to_start_does_not_lead_all_new_groups() {
             let leaders = services.iter().filter(|service| service.node().is_leader()).count();
             assert!((25..=75).contains(&leaders), "{leaders} of 150");
         }
+    });
+}
+
+#[test]
+fn group_does_not_execute_effects_of_group_that_panicked() {
+    struct PanickingWaker;
+    impl Wake for PanickingWaker {
+        fn wake(self: Arc<Self>) {
+            panic!("expected");
+        }
+    }
+    in_virtual_time(async {
+        let groups = start_single_voters((&runtime(), "a:1"), 0..2, &Machine::default()).await;
+        let (mut watch, waker) = (groups[0].node().watch(), Arc::new(PanickingWaker).into());
+        let mut change = pin!(watch.changed());
+        assert!(change.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        groups[0].node().propose::<()>(vec![1]).await.unwrap_err();
+        groups[1].node().propose::<()>(vec![2]).await.unwrap();
+        assert_eq!(groups[1].node().status().error, None);
+    });
+}
+
+#[test]
+fn leader_keeps_few_large_commands_in_flight() {
+    in_virtual_time(async {
+        let runtime = runtime();
+        let start = |me| start_forwarding(member(&runtime, 0, me), "a:1,b:1");
+        let mut members = join_all(["a:1", "b:1"].map(start)).await;
+        members[0].handle().propose(vec![1]).await.unwrap();
+        members.sort_by_key(|member| member.node().is_leader());
+        members.remove(0).shutdown().await.unwrap();
+        let last_index = || members[0].node().status().last_log.index.0;
+        let before = last_index();
+        (0..10).for_each(|_| drop(members[0].handle().propose(vec![0; 1 << 20])));
+        sleep_ms(10).await;
+        assert_eq!(last_index() - before, 2);
     });
 }
 

@@ -230,6 +230,8 @@ fn stopped_old_member_blocks_version_until_removed() {
         let c = host.builder(2).start_app(OldApp::default()).await.unwrap();
         transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
         a.handle().propose(NewCommand::Add(5)).await.unwrap();
+        // `c` reports its version in the response to a heartbeat.
+        sleep_ms(1000).await;
         c.shutdown().await.unwrap();
         sleep_ms(30_000).await;
         let reason = propose_double_expecting_rejection(&b).await;

@@ -22,6 +22,8 @@ use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};
 #[derive(Clone)]
 pub struct BoltRpcFactory {
     env: Env,
+    /// The event loops that serve incoming connections. Never empty.
+    loops: Vec<Env>,
     net: Arc<dyn Net>,
     options: RuntimeOptions,
     observed_addrs: ObservedAddrs,
@@ -30,7 +32,13 @@ pub struct BoltRpcFactory {
 impl BoltRpcFactory {
     /// Creates a factory whose clients and servers run on the event loop of `env`.
     pub fn new(env: Env, net: Arc<dyn Net>, options: RuntimeOptions) -> Self {
-        Self { env, net, options, observed_addrs: ObservedAddrs::default() }
+        Self {
+            loops: vec![env.clone()],
+            env,
+            net,
+            options,
+            observed_addrs: ObservedAddrs::default(),
+        }
     }
 
     /// Makes the factory share `observed_addrs` with the other factories of the process. Each
@@ -40,6 +48,14 @@ impl BoltRpcFactory {
     #[must_use]
     pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {
         self.observed_addrs = observed_addrs.clone();
+        self
+    }
+
+    /// Makes servers spread their connections over `loops`, which must not be empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_loops(mut self, loops: &[Env]) -> Self {
+        self.loops = loops.to_vec();
         self
     }
 }
@@ -57,7 +73,7 @@ impl RaftRpcFactory for BoltRpcFactory {
         raft: Arc<dyn RaftServerService>,
         processors: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let env = self.env.clone();
+        let (env, loops) = (self.env.clone(), self.loops.clone());
         let options = self.options.clone();
         let endpoint = endpoint.clone();
         let observed_addrs = self.observed_addrs.clone();
@@ -68,6 +84,7 @@ impl RaftRpcFactory for BoltRpcFactory {
             let limits = PortLimits::new(&options, socket.connection_limit());
             let context = Context {
                 env,
+                loops,
                 options,
                 raft,
                 processors,

@@ -217,8 +217,14 @@ def groups_block(conditions, loads, idle):
         results = [libraries["jraft"], best_dragonboat(libraries)]
         for result in filter(None, results):
             row += [f"{result['ops_per_s']:,.0f}", f"{result['p99_us'] / 1000:.1f} ms"]
-        ratio = results[1] and f"{results[0]['ops_per_s'] / results[1]['ops_per_s']:.1f}x"
-        writes.append(row + [ratio] if ratio else row + [""] * 3)
+        ours, bound = libraries["jraft"], libraries["raft-rs"]
+        row += [f"{ours['ops_per_s'] / results[1]['ops_per_s']:.1f}x"] if results[1] else [""] * 3
+        row += [f"{bound['ops_per_s']:,.0f}", f"{ours['ops_per_s'] / bound['ops_per_s']:.0%}"]
+        writes.append(row + [f"{result['cpu_us']:.0f} us" for result in [ours, bound]])
+    writes_header = (
+        "groups, callers, calls/s, p99, dragonboat calls/s, p99, ratio, bound calls/s, share, "
+        "CPU per call, of the bound"
+    )
     columns = (
         "{start_ms:,.0f} ms|{failover_ms:,.0f} ms|{leaders:,.0f}|{idle_cpu_percent:.1f}%|"
         "{threads:,.0f}|{rss_mib:,.0f} MiB|{peak_rss_mib:,.0f} MiB"
@@ -232,7 +238,7 @@ def groups_block(conditions, loads, idle):
     costs_header = "groups, library, cold start, failover, leaders, idle CPU, threads, memory, peak"
     return (
         "![Durable writes per second and memory, by number of groups](images/groups.svg)\n\n"
-        f"{table('groups, callers, calls/s, p99, dragonboat calls/s, p99, ratio', writes, 0)}\n"
+        f"{table(writes_header, writes, 0)}\n"
         f"{table(costs_header, costs)}\n"
         f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}.\n"
     )

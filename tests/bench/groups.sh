@@ -1,12 +1,13 @@
 #!/bin/bash
-# Measures three processes with many groups, beside dragonboat with one log shard: writes per
-# second, the time to elect all leaders after a cold start and after a SIGKILL, and what idle groups
-# cost. Then rewrites docs/benchmarks-groups.csv, docs/benchmarks-groups-idle.csv, their chart, and
-# their tables in docs/benchmarks.md.
+# Measures three processes with many groups, beside dragonboat with one log shard and the upper
+# bound in peers/raft-rs: writes per second, CPU time and other counts per write, the time to elect
+# all leaders after a cold start and after a SIGKILL, and what idle groups cost. Then rewrites
+# docs/benchmarks-groups.csv, docs/benchmarks-groups-idle.csv, their chart, and their tables in
+# docs/benchmarks.md.
 #
 #   tests/bench/groups.sh [GROUPS ...]     default: 1 100 1000
 #
-# The libraries alternate, so that both see the same conditions. Takes about 7 minutes; keep the
+# The libraries alternate, so that both see the same conditions. Takes about 10 minutes; keep the
 # machine idle meanwhile. With 10000 groups, dragonboat needs several GiB of memory per process.
 #
 # Requires Rust, Go and Python 3.
@@ -27,6 +28,8 @@ require go Go golang-go
 require python3 "Python 3" python3
 [ -n "${JRAFT_BENCH:-}" ] || build_rust
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat || exit 2
+cargo build --release --manifest-path tests/bench/peers/raft-rs/Cargo.toml --target-dir "$target/peers" || exit 2
+cargo test --workspace --test all write_cost:: -- --nocapture 2>&1 | grep "per write" || exit 2
 
 data=$(new_dir groups)
 trap 'rm -rf "$data"' EXIT
@@ -36,6 +39,7 @@ for groups in "$@"; do
   timeout=$([ "$groups" = 1 ] && echo 500ms || echo 5s)
   compare=(--compare "dragonboat=dragonboat --worker --tuned --timeout $timeout")
   [ "$groups" -lt "${JRAFT_ONLY_FROM:-1000001}" ] || compare=()
+  compare+=(--compare "raft-rs=$target/peers/release/raft-rs-loop")
   PATH=$target/peers:$PATH TMPDIR=$data "${JRAFT_BENCH:-$programs/jraft-bench}" app propose:all:63,1023 \
     --groups "$groups" --kill --rounds "$rounds" --seconds "${LOAD_SECONDS:-2}" --idle "${IDLE_SECONDS:-12}" \
     --csv "$data/load.$groups" --footprint-csv "$data/idle.$groups" "${compare[@]}" || exit

@@ -20,6 +20,7 @@ const VALUE_TYPES: &[&str] = &[
     "std::sync::Arc",
     "std::time::Duration",
     "bytes::Bytes",
+    "smallvec::SmallVec",
     "jraft_spi::message::",
     "crate::report::",
     "crate::node_status::",

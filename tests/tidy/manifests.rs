@@ -39,8 +39,8 @@ fn unexplained_dependencies(files: &[Source]) -> Vec<String> {
 fn workspace_overrides(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with("/Cargo.toml")) {
-        // The fuzz targets are a separate workspace, so they cannot inherit from this one.
-        if file.path == "tests/fuzz/Cargo.toml" {
+        // A separate workspace cannot inherit from this one.
+        if file.text.contains("\n[workspace]") {
             continue;
         }
         // Only the simulator's `tripwire` crate is exempt: it needs `unsafe` to intercept libc

@@ -119,6 +119,12 @@ pub enum SpawnTarget {
 pub trait Spawner: Send + Sync + 'static {
     /// Runs `task` to completion on `target`. `name` identifies the task in traces.
     fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>);
+
+    /// Calls `run`, which does not block and may wake many tasks of [`SpawnTarget::Pool`]. The
+    /// spawner may delay those tasks until `run` returns, to wake a thread only once.
+    fn batch(&self, run: &mut dyn FnMut()) {
+        run();
+    }
 }
 
 /// The clock, random numbers, spawner and logger of one event loop. Cheap to clone.

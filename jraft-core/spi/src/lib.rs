@@ -43,6 +43,8 @@ pub use cause::Cause;
 pub use conf::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationError,
 };
+#[doc(hidden)]
+pub use entity::PeerMap;
 #[doc(inline)]
 pub use entity::{
     Ballot, Endpoint, EntryPeers, EntryType, GroupId, LogEntry, LogId, LogIndex, NodeId,

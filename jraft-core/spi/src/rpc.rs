@@ -136,9 +136,9 @@ pub trait RpcListener: Send + Sync {
     }
 }
 
-/// Receives the result of [`RaftClientService::call_then`]. It does not block.
+/// Receives the result of a request. It does not block.
 #[doc(hidden)]
-pub type ResponseCallback = Box<dyn FnOnce(Result<RaftResponse, RpcError>) + Send>;
+pub type ResponseCallback<T = RaftResponse> = Box<dyn FnOnce(Result<T, RpcError>) + Send>;
 
 /// The client side of a transport.
 #[doc(hidden)]
@@ -203,6 +203,19 @@ pub trait RaftClientService: Send + Sync + 'static {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>>;
+
+    /// Is to [`invoke`](Self::invoke) what [`call_then`](Self::call_then) is to `call`.
+    fn invoke_then(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        timeout: Duration,
+        env: &Env,
+        on_response: ResponseCallback<UserMessage>,
+    ) {
+        let response = self.invoke(to, request, timeout);
+        env.spawn_on_loop("rpc response", async move { on_response(response.await) });
+    }
 
     /// Opens a new connection to test whether the process at `to` has exited. Completes within one
     /// second.

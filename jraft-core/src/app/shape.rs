@@ -1,5 +1,7 @@
 //! Checks the length and nesting depth of a MessagePack value without recursion.
 
+use smallvec::SmallVec;
+
 /// The maximum nesting depth of lists and maps. The limit prevents a stack overflow, which would
 /// abort the process: decoding uses a few KiB of stack per level. `serde_json` has the same limit.
 pub(super) const MAX_DEPTH: usize = 128;
@@ -20,7 +22,7 @@ pub(crate) enum ShapeError {
 /// number. Other malformed input passes this check, and is left for the decoder to reject.
 pub(super) fn check_depth_and_length(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // The number of values remaining at each nesting level.
-    let mut pending = vec![1u64];
+    let mut pending = SmallVec::<[u64; 8]>::from_slice(&[1]);
     while let Some(remaining) = pending.last_mut() {
         if *remaining == 0 {
             pending.pop();

@@ -24,7 +24,7 @@ pub fn fuzz_client(input: &[u8]) {
         assert_eq!(decoded.ok().map(|(info, _)| info).as_ref(), Some(&info));
         // The route parses the addresses.
         let mut route = Route::new(vec![seed.clone()], /* has_discovery */ true);
-        route.on_response(&seed, info);
+        route.on_response(&seed, info, /* local_member */ None);
         assert!(route.on_failure(&seed));
     }
 }

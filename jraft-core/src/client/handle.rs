@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::api::Api;
 use super::call::{Kind, PendingCall};
+use super::local::LocalMembers;
 use super::route::{Route, endpoints};
 use super::sender::Sender;
 use crate::app::codec::{decode_reply, encode_command_into};
@@ -38,6 +39,8 @@ pub struct Client {
     transport: Arc<dyn RaftClientService>,
     seeds: Vec<Endpoint>,
     has_discovery: bool,
+    /// Whether members in `runtime` are called directly instead of through `transport`.
+    calls_local_members: bool,
     timeout: Duration,
 }
 
@@ -51,7 +54,11 @@ impl Client {
     /// # Errors
     /// Returns a [`ParseError`] if `addresses` is empty or malformed.
     pub fn new(runtime: &Runtime, addresses: &str) -> Result<Self, ParseError> {
-        Self::with_rpc_client(runtime, Arc::clone(runtime.user_client().transport()), addresses)
+        let transport = Arc::clone(runtime.user_client().transport());
+        Ok(Self {
+            calls_local_members: true,
+            ..Self::with_rpc_client(runtime, transport, addresses)?
+        })
     }
 
     /// Creates a client whose requests a test can observe and drop.
@@ -67,7 +74,14 @@ impl Client {
             seeds.push(addresses.parse()?);
         }
         let runtime = runtime.clone();
-        Ok(Self { runtime, transport, seeds, has_discovery: true, timeout: DEFAULT_TIMEOUT })
+        Ok(Self {
+            runtime,
+            transport,
+            seeds,
+            has_discovery: true,
+            calls_local_members: false,
+            timeout: DEFAULT_TIMEOUT,
+        })
     }
 
     /// Sets how long a call may take, including all retries, for the groups that are opened
@@ -107,8 +121,10 @@ impl Client {
         let (queries, query_receiver) = mpsc::channel(QUEUE_CAPACITY);
         let transport = Arc::clone(&self.transport);
         let route = Route::new(self.seeds.clone(), self.has_discovery);
-        let sender = Sender::new(env.clone(), transport, group.clone(), route, self.timeout);
-        env.spawn_on_loop("client", sender.run([command_receiver, query_receiver]));
+        let local = || LocalMembers { runtime: self.runtime.clone(), group: group.clone() };
+        let local = self.calls_local_members.then(local);
+        let sender = Sender::new(env.clone(), transport, local, group.clone(), route, self.timeout);
+        self.runtime.first_loop().spawn(sender.run([command_receiver, query_receiver]));
         let calls = [commands, queries];
         let (timeout, _runtime) = (self.timeout, self.runtime.clone());
         let max_call_bytes = RuntimeOptions::default().max_frame_bytes as usize / 2;

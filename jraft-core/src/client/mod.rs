@@ -42,6 +42,7 @@
 //! ```
 //!
 //! The client finds the leader, follows membership changes, and sends concurrent calls in batches.
+//! If its runtime has a member of the group that is ready, it calls that member without an RPC.
 //! After a failure it retries on another member, and the group applies the command only once
 //! (sessions, Raft thesis 6.3). The client never reads its wall clock. The
 //! [guide](crate::guide::clients) covers errors, limits and access control.
@@ -51,6 +52,7 @@ mod call;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
 mod handle;
+mod local;
 mod protocol;
 mod route;
 mod sender;

@@ -18,7 +18,9 @@ pub(super) struct Route {
     addresses: Vec<Endpoint>,
     pub(super) target: Endpoint,
     /// The leader in the latest response.
-    pub(super) leader: Option<Endpoint>,
+    leader: Option<Endpoint>,
+    /// The member in the client's own runtime, if it was ready at the latest response.
+    local_member: Option<Endpoint>,
     /// The cluster of the last member without a leader that added addresses, or 0.
     hinted_cluster_id: u64,
     /// The latest response, kept so that its text is parsed only when it changes.
@@ -30,7 +32,21 @@ impl Route {
     pub(super) fn new(seeds: Vec<Endpoint>, has_discovery: bool) -> Self {
         let (target, addresses) = (seeds[0].clone(), seeds.clone());
         let info = GroupInfo::default();
-        Self { seeds, has_discovery, addresses, target, leader: None, hinted_cluster_id: 0, info }
+        Self {
+            seeds,
+            has_discovery,
+            addresses,
+            target,
+            leader: None,
+            local_member: None,
+            hinted_cluster_id: 0,
+            info,
+        }
+    }
+
+    /// Returns the member that serves calls with the fewest RPCs.
+    pub(super) fn preferred(&self) -> Option<&Endpoint> {
+        self.local_member.as_ref().or(self.leader.as_ref())
     }
 
     /// Moves to the next address if the current one has failed, and returns whether it did.
@@ -46,9 +62,14 @@ impl Route {
 
     /// Records what the member at `from` knows about the group.
     ///
-    /// The route moves to the leader only after the leader itself has responded. Any member can
+    /// The route moves to the preferred member only after that has responded. Any member can
     /// forward commands, so a leader that this client cannot reach delays no call.
-    pub(super) fn on_response(&mut self, from: &Endpoint, info: GroupInfo) {
+    pub(super) fn on_response(
+        &mut self,
+        from: &Endpoint,
+        info: GroupInfo,
+        local_member: Option<Endpoint>,
+    ) {
         if !self.has_discovery {
             return;
         }
@@ -72,7 +93,9 @@ impl Route {
             self.addresses = endpoints(&members);
             self.add_addresses(self.seeds.clone());
         }
-        if self.leader.as_ref() == Some(from) {
+        // A local group of the same name may belong to another cluster.
+        self.local_member = local_member.filter(|member| self.addresses.contains(member));
+        if self.preferred() == Some(from) {
             self.target = from.clone();
         }
         // Copy the text, so that it does not keep the whole response in memory.

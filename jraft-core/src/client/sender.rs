@@ -14,6 +14,7 @@ use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 use tokio::sync::mpsc;
 
 use super::call::{Category, Kind, PendingCall, error_of, retry_reason};
+use super::local::LocalMembers;
 use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
 use super::route::Route;
 use crate::command::{Backoff, CommandResult, RequestId, WakeTimer};
@@ -31,11 +32,11 @@ const MAX_SEQUENCE_SPAN: u64 = 8192;
 const SESSION_LIFETIME: Duration = Duration::from_secs(10);
 /// How often an idle client fetches the members and a session ID.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum interval between attempts to contact a leader that is not the current target.
-const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the client stays away from a leader that has not responded to calls. Such a leader may
+/// The minimum interval between probes of the preferred member while it is not the target.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the client stays away from a member that has not responded to calls. Such a member may
 /// still respond to probes.
-const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
+const AVOID_MEMBER_FOR: Duration = Duration::from_secs(10);
 /// How long a member may wait for a leader or retry, at most. It covers a short election.
 const MAX_MEMBER_WAIT_MS: u8 = 100;
 
@@ -72,6 +73,7 @@ impl Pause {
 pub(super) struct Sender {
     env: Env,
     transport: Arc<dyn RaftClientService>,
+    local: Option<LocalMembers>,
     group: GroupId,
     /// The timeout of each call.
     timeout: Duration,
@@ -111,6 +113,7 @@ impl Sender {
     pub(super) fn new(
         env: Env,
         transport: Arc<dyn RaftClientService>,
+        local: Option<LocalMembers>,
         group: GroupId,
         route: Route,
         timeout: Duration,
@@ -120,6 +123,7 @@ impl Sender {
             random: env.rng.stream(&purpose),
             env,
             transport,
+            local,
             group,
             timeout,
             route,
@@ -238,8 +242,8 @@ impl Sender {
         in_flight.chain(expiring).chain(waiting).min()
     }
 
-    /// Returns when and where to send the next probe: for a session ID, to move to the leader, or
-    /// to follow membership changes while idle.
+    /// Returns when and where to send the next probe: for a session ID, to move to the preferred
+    /// member, or to follow membership changes while idle.
     fn next_probe(&self) -> Option<(MonoTime, Endpoint)> {
         let target = &self.route.target;
         let is_probing = |address: &Endpoint| {
@@ -249,14 +253,14 @@ impl Sender {
             return (!is_probing(target)).then(|| (MonoTime::ZERO, target.clone()));
         }
         let last_request_at = self.last_request_at?;
-        if let Some(leader) = self.route.leader.as_ref().filter(|leader| *leader != target)
+        if let Some(preferred) = self.route.preferred().filter(|member| *member != target)
             && self.last_probe_at < Some(last_request_at)
-            && !is_probing(leader)
+            && !is_probing(preferred)
         {
-            let at = self.last_probe_at.map_or(MonoTime::ZERO, |at| at + LEADER_PROBE_INTERVAL);
-            let avoided = self.unresponsive.as_ref().filter(|(member, _)| member == leader);
+            let at = self.last_probe_at.map_or(MonoTime::ZERO, |at| at + PROBE_INTERVAL);
+            let avoided = self.unresponsive.as_ref().filter(|(member, _)| member == preferred);
             if avoided.is_none_or(|(_, until)| *until <= last_request_at) {
-                return Some((at, leader.clone()));
+                return Some((at, preferred.clone()));
             }
         }
         // After a failure, try the other addresses at once.
@@ -328,7 +332,9 @@ impl Sender {
             (self.cluster_id, calls.iter().map(|call| call.to_call(first_pending)));
         let body = protocol::encode_request(self.request_header(&to), encoded);
         let request = UserMessage::new(protocol::request_name(&self.group), body);
-        let response = self.transport.invoke(&to, request, self.attempt_timeout(&calls, now));
+        let timeout = self.attempt_timeout(&calls, now);
+        let response = self.local.as_ref().and_then(|local| local.invoke(&to, &request, timeout));
+        let response = response.unwrap_or_else(|| self.transport.invoke(&to, request, timeout));
         self.last_attempt_number += 1;
         let number = self.last_attempt_number;
         self.responses.push(response.map(move |response| (number, response)).boxed());
@@ -366,7 +372,7 @@ impl Sender {
         let category = attempt.category();
         let Attempt { to, sent_at, cluster_id, calls, .. } = attempt;
         if matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty() {
-            self.unresponsive = Some((to.clone(), self.env.clock.now() + AVOID_LEADER_FOR));
+            self.unresponsive = Some((to.clone(), self.env.clock.now() + AVOID_MEMBER_FOR));
         }
         let decoded = response.map_err(|error| self.classify(&to, error)).and_then(|response| {
             protocol::decode_response(&response.body, calls.len()).map_err(|error| {
@@ -473,7 +479,11 @@ impl Sender {
         if session.is_some() && info.cluster_id != 0 {
             self.cluster_id = info.cluster_id;
         }
-        self.route.on_response(from, info);
+        self.route.on_response(
+            from,
+            info,
+            self.local.as_ref().and_then(LocalMembers::ready_member),
+        );
         let Some(session) = session else {
             let message = format!("{from} knows no leader of group {}", self.group);
             return Some(Status::new(RaftError::EPERM, message));

@@ -59,7 +59,7 @@ impl<A: App> RaftGroupService<AppHandle<A>> {
             let read = move |state: &A| catch_unwind(AssertUnwindSafe(|| query(state, request)));
             async move { Ok(app.read_local(read).await?.unwrap_or_else(|panic| resume_unwind(panic))) }
         };
-        self.add_processor(processor::<P, _>(self.handle().raw().clone(), allow, answer))
+        self.add_client_server(processor::<P, _>(self.handle().raw().clone(), allow, answer))
     }
 }
 
@@ -70,7 +70,8 @@ impl RaftGroupService<RawHandle> {
     /// The state machine receives each command as MessagePack, and must reply with `P::Reply` as
     /// MessagePack. `query` is called after a [read barrier](RawHandle::read_index), so it can
     /// read the local state directly. Its future is polled on the event loop and must not block:
-    /// read a database in [`read_local`](RawHandle::read_local).
+    /// read a database in [`read_local`](RawHandle::read_local). tokio's cooperative budget does
+    /// not interrupt it.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -82,7 +83,15 @@ impl RaftGroupService<RawHandle> {
     where
         F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
     {
-        self.add_processor(processor::<P, F>(self.handle().clone(), allow, query))
+        self.add_client_server(processor::<P, F>(self.handle().clone(), allow, query))
+    }
+}
+
+impl<H> RaftGroupService<H> {
+    fn add_client_server(&self, server: Arc<dyn UserProcessor>) -> Result<(), StartError> {
+        self.add_processor(Arc::clone(&server))?;
+        *self.node().inner().client_server.lock() = Some(Arc::downgrade(&server));
+        Ok(())
     }
 }
 
@@ -157,7 +166,7 @@ where
     fn handle(&self, request: UserRequest, reply: Replier) {
         let server = Arc::clone(&self.0);
         let task = async move { reply.send(server.respond(request).await) };
-        self.0.member.node().inner().env.spawn_on_loop("client request", task);
+        self.0.member.node().inner().event_loop.spawn(task);
     }
 }
 
@@ -166,7 +175,7 @@ where
     F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
 {
     async fn respond(self: &Arc<Self>, request: UserRequest) -> Result<UserMessage, Status> {
-        // A custom transport may not have checked.
+        // A custom transport may not have checked, and a local client does not.
         self.authorize_sender(request.identity.as_deref())?;
         let (header, calls) = self.decode_request(&request)?;
         let retry_until = self.env().clock.now() + header.max_wait();

@@ -1,6 +1,7 @@
-//! The node driver: the event loop task that is the only writer of a node's state.
+//! The node driver: the only writer of a node's state.
 //!
-//! Each iteration has three steps:
+//! The event loop's [scheduler](super::scheduler) steps each driver that has events. A step has
+//! three parts:
 //!
 //! 1. Drain the inbox and the proposal queue.
 //! 2. Take the state lock once. Run the handlers, which return effects, and publish the view (the
@@ -8,7 +9,7 @@
 //! 3. Release the lock and execute the effects in order. Nothing blocks under the lock.
 //!
 //! Handlers are given the current time and cannot read a clock. Invariants are checked after each
-//! handler, in every build. A violation drops the iteration's effects and moves the node to the
+//! handler, in every build. A violation drops the step's effects and moves the node to the
 //! `Error` role; the process keeps running.
 //!
 //! Events and effects have no queue limit of their own. Backpressure applies where work enters: the
@@ -19,51 +20,44 @@ use std::collections::VecDeque;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
-use jraft_spi::env::MonoTime;
+use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
 use jraft_spi::{Endpoint, LogIndex, PeerId, RaftError, Status, sim_point};
 
-use super::batching::Batching;
 use super::limits::Charge;
 use super::metrics::node_metrics::{ProposalTracker, ProposedBatch};
 use super::node_impl::NodeImpl;
+use super::scheduler::{Buffers, Driver, Job};
 use super::snapshot::slots::{JobGuard, Reservation, ReservationRequest};
 use super::snapshot::transfer::Transfer;
 use crate::completion::{AcceptedTask, Context, Done, Outcome, Task};
 use crate::raft::effect::{Effect, SentRequest, SnapshotWork, Step};
 use crate::raft::event::Event;
 use crate::raft::ids::JobId;
-use crate::raft::log::EntrySlice;
+use crate::raft::log::EntrySlices;
 use crate::raft::log_event::{Field, Level, LogEvent};
 use crate::raft::node_state::NodeState;
 use crate::raft::replication::batch::{AppendedBatch, BatchOutcome};
 use crate::raft::snapshot::checkpoint::SnapshotKind;
-use crate::sync::panic_text;
+use crate::sync::{panic_text, thread};
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
-use crate::worker::log::Writes;
-use crate::worker::log::reader::{Job, ReplicationReadJob};
+use crate::worker::log::LogWrites;
+use crate::worker::log::reader::{self, ReplicationReadJob};
 use crate::worker::snapshot::SnapshotCommand;
 
-/// The part of a node that its event loop task owns.
-pub(crate) struct NodeDriver {
-    pub(super) node: Arc<NodeImpl>,
-    events: Vec<Event>,
-    effects: Vec<Effect>,
-    /// The proposals of the current iteration (a `Task` is one proposal, as in SOFAJRaft). Empty
-    /// between iterations, and kept only to reuse the allocation.
+/// The part of a node that its event loop owns.
+pub(super) struct NodeDriver {
+    node: Arc<NodeImpl>,
+    /// The proposals of the current step (a `Task` is one proposal, as in SOFAJRaft). Empty between
+    /// steps, and kept only to reuse the allocation.
     tasks: Vec<Task>,
-    /// Writes to submit to the log worker at the end of the iteration.
-    writes: Writes,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
     /// Batches of a forwarding group that are appended but not yet committed, in log order.
     pending_batches: VecDeque<AppendedBatch>,
-    /// Whether several tasks were in flight when the last batch was taken. If so, the driver may
-    /// wait briefly for more tasks before it takes the next batch (see [`Batching`]).
-    has_concurrent_tasks: bool,
-    batching: Batching,
     /// When the handlers last ran. Used for latency metrics.
     last_step_at: MonoTime,
     /// When the first task of the current batch was queued. Used for latency metrics.
@@ -77,62 +71,69 @@ pub(crate) struct NodeDriver {
     reservation: Option<Reservation>,
 }
 
-/// Whether an iteration is the last one before the node closes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Iteration {
-    Normal,
-    Last,
+impl Driver for NodeDriver {
+    fn step(&mut self, waker: &Waker, buffers: &mut Buffers) -> bool {
+        let (mut events, is_open) = self.node.inbox.take_and_register(waker);
+        if self.last_step_at == MonoTime::ZERO {
+            *self.node.lifecycle.loop_thread.lock() = Some(thread::current().id());
+        }
+        if !is_open {
+            events.push(Event::Shutdown);
+        }
+        if !events.is_empty() {
+            self.take_tasks(/* is_last_step */ !is_open);
+            // A panic must not leave this node's effects in the buffer for the next node.
+            let mut effects = mem::take(&mut buffers.effects);
+            self.handle_events(events, &mut effects);
+            self.execute_effects(&mut effects, &mut buffers.writes);
+            buffers.effects = effects;
+        }
+        is_open
+    }
+
+    fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.node.close().await;
+            self.update_state(&mut Vec::new(), |state, _| state.on_closed());
+            sim_point!("node closed");
+        })
+    }
 }
 
 impl NodeDriver {
-    pub(crate) fn new(node: Arc<NodeImpl>) -> Self {
+    /// Drives `node` until its inbox is closed, then closes it.
+    pub(super) fn start(node: &Arc<NodeImpl>) {
         node.event_loop.add_node();
-        Self {
-            log_charge: node.event_loop.limits.memory.charge(),
-            node,
-            snapshot_job: None,
-            reservation: None,
-            events: Vec::new(),
-            effects: Vec::new(),
+        let driver = Self {
+            node: Arc::clone(node),
             tasks: Vec::new(),
-            writes: Vec::new(),
             pending: VecDeque::new(),
             pending_batches: VecDeque::new(),
-            has_concurrent_tasks: false,
-            batching: Batching::default(),
             last_step_at: MonoTime::ZERO,
             batch_queued_at: MonoTime::ZERO,
             proposal_tracker: ProposalTracker::default(),
+            log_charge: node.event_loop.limits.memory.charge(),
+            snapshot_job: None,
+            reservation: None,
+        };
+        node.event_loop.scheduler.add(Job::Node(Box::new(driver)));
+    }
+
+    /// Takes all queued tasks as one batch, unless the FSM (state machine) worker applies
+    /// backpressure. The last step ignores that, since no later one could take the tasks.
+    fn take_tasks(&mut self, is_last_step: bool) {
+        if self.node.proposals.len() == 0 {
+            self.release_idle_buffers();
+        } else if is_last_step || !self.node.fsm.is_saturated() {
+            self.batch_queued_at = self.node.proposals.take(&mut self.tasks);
         }
     }
 
-    /// Runs until the inbox is closed, then closes the node.
-    pub(crate) async fn run(mut self) {
-        let node = Arc::clone(&self.node);
-        // `take` waits for events, and returns `false` once the inbox is closed and empty.
-        while node.inbox.take(&mut self.events).await {
-            self.iterate(Iteration::Normal);
-            if !node.inbox.is_empty() {
-                // Under sustained load the inbox is never empty. Let sockets, timers and other
-                // nodes on this event loop run.
-                tokio::task::yield_now().await;
-            }
-        }
-        self.events.push(Event::Shutdown);
-        self.iterate(Iteration::Last);
-        node.close().await;
-        self.update_state(|state, _| state.on_closed());
-        sim_point!("node closed");
-    }
-
-    fn iterate(&mut self, iteration: Iteration) {
-        self.take_tasks(iteration);
-        self.effects = mem::take(&mut self.node.event_loop.effects.lock());
-        let mut events = mem::take(&mut self.events);
+    fn handle_events(&mut self, events: Vec<Event>, effects: &mut Vec<Effect>) {
         let mut tasks = mem::take(&mut self.tasks);
         let applied = self.node.view.applied();
-        self.update_state(|state, step| {
-            for event in events.drain(..) {
+        self.update_state(effects, |state, step| {
+            for event in events {
                 run_handler(state, step, |state, step| state.handle_event(event, step));
             }
             if !tasks.is_empty() {
@@ -142,26 +143,20 @@ impl NodeDriver {
         });
         // Tasks remain only if a handler panicked. Dropping them runs their callbacks.
         tasks.clear();
-        (self.events, self.tasks) = (events, tasks);
-        while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.execute_effects())) {
-            // The panic dropped the remaining effects, but the state assumes that they were
-            // executed, so the node must stop.
-            self.update_state(|state, step| {
-                if state.role().is_active() {
-                    state.on_invariant_violation(&panic_text(&*panic), step);
-                }
-            });
-        }
-        *self.node.event_loop.effects.lock() = mem::take(&mut self.effects);
+        self.tasks = tasks;
     }
 
     /// Runs `change` under the state lock and publishes the resulting view. The `Step` gives
-    /// `change` the current time and collects its effects.
-    fn update_state(&mut self, change: impl FnOnce(&mut NodeState, &mut Step)) {
+    /// `change` the current time and adds its effects to `effects`.
+    fn update_state(
+        &mut self,
+        effects: &mut Vec<Effect>,
+        change: impl FnOnce(&mut NodeState, &mut Step),
+    ) {
         let mut state = self.node.state.write();
         // Read the clock under the lock, so that time is monotonic across steps.
         let (now, wall_ms) = (self.node.env.clock.now(), self.node.env.wall_ms());
-        let mut step = Step { now, wall_ms, effects: mem::take(&mut self.effects) };
+        let mut step = Step { now, wall_ms, effects: mem::take(effects) };
         self.last_step_at = step.now;
         state.record_wall_clock(&step);
         let memory = &self.node.event_loop.limits.memory;
@@ -169,7 +164,7 @@ impl NodeDriver {
         change(&mut state, &mut step);
         self.log_charge.set(state.bytes_in_memory());
         let ended_job = self.snapshot_job.take_if(|_| state.snapshot_progress().is_none());
-        self.effects = step.effects;
+        *effects = step.effects;
         #[cfg(feature = "sim")]
         self.node.iterations.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
         let wakers = self.node.view.publish(&state, self.last_step_at);
@@ -177,42 +172,28 @@ impl NodeDriver {
         wakers.wake();
     }
 
-    fn execute_effects(&mut self) {
-        let mut effects = mem::take(&mut self.effects);
+    fn execute_effects(&mut self, effects: &mut Vec<Effect>, writes: &mut LogWrites) {
+        while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.execute_all(effects, writes)))
+        {
+            // The panic dropped the remaining effects, but the state assumes that they were
+            // executed, so the node must stop.
+            self.update_state(effects, |state, step| {
+                if state.role().is_active() {
+                    state.on_invariant_violation(&panic_text(&*panic), step);
+                }
+            });
+        }
+    }
+
+    fn execute_all(&mut self, effects: &mut Vec<Effect>, writes: &mut LogWrites) {
         for effect in effects.drain(..) {
             #[cfg(feature = "sim")]
             let (before, after) = effect.crash_points();
             #[cfg(feature = "sim")]
             sim_point!(before);
-            self.execute(effect);
+            self.execute(effect, writes);
             #[cfg(feature = "sim")]
             sim_point!(after);
-        }
-        self.effects = effects;
-        if !self.writes.is_empty() {
-            let storage = &self.node.storage;
-            // Several groups can share the log worker. `slot` identifies this group to it.
-            storage.log.write(storage.slot, mem::take(&mut self.writes));
-        }
-    }
-
-    /// Takes all queued tasks as one batch, unless the FSM (state machine) worker applies
-    /// backpressure.
-    fn take_tasks(&mut self, iteration: Iteration) {
-        let proposals = &self.node.proposals;
-        let may_poll = proposals.len() > 0 && self.node.may_poll_for_proposals();
-        let queue_len = if may_poll && self.has_concurrent_tasks {
-            self.batching.wait(&*self.node.env.clock, || proposals.len())
-        } else {
-            proposals.len()
-        };
-        if queue_len == 0 {
-            return self.release_idle_buffers();
-        }
-        self.has_concurrent_tasks = queue_len > 1 || !self.pending.is_empty();
-        // The last iteration ignores backpressure, since no later one could take the tasks.
-        if iteration == Iteration::Last || !self.node.fsm.is_saturated() {
-            self.batch_queued_at = proposals.take(&mut self.tasks);
         }
     }
 
@@ -245,18 +226,18 @@ impl NodeDriver {
         }
     }
 
-    fn execute(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect, writes: &mut LogWrites) {
         match effect {
-            Effect::Write { write, write_id } => self.writes.push((write, write_id)),
+            Effect::Write { write, write_id } => {
+                writes.add(&self.node.storage.log, self.node.storage.slot, write, write_id);
+            }
             Effect::ReadLog { peer, version, from, limit } => {
                 let (storage, inbox) = (&self.node.storage, Arc::clone(&self.node.inbox));
                 let reader = Arc::clone(&storage.reader);
                 let job = ReplicationReadJob { reader, inbox, peer, version, from, limit };
-                storage.read_thread.push(Job::Replication(job));
+                storage.read_thread.push(reader::Job::Replication(job));
             }
-            Effect::Send { to, request, timeout, sent } => {
-                self.send_request(&to, request, timeout, sent);
-            }
+            Effect::Send { to, request, timeout, sent } => self.send(&to, request, timeout, sent),
             Effect::SendSnapshot { sent, cluster_id, reserves_slot } => {
                 Transfer { node: Arc::clone(&self.node), sent, cluster_id, reserves_slot }.queue();
             }
@@ -316,20 +297,14 @@ impl NodeDriver {
     }
 
     /// Sends a Raft request. Its response returns to the driver as an event.
-    fn send_request(
-        &self,
-        to: &PeerId,
-        request: RaftRequest,
-        timeout: Duration,
-        sent: SentRequest,
-    ) {
+    fn send(&self, to: &PeerId, request: RaftRequest, timeout: Duration, sent: SentRequest) {
         let inbox = Arc::clone(&self.node.inbox);
         let on_response = Box::new(move |result| inbox.send(Event::Response(sent, result)));
         self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
     }
 
     fn save_snapshot_without_slot(&mut self, job_id: JobId) {
-        // The previous job may have ended in the same iteration.
+        // The previous job may have ended in the same step.
         self.snapshot_job = None;
         self.send_to_fsm(FsmCommand::SaveSnapshot(job_id, SnapshotKind::Full));
     }
@@ -387,7 +362,7 @@ impl NodeDriver {
     fn commit(
         &mut self,
         from_disk: Option<(LogIndex, LogIndex)>,
-        slices: Vec<EntrySlice>,
+        slices: EntrySlices,
         upto: LogIndex,
     ) {
         let count = self.pending.partition_point(|task| task.id.index <= upto);

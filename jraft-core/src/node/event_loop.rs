@@ -5,18 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::{Env, Rng, SeededRng};
-use jraft_spi::sim::threshold;
 
 use super::limits::ProcessLimits;
-use crate::raft::effect::Effect;
+use super::scheduler::{Job, Scheduler};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::timer::Timer;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Above this many nodes, a loop trades the latency of a single group for the efficiency of all.
-const MANY_NODES: usize = 16;
 
 /// Returns a hash of `text` that is the same in every process.
 pub(super) fn stable_hash(text: &str) -> u64 {
@@ -31,13 +27,9 @@ pub(crate) struct EventLoop {
     pub(crate) env: Env,
     pub(crate) timer: Timer,
     pub(crate) limits: Arc<ProcessLimits>,
-    /// An empty buffer, which the driver that is running borrows. Sharing it keeps it in the CPU
-    /// cache.
-    pub(super) effects: Mutex<Vec<Effect>>,
+    pub(super) scheduler: Scheduler,
     /// The number of running nodes.
     nodes: AtomicUsize,
-    /// The address of the node that last took proposals from one of its queues.
-    last_proposer: AtomicUsize,
     /// The checks that the checking task has not taken yet. `None` if that task is not running.
     new_checks: Arc<Mutex<Option<Vec<Check>>>>,
 }
@@ -46,11 +38,10 @@ impl EventLoop {
     pub(crate) fn new(env: Env, limits: Arc<ProcessLimits>) -> Arc<Self> {
         Arc::new(Self {
             timer: Timer::start(&env),
+            scheduler: Scheduler::start(&env),
             env,
             limits,
-            effects: Mutex::default(),
             nodes: AtomicUsize::new(0),
-            last_proposer: AtomicUsize::new(0),
             new_checks: Arc::default(),
         })
     }
@@ -80,15 +71,10 @@ impl EventLoop {
         self.node_count() > 1
     }
 
-    pub(super) fn has_many_nodes(&self) -> bool {
-        self.node_count() > threshold("many_nodes", MANY_NODES)
-    }
-
-    /// Records that `node` takes proposals. Returns whether no other node on this loop has done so
-    /// since the last time that `node` did.
-    pub(super) fn record_proposer<T>(&self, node: &T) -> bool {
-        let address = std::ptr::from_ref(node).addr();
-        self.last_proposer.swap(address, Ordering::Relaxed) == address
+    /// Runs `task` in the iterations of the loop's nodes. Unlike with `Env::spawn_on_loop`, the
+    /// wake-ups of many such tasks from other threads share one system call.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.scheduler.add(Job::Future(Box::pin(task)));
     }
 
     /// Runs `check` once a second, in one task with the checks of the other nodes.

@@ -1,5 +1,7 @@
 //! The interface between a node and the forwarding layer, which proposes commands in batches.
 
+use std::sync::Arc;
+
 use jraft_spi::LogId;
 use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;
@@ -19,10 +21,11 @@ impl NodeImpl {
         }
     }
 
-    /// Reports that the leader has committed a batch of this node, which ends with the entry
-    /// `last`.
-    pub(crate) fn confirm_batch(&self, last: LogId) {
-        self.inbox.send(Event::BatchConfirmed(last));
+    /// Returns a function that reports that the leader has committed a batch of this node. Its
+    /// argument is the last entry of the batch.
+    pub(crate) fn batch_confirmer(&self) -> impl FnOnce(LogId) + use<> {
+        let inbox = Arc::clone(&self.inbox);
+        move |last| inbox.send(Event::BatchConfirmed(last))
     }
 
     /// Returns a channel that receives a value when a graceful shutdown begins. The shutdown waits,

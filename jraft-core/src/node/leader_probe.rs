@@ -14,6 +14,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::sim::threshold;
 use jraft_spi::{Endpoint, LogId, PeerId};
 
 use super::api::handle::Node;
@@ -73,13 +74,19 @@ impl LeaderProbes {
     }
 }
 
+/// With fewer nodes, an even spread of their leaders is not worth a slower failover.
+const MIN_NODES_TO_SPREAD: usize = 17;
+
 impl NodeImpl {
     /// Returns the number of voters that should campaign before this node, so that the leaders of
     /// many groups are spread evenly. Otherwise the fastest process would win nearly all elections.
     ///
     /// The order is a rendezvous hash of the group and the voter. Election priorities override it.
     fn spread_rank(&self) -> u32 {
-        if !self.event_loop.has_many_nodes() || self.options.election_priority >= 0 {
+        let nodes = self.event_loop.node_count();
+        if nodes < threshold("nodes_to_spread", MIN_NODES_TO_SPREAD)
+            || self.options.election_priority >= 0
+        {
             return 0;
         }
         let conf = self.view.status().conf;

@@ -190,11 +190,7 @@ impl NodeImpl {
             return;
         }
         self.inbox.send(Event::Start);
-        let driver = NodeDriver::new(Arc::clone(self));
-        self.env.spawn_on_loop("node", async move {
-            *driver.node.lifecycle.loop_thread.lock() = Some(thread::current().id());
-            driver.run().await;
-        });
+        NodeDriver::start(self);
         self.watch_leader().until_or_shutdown(|status| status.role != Role::Uninitialized).await;
     }
 
@@ -268,14 +264,14 @@ impl NodeImpl {
         self.lifecycle.shutdown_deadline_nanos.store(deadline.as_nanos(), Ordering::Release);
         self.inbox.close();
         if !self.lifecycle.driver_started.swap(true, Ordering::SeqCst) {
-            // The driver never started. Run it for one iteration, to complete any proposals that
+            // The driver never started. Run it for one step, to complete any proposals that
             // are already queued.
-            NodeDriver::new(Arc::clone(self)).run().await;
+            NodeDriver::start(self);
         }
     }
 
-    /// Stops the timers and workers, and then closes the log. Called after the last iteration of
-    /// the node driver.
+    /// Stops the timers and workers, and then closes the log. Called after the last step of the
+    /// node driver.
     pub(super) async fn close(&self) {
         sim_point!("driver stopped");
         self.timers.destroy();

@@ -2,12 +2,11 @@
 //!
 //! [`Node`] is the public handle. The consensus logic is in `crate::raft` and performs no I/O. In
 //! this module, `driver` passes events to that logic and executes the resulting effects,
-//! `lifecycle` opens, starts and stops the node, and `view` publishes the node's status to other
-//! threads.
+//! `scheduler` runs the drivers of an event loop, `lifecycle` opens, starts and stops the node, and
+//! `view` publishes the node's status to other threads.
 
 pub(crate) mod api;
 mod applied;
-mod batching;
 mod callback_watchdog;
 mod driver;
 mod event_loop;
@@ -20,6 +19,7 @@ pub(crate) mod metrics;
 mod node_impl;
 mod proposal_queue;
 mod query;
+mod scheduler;
 mod slots;
 mod snapshot;
 mod startup;
@@ -35,7 +35,6 @@ pub(crate) use self::api::manager::NodeManager;
 pub use self::api::proposal::Proposal;
 pub use self::api::reads::ReadIndex;
 pub use self::api::user_log::UserLog;
-pub(crate) use self::batching::Batching;
 pub(crate) use self::event_loop::EventLoop;
 pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};

@@ -4,11 +4,11 @@
 //! may read it. Code that holds its lock must not block.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use jraft_spi::env::{Env, MonoTime};
-use jraft_spi::rpc::RaftClientService;
+use jraft_spi::rpc::{RaftClientService, UserProcessor};
 use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
@@ -76,6 +76,8 @@ pub(crate) struct NodeImpl {
     pub(crate) view: Arc<ViewCell>,
     /// Events for the node driver.
     pub(crate) inbox: Arc<Inbox>,
+    /// Serves the typed clients, for as long as it is registered on the node's port.
+    pub(crate) client_server: Mutex<Option<Weak<dyn UserProcessor>>>,
     pub(super) metrics: NodeCounters,
     /// The number of linearizable reads that have not completed yet.
     pub(super) pending_reads: Arc<AtomicUsize>,
@@ -152,6 +154,7 @@ impl NodeImpl {
             client,
             storage,
             fsm,
+            client_server: Mutex::new(None),
             pending_reads: Arc::default(),
             entry_read_permits: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
             recorder: Recorder::default(),
@@ -167,12 +170,6 @@ impl NodeImpl {
     /// Returns the snapshot worker of a node that has snapshot storage.
     pub(super) fn snapshot_worker(&self) -> &SnapshotThread {
         self.storage.snapshots.as_ref().expect("snapshot effects require snapshot storage")
-    }
-
-    /// Records that this node is about to take proposals. Returns whether it may poll for more
-    /// (see `Batching`), which it must not do while other groups need the event loop.
-    pub(crate) fn may_poll_for_proposals(&self) -> bool {
-        self.event_loop.record_proposer(self) || !self.event_loop.is_shared()
     }
 
     /// Checks the size of a task (a proposal), adds its checksum if enabled, and queues it.

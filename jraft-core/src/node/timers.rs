@@ -9,7 +9,6 @@
 //! If several nodes share the event loop, their deadlines are rounded to a common grid. The loop
 //! then wakes once for all of them, and their heartbeats to a peer share one socket write.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +34,8 @@ const JITTER_STEPS: u32 = 8;
 
 /// One repeated timer per [`TimerKind`].
 pub(crate) struct NodeTimers {
-    timers: BTreeMap<TimerKind, RepeatedTimer>,
+    /// Indexed by `TimerKind`.
+    timers: [RepeatedTimer; TimerKind::ALL.len()],
     /// The underlying scheduler, on which all the repeated timers run.
     timer: Timer,
 }
@@ -61,13 +61,13 @@ impl NodeTimers {
             let name = format!("{name} {id}");
             let fire = Arc::new(move || inbox.send(Event::Timer(kind)));
             let adjust = delay_adjuster(kind, id, options, Arc::clone(event_loop));
-            (kind, RepeatedTimer::new(name, timer.clone(), period, adjust, fire))
+            RepeatedTimer::new(name, timer.clone(), period, adjust, fire)
         };
-        Self { timers: TimerKind::ALL.into_iter().map(make_timer).collect(), timer: timer.clone() }
+        Self { timers: TimerKind::ALL.map(make_timer), timer: timer.clone() }
     }
 
     pub(crate) fn apply(&self, kind: TimerKind, action: TimerAction) {
-        let timer = &self.timers[&kind];
+        let timer = &self.timers[kind as usize];
         match action {
             TimerAction::Stop => timer.stop(),
             TimerAction::Restart => timer.restart(),
@@ -82,7 +82,7 @@ impl NodeTimers {
     }
 
     pub(crate) fn destroy(&self) {
-        self.timers.values().for_each(RepeatedTimer::destroy);
+        self.timers.iter().for_each(RepeatedTimer::destroy);
     }
 }
 
@@ -116,11 +116,15 @@ fn delay_adjuster(
             });
         }
         // With many groups, most commits are followed by a pause, and a broadcast for each would
-        // double the number of messages. Broadcast at most once per heartbeat interval instead.
+        // double the number of messages. The delay therefore grows with the number of groups, until
+        // the heartbeats replace the broadcasts.
         TimerKind::CommitBroadcast => {
             return Box::new(move |delay| {
-                if event_loop.has_many_nodes() {
-                    heartbeats.extend(Duration::ZERO, &event_loop)
+                let nodes = event_loop.node_count().max(1);
+                let step = delay.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX));
+                let grid = Grid { step: step.min(heartbeat_period(&timing, nodes)), ..heartbeats };
+                if event_loop.is_shared() {
+                    grid.extend(Duration::ZERO, &event_loop)
                 } else {
                     delay
                 }

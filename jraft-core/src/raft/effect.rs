@@ -16,7 +16,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::ids::{JobId, Version, WriteId};
-use super::log::EntrySlice;
+use super::log::{EntrySlice, EntrySlices};
 use super::log_event::LogEvent;
 use super::reason::Reason;
 use super::replication::batch::{AppendedBatch, BatchResponder};
@@ -106,7 +106,7 @@ pub(crate) enum Effect {
     ReplyHeartbeat { to: ReplyTo, response: AppendEntriesResponse },
     /// Applies the committed entries up to index `upto`: first the range `from_disk`, then the
     /// in-memory `slices`.
-    Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: Vec<EntrySlice>, upto: LogIndex },
+    Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: EntrySlices, upto: LogIndex },
     /// Invokes a state machine callback.
     Fsm(FsmNotice),
     /// Registers tasks (proposals) that were appended to the log. Each is completed when its entry

@@ -4,11 +4,11 @@
 //! before each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped
 //! as soon as the node steps down.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, Term};
+use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap, Term};
 
 use super::effect::{ChangeResponder, ReadResponder, Responder, Step};
 use super::health::log_hash_check::LogHashCheck;
@@ -29,7 +29,7 @@ use super::replication::batch::BatchOrder;
 pub(crate) struct Leadership {
     /// Builds and sends the requests of all replicators.
     pub(crate) outbound: Sender,
-    pub(crate) replicators: BTreeMap<PeerId, Replicator>,
+    pub(crate) replicators: PeerMap<Replicator>,
     /// What each peer last reported: the protocol and application versions that it supports, its
     /// wall clock, and whether its state machine has halted.
     pub(crate) reports: PeerReports,
@@ -102,7 +102,7 @@ impl Leadership {
         now: MonoTime,
     ) -> Self {
         let mut leadership = Self {
-            replicators: BTreeMap::new(),
+            replicators: PeerMap::new(),
             reports: PeerReports::default(),
             log_hash_check: LogHashCheck::default(),
             last_replicator_version: 0,

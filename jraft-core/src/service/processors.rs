@@ -1,7 +1,6 @@
 //! Handling of application-defined RPCs: the registry of a listener's request processors, and a
 //! processor that wraps a closure.
 
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +9,14 @@ use jraft_spi::Status;
 use jraft_spi::env::Env;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserProcessors, UserRequest};
+use rustc_hash::FxHashMap;
 
 use crate::sync::RwLock;
 
 /// The processors of one listener, by request name.
 #[derive(Default)]
 pub(super) struct Registry {
-    processors: RwLock<BTreeMap<String, Arc<dyn UserProcessor>>>,
+    processors: RwLock<FxHashMap<String, Arc<dyn UserProcessor>>>,
     /// The processors that all listeners of the runtime serve.
     shared: Option<Arc<Self>>,
 }
@@ -73,6 +73,7 @@ impl UserProcessors for Registry {
     fn names(&self) -> Vec<String> {
         let mut names = self.shared.as_ref().map(|shared| shared.names()).unwrap_or_default();
         names.extend(self.processors.read().keys().cloned());
+        names.sort_unstable();
         names
     }
 }

@@ -24,10 +24,10 @@ pub(crate) use parking_lot::MutexGuard;
 pub(crate) use parking_lot::{Condvar, Mutex, RwLock};
 #[cfg(not(feature = "shuttle"))]
 pub(crate) use std::sync::atomic;
-#[cfg(not(any(feature = "sim", feature = "shuttle")))]
+#[cfg(not(feature = "shuttle"))]
 pub(crate) use std::thread;
 #[cfg(all(feature = "sim", not(feature = "shuttle")))]
-pub(crate) use strict::{Condvar, Mutex, RwLock, thread};
+pub(crate) use strict::{Condvar, Mutex, RwLock};
 #[cfg(not(feature = "shuttle"))]
 pub(crate) use tokio::sync::Notify;
 

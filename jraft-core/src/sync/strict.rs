@@ -101,17 +101,6 @@ fn assert_unlocked<T>(is_locked: bool) {
     );
 }
 
-/// The thread API, with a `yield_now` that does nothing in a simulation.
-pub(crate) mod thread {
-    pub(crate) use std::thread::{ThreadId, current};
-
-    pub(crate) fn yield_now() {
-        if !jraft_spi::sim::is_strict() {
-            std::thread::yield_now();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};

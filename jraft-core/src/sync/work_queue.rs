@@ -57,6 +57,10 @@ impl<T> WorkQueue<T> {
             Some(last) => merge(last, work),
             None => Some(work),
         };
+        if state.work.capacity() == 0 {
+            // `Vec` would start with four items, and most queues never hold more than two.
+            state.work.reserve_exact(2);
+        }
         state.work.extend(work);
         let waker = state.consumer_waker.take();
         drop(state);
@@ -82,6 +86,21 @@ impl<T> WorkQueue<T> {
             Poll::Pending
         })
         .await
+    }
+
+    /// Swaps all work into `out`, which must be empty, without waiting.
+    pub(crate) fn try_take(&self, out: &mut Vec<T>) {
+        std::mem::swap(&mut self.state.lock().work, out);
+    }
+
+    /// Takes all work, and registers `waker` for the next. Also returns whether the queue is open.
+    ///
+    /// The queue keeps no buffer. One of a thousand queues would find it outside the CPU cache,
+    /// whereas the allocator returns recently used memory.
+    pub(crate) fn take_and_register(&self, waker: &Waker) -> (Vec<T>, bool) {
+        let mut state = self.state.lock();
+        state.consumer_waker = Some(waker.clone());
+        (std::mem::take(&mut state.work), !state.closed)
     }
 
     /// Closes the queue after its consumer has stopped, and returns the remaining work.

@@ -8,7 +8,7 @@ mod driver;
 mod lag;
 mod repeated;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod wheel;
 
 pub use driver::{Job, Timeout, Timer};

@@ -67,14 +67,15 @@ impl<W: Work> WorkerThread<W> {
     ) -> impl Future<Output = ()> + Send + use<T, W> {
         let queue = Arc::clone(&self.queue);
         let alive_guard = self.alive.subscribe();
-        RunLoop {
+        let mut run_loop = RunLoop {
             queue,
             batch: Vec::new(),
             worker,
             has_closed_normally: false,
             _alive_guard: alive_guard,
-        }
-        .run()
+        };
+        // A method that took `self` would store it twice in its future.
+        async move { run_loop.run().await }
     }
 
     pub(crate) fn push(&self, work: W) {
@@ -116,7 +117,7 @@ struct RunLoop<T: Worker> {
 }
 
 impl<T: Worker> RunLoop<T> {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         // `take` waits for work and moves it into `batch`. It returns `false` once the queue is
         // closed and empty.
         while self.queue.take(&mut self.batch).await {

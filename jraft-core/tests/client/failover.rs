@@ -11,6 +11,7 @@ use jraft_core::{Error, RaftError, Rejection, Status};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Fault, Group, Query, add, total};
+use crate::support::cluster::Members;
 use crate::support::{in_virtual_time, runtime, runtime_builder, sleep_ms, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -342,5 +343,34 @@ fn dropping_all_handles_ends_client_task() {
         drop(clone);
         sleep_ms(1).await;
         assert_eq!(Arc::strong_count(&group.transport), 1);
+    });
+}
+
+#[test]
+fn client_calls_member_in_own_runtime_without_rpc_until_it_stops() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        let (leader, follower) = (group.leader_address(), group.follower());
+        group.stop(&follower).await;
+        let runtime = group.runtime_of(&follower);
+        group.hosts[follower.index()].runtime = Some(runtime.clone());
+        group.start(&follower).await;
+        group.wait_until_ready().await;
+        let client = Client::new(&runtime, &leader).unwrap();
+        let client = client.group::<Counter>("g").unwrap();
+        // The client learns the members from the leader, and then moves to the local one.
+        add(&client, 1).await.unwrap();
+        sleep_ms(500).await;
+        let applied_for_callers =
+            |group: &Group| group.node(&follower).metrics().proposals.committed;
+        for total in 2..=10 {
+            assert_eq!(add(&client, 1).await.unwrap(), total);
+        }
+        assert_eq!(applied_for_callers(&group), 9);
+        let metrics = runtime.prometheus_text();
+        let clients = metrics.lines().filter(|line| line.contains("kind=\"client\""));
+        assert!(clients.clone().count() > 0 && clients.clone().all(|line| line.ends_with(" 0")));
+        group.stop(&follower).await;
+        assert_eq!(add(&client, 1).await.unwrap(), 11);
     });
 }

@@ -21,8 +21,9 @@ macro_rules! classes {
 
             /// Returns the class with this fully qualified name, or `None` if the name is unknown.
             pub fn find(name: &[u8]) -> Option<Self> {
-                let name = std::str::from_utf8(name.strip_prefix(PACKAGE.as_bytes())?).ok()?;
-                match name { $($short => Some(Self::$name),)+ _ => None }
+                let name = name.strip_prefix(PACKAGE.as_bytes())?;
+                $(if name == $short.as_bytes() { return Some(Self::$name); })+
+                None
             }
         }
     };

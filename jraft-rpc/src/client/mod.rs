@@ -104,9 +104,21 @@ impl RaftClientService for BoltClient {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
         let (sender, receiver) = oneshot::channel();
-        let encoded = encode_user_request(request);
-        self.peer(to).send(TrafficClass::Requests, encoded, Waiter::User(sender), timeout);
+        let on_response = Box::new(move |result| drop(sender.send(result)));
+        self.invoke_then(to, request, timeout, &self.shared.env, on_response);
         await_response(to.clone(), receiver)
+    }
+
+    fn invoke_then(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        timeout: Duration,
+        _: &Env,
+        on_response: ResponseCallback<UserMessage>,
+    ) {
+        let encoded = encode_user_request(request);
+        self.peer(to).send(TrafficClass::Requests, encoded, Waiter::User(on_response), timeout);
     }
 
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::{ResponseCallback, RpcError, UserMessage};
 use jraft_spi::{Endpoint, RaftError};
-use tokio::sync::oneshot::Sender;
+use rustc_hash::FxHashMap;
 
 use crate::bolt::ResponseFrame;
 use crate::convert::{Expected, ResponseError, decode_response, decode_user_response};
@@ -17,7 +17,7 @@ pub(super) enum Waiter {
     /// A Raft call, with the type of response that it expects.
     Raft(Expected, ResponseCallback),
     /// An application call.
-    User(Sender<Result<UserMessage, RpcError>>),
+    User(ResponseCallback<UserMessage>),
 }
 
 impl Waiter {
@@ -25,11 +25,11 @@ impl Waiter {
         matches!(self, Self::Raft(..))
     }
 
-    /// Fails the call. Does nothing if the caller has stopped waiting.
+    /// Fails the call.
     pub(super) fn fail(self, error: RpcError) {
         match self {
             Self::Raft(_, on_response) => on_response(Err(error)),
-            Self::User(sender) => drop(sender.send(Err(error))),
+            Self::User(on_response) => on_response(Err(error)),
         }
     }
 
@@ -46,9 +46,7 @@ impl Waiter {
             Self::Raft(expected, on_response) => {
                 deliver(on_response, decode_response(expected, frame).map_err(to_rpc_error))
             }
-            Self::User(sender) => {
-                // The caller may have stopped waiting.
-                let on_response = |result| drop(sender.send(result));
+            Self::User(on_response) => {
                 deliver(on_response, decode_user_response(frame).map_err(to_rpc_error))
             }
         }
@@ -78,7 +76,7 @@ impl Call {
 /// The calls in flight on one connection.
 #[derive(Default)]
 pub(super) struct PendingCalls {
-    calls: BTreeMap<i32, Call>,
+    calls: FxHashMap<i32, Call>,
     deadlines: BTreeSet<(MonoTime, i32)>,
     /// The number of Raft calls. A live peer responds to these promptly, whereas an application
     /// call may take arbitrarily long. Only Raft calls are therefore used to detect an unresponsive
@@ -155,7 +153,8 @@ impl PendingCalls {
 
     /// Removes all calls. They are returned in call order, unless the IDs have wrapped around.
     pub(super) fn drain(&mut self) -> Vec<Waiter> {
-        std::mem::take(self).calls.into_values().map(|call| call.waiter).collect()
+        let calls: BTreeMap<_, _> = std::mem::take(self).calls.into_iter().collect();
+        calls.into_values().map(|call| call.waiter).collect()
     }
 }
 
@@ -168,7 +167,7 @@ mod tests {
         let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let insert = |pending: &mut PendingCalls, id, secs| {
-            let waiter = Waiter::User(tokio::sync::oneshot::channel().0);
+            let waiter = Waiter::User(Box::new(drop));
             pending.insert(id, at(0), Duration::from_secs(secs), waiter)
         };
         // The arguments are the call's ID and its timeout in seconds. The result is `true` if the

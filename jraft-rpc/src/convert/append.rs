@@ -13,7 +13,7 @@ use jraft_spi::message::{
     SupportedVersions,
 };
 use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
-
+use smallvec::SmallVec;
 use smol_str::ToSmolStr;
 
 use super::DecodeError;
@@ -82,7 +82,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
             if !batch.data.is_empty() {
                 put_varint_field(&mut fields, 0x4a, batch.data.len() as u64);
             }
-            (batch.metas.clone(), batch.data.clone())
+            (batch.metas, batch.data)
         }
     };
     let class = Class::AppendEntriesRequest.name().into();
@@ -260,7 +260,7 @@ struct RawRequest<'a> {
     /// The entries, still without their indexes and payloads.
     entries: Vec<LogEntry>,
     /// The `data_len` of each entry.
-    data_lens: Vec<usize>,
+    data_lens: SmallVec<[usize; 4]>,
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,
     lease: Option<LeaseRequest>,
@@ -322,18 +322,18 @@ impl<'a> RawRequest<'a> {
         if self.entries.len() == MAX_ENTRIES {
             return Err(DecodeError::invalid(format!("more than {MAX_ENTRIES} entries")));
         }
-        if self.entries.is_empty() {
-            // Estimate the number of entries, assuming that each meta is about as long as the
-            // first. The estimate is bounded by the received bytes, so a peer cannot force a large
-            // allocation.
-            let estimated_count = (remaining / (meta.remaining() + 2) + 1).min(1024);
-            self.entries.reserve(estimated_count);
-            self.data_lens.reserve(estimated_count);
-        }
+        let meta_len = meta.remaining() + 2;
         let (entry, len) = match read_data_meta(meta.rest()) {
             Some(decoded) => decoded,
             None => read_meta(meta)?,
         };
+        if self.entries.is_empty() {
+            // Estimate the number of entries, assuming that each is about as long as the first. The
+            // estimate is bounded by the received bytes, so a peer cannot force a large allocation.
+            let estimated_count = (remaining.saturating_sub(len) / (meta_len + len) + 1).min(1024);
+            self.entries.reserve_exact(estimated_count);
+            self.data_lens.reserve(estimated_count);
+        }
         self.entries.push(entry);
         self.data_lens.push(len);
         Ok(())
@@ -345,11 +345,11 @@ impl<'a> RawRequest<'a> {
         let mut reader = Reader::new(header);
         while let Some(key) = reader.key()? {
             match key.field {
-                1..=3 => ids[key.field as usize - 1] = Some(reader.string(key)?),
+                1..=3 => ids[key.field as usize - 1] = Some(&header[reader.range(key)?]),
                 _ => reader.skip(key)?,
             }
         }
-        if ids == self.ids {
+        if ids == self.ids.map(|id| id.map(str::as_bytes)) {
             return Ok(());
         }
         Err(DecodeError::invalid(

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
-use jraft_spi::{ClusterId, ReadOnlyOption, pb};
+use jraft_spi::{ClusterId, ReadOnlyOption, Term, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
@@ -25,6 +25,8 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
             peer_id: message.peer.as_ref().map(ToString::to_string),
             read_only_options: Some(option.into()),
             cluster_id: message.cluster_id.to_wire().collect(),
+            incarnation: Some(message.incarnation).filter(|incarnation| *incarnation != 0),
+            term: Some(message.term.0).filter(|term| *term != 0),
         },
     )
 }
@@ -42,6 +44,8 @@ pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
         server: parse_peer("server_id", message.server_id.as_deref())?,
         option,
         cluster_id: ClusterId::from_wire(&message.cluster_id),
+        term: Term(message.term()),
+        incarnation: message.incarnation(),
     })
 }
 

@@ -44,6 +44,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the next key, or returns `None` at the end of the message.
+    #[inline]
     pub(crate) fn key(&mut self) -> Result<Option<Key>, DecodeError> {
         if self.offset == self.end {
             return Ok(None);
@@ -74,6 +75,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a length-delimited field, and returns the range of its bytes.
+    #[inline]
     pub(crate) fn range(&mut self, key: Key) -> Result<Range<usize>, DecodeError> {
         if key.wire_type != LENGTH_DELIMITED {
             return Err(wrong_wire_type(key));

@@ -15,6 +15,8 @@ use crate::observed_addrs::ObservedAddrs;
 /// The request handlers, limits and metrics of a port.
 pub(crate) struct Context {
     pub(crate) env: Env,
+    /// The event loops that serve the connections, in turn.
+    pub(crate) loops: Vec<Env>,
     pub(crate) options: RuntimeOptions,
     pub(crate) raft: Arc<dyn RaftServerService>,
     /// The handlers of application-defined requests.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::Endpoint;
-use jraft_spi::env::BoxFuture;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::rpc::{RpcError, RpcListener};
 use jraft_spi::stats::PortStats;
 use parking_lot::Mutex;
@@ -84,9 +84,10 @@ impl Listener {
             stop_signal: Notify::new(),
             task_ended: Notify::new(),
         });
-        let shared_for_task = Arc::clone(&shared);
-        let env = &shared.context.env;
-        env.spawn_on_loop("rpc-accept", async move { shared_for_task.accept_loop(socket).await });
+        let shared_for_guard = Arc::clone(&shared);
+        // The guard reports the end of the loop even if its task is dropped before it finishes.
+        let guard = OnDrop(move || shared_for_guard.on_accept_ended());
+        Arc::clone(&shared).accept_on_loop(0, (socket, Box::new(guard)));
         Self { endpoint, shared }
     }
 }
@@ -134,17 +135,31 @@ impl fmt::Debug for Listener {
 }
 
 impl Shared {
-    async fn accept_loop(self: Arc<Self>, mut socket: Box<dyn Accept>) {
-        // The guard reports the end of the loop even if the task is dropped before it finishes.
-        let _guard = OnDrop(|| self.on_accept_ended());
+    /// Accepts connections on the event loops in turn, starting with loop `number`. A socket
+    /// belongs to the loop that accepted it, so it is served there.
+    fn accept_on_loop(self: Arc<Self>, number: usize, mut port: (Box<dyn Accept>, Box<dyn Send>)) {
+        let env = self.context.loops[number].clone();
+        env.spawn_on_loop("rpc-accept", async move {
+            let next = (number + 1) % self.context.loops.len();
+            while let Some((accepted, pending_slot)) = self.next_connection(&mut *port.0).await {
+                self.spawn_connection(&self.context.loops[number], accepted, pending_slot);
+                if next != number {
+                    return self.accept_on_loop(next, port);
+                }
+            }
+        });
+    }
+
+    /// Returns `None` once the port is closing.
+    async fn next_connection(&self, socket: &mut dyn Accept) -> Option<(Accepted, PendingSlot)> {
         loop {
             let accepted = tokio::select! {
                 biased;
-                () = self.stop_signal.notified() => break,
-                accepted = self.accept_one(&mut *socket) => accepted,
+                () = self.stop_signal.notified() => return None,
+                accepted = self.accept_one(socket) => accepted,
             };
             match accepted {
-                Ok((accepted, pending_slot)) => self.spawn_connection(accepted, pending_slot),
+                Ok(accepted) => return Some(accepted),
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.warn("cannot accept a connection", &error.to_string());
@@ -160,7 +175,7 @@ impl Shared {
                     }
                     tokio::select! {
                         biased;
-                        () = self.stop_signal.notified() => break,
+                        () = self.stop_signal.notified() => return None,
                         () = self.context.env.sleep(RETRY_INTERVAL) => {}
                     }
                 }
@@ -174,6 +189,7 @@ impl Shared {
 
     fn spawn_connection(
         self: &Arc<Self>,
+        env: &Env,
         Accepted { stream, from }: Accepted,
         pending_slot: PendingSlot,
     ) {
@@ -189,7 +205,7 @@ impl Shared {
             (id, connection)
         };
         let shared = Arc::clone(self);
-        self.context.env.spawn_on_loop("rpc-connection", async move {
+        env.spawn_on_loop("rpc-connection", async move {
             let _guard = OnDrop(|| shared.on_connection_ended(id));
             tokio::select! {
                 biased;

@@ -19,6 +19,8 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
         peer: None,
         option: Default::default(),
         cluster_id: Default::default(),
+        term: Default::default(),
+        incarnation: 0,
     };
     let get_leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
     let member_requests = vec![

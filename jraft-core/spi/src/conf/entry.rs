@@ -1,9 +1,7 @@
 //! A configuration with its position in the log. Corresponds to SOFAJRaft's `ConfigurationEntry`.
 
-use std::collections::BTreeMap;
-
 use super::{ClusterId, Configuration};
-use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
+use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId, PeerMap};
 
 /// A configuration and the ID of the log entry that holds it.
 ///
@@ -18,7 +16,8 @@ pub struct ConfigurationEntry {
     /// The old members of a joint configuration; otherwise empty.
     pub old_conf: Configuration,
     /// The [incarnation](Self::incarnation) of each voter for which it is known.
-    pub incarnations: BTreeMap<PeerId, u64>,
+    #[doc(hidden)]
+    pub incarnations: PeerMap<u64>,
     /// The ID that distinguishes this group from others with the same name.
     pub cluster_id: ClusterId,
 }
@@ -73,14 +72,14 @@ impl ConfigurationEntry {
     /// Records the incarnation of `peer`. Does nothing if one is already recorded, `incarnation` is
     /// 0, or `peer` is not a voter.
     pub fn record_incarnation(&mut self, peer: &PeerId, incarnation: u64) {
-        if incarnation != 0 && self.contains(peer) {
-            self.incarnations.entry(peer.clone()).or_insert(incarnation);
+        if incarnation != 0 && self.contains(peer) && !self.incarnations.contains_key(peer) {
+            self.incarnations.insert(peer.clone(), incarnation);
         }
     }
 
     /// Copies from `previous` the incarnations of the voters that remain.
     pub fn inherit_incarnations(&mut self, previous: &Self) {
-        for (peer, incarnation) in &previous.incarnations {
+        for (peer, incarnation) in previous.incarnations.iter() {
             self.record_incarnation(peer, *incarnation);
         }
     }

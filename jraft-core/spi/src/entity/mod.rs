@@ -13,6 +13,7 @@ mod group_id;
 mod log_id;
 mod parse;
 mod peer_id;
+mod peer_map;
 
 pub use ballot::Ballot;
 pub use crc64::crc64;
@@ -22,6 +23,7 @@ pub use group_id::{GroupId, NodeId};
 pub use log_id::{LogId, LogIndex, Term};
 pub use parse::ParseError;
 pub use peer_id::PeerId;
+pub use peer_map::PeerMap;
 
 pub(crate) use address_hints::address_hint;
 pub(crate) use parse::text_conversions;

@@ -113,6 +113,9 @@ impl FromStr for PeerId {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
+        if let Some(endpoint) = parse_plain_endpoint(text) {
+            return Ok(endpoint.into());
+        }
         let parts = Parts::split("peer id", text)?;
         let (port, idx, priority) = match *parts.rest {
             [port] => (port, "0", "-1"),
@@ -130,6 +133,15 @@ impl FromStr for PeerId {
     }
 }
 
+/// Parses the usual form `host:port`, which every request contains twice, several times faster than
+/// the general parser. Returns `None` for any other input.
+fn parse_plain_endpoint(text: &str) -> Option<Endpoint> {
+    let (host, port) = text.split_at(text.bytes().position(|byte| byte == b':')?);
+    let port = port[1..].parse().ok()?;
+    let is_plain = !host.starts_with('[') && text.len() <= Endpoint::MAX_TEXT_LEN;
+    is_plain.then(|| Endpoint::new(host, port))
+}
+
 text_conversions!(PeerId, serde);
 
 impl fmt::Display for PeerId {
@@ -145,8 +157,11 @@ impl fmt::Display for PeerId {
 }
 
 impl PartialEq for PeerId {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.endpoint == other.endpoint && self.idx == other.idx
+        // The numbers are compared first, because that is cheaper.
+        (self.endpoint.port(), self.idx) == (other.endpoint.port(), other.idx)
+            && self.endpoint == other.endpoint
     }
 }
 

@@ -318,6 +318,10 @@ pub struct ReadIndexRequest {
     pub option: ReadOnlyOption,
     /// The cluster ID of the leader that the sender follows (extension).
     pub cluster_id: ClusterId,
+    /// The sender's term, or 0 if unknown (extension).
+    pub term: Term,
+    /// The ID of the sender's data directory, or 0 if unknown (extension).
+    pub incarnation: u64,
 }
 
 /// The response to a [`ReadIndexRequest`].
@@ -399,7 +403,8 @@ pub struct EntryBatch(
 #[derive(Clone, Debug)]
 struct NonEmptyBatch {
     entries: Arc<Vec<LogEntry>>,
-    encoded: Arc<OnceLock<EncodedBatch>>,
+    /// `Some` in a batch from `for_request`.
+    encoded: Option<Arc<OnceLock<EncodedBatch>>>,
 }
 
 /// A weak reference to a batch's cached encoding. See [`EntryBatch::for_request`].
@@ -419,7 +424,7 @@ impl EntryBatch {
     /// Creates a batch of `entries`.
     pub fn new(entries: Vec<LogEntry>) -> Self {
         let entries = Some(entries).filter(|entries| !entries.is_empty()).map(Arc::new);
-        Self(entries.map(|entries| NonEmptyBatch { entries, encoded: Arc::default() }))
+        Self(entries.map(|entries| NonEmptyBatch { entries, encoded: None }))
     }
 
     /// Returns a clone of the batch for use in a request.
@@ -434,7 +439,7 @@ impl EntryBatch {
             encoding
         });
         let entries = self.0.as_ref().map(|batch| Arc::clone(&batch.entries));
-        Self(entries.map(|entries| NonEmptyBatch { entries, encoded }))
+        Self(entries.map(|entries| NonEmptyBatch { entries, encoded: Some(encoded) }))
     }
 
     /// Returns the entries.
@@ -452,10 +457,13 @@ impl EntryBatch {
         self.entries().len()
     }
 
-    /// Returns the cached encoding, calling `encode` if there is none yet.
-    pub fn encoded(&self, encode: impl FnOnce(&[LogEntry]) -> EncodedBatch) -> &EncodedBatch {
-        static EMPTY: EncodedBatch = EncodedBatch { metas: Bytes::new(), data: Bytes::new() };
-        self.0.as_ref().map_or(&EMPTY, |batch| batch.encoded.get_or_init(|| encode(&batch.entries)))
+    /// Returns the cached encoding, calling `encode` if there is none yet. Only a batch from
+    /// [`for_request`](Self::for_request) has a cache.
+    pub fn encoded(&self, encode: impl FnOnce(&[LogEntry]) -> EncodedBatch) -> EncodedBatch {
+        match self.0.as_ref().and_then(|batch| batch.encoded.as_ref()) {
+            Some(cache) => cache.get_or_init(|| encode(self.entries())).clone(),
+            None => encode(self.entries()),
+        }
     }
 }
 

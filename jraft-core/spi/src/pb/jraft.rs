@@ -478,6 +478,10 @@ pub struct ReadIndexRequest {
     pub read_only_options: ::core::option::Option<i32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "100")]
+    pub incarnation: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "150")]
+    pub term: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexResponse {

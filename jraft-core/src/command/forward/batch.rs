@@ -14,6 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
+use smol_str::ToSmolStr;
 
 use crate::command::wire::{
     MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status,
@@ -31,6 +32,7 @@ const COMMITTED: u8 = 0;
 const REJECTED: u8 = 1;
 const UNKNOWN: u8 = 2;
 const INVALID: u8 = 3;
+const COMMITTED_LEN: usize = 1 + 8 + 8;
 
 /// Returns the name of the RPC that carries batches to `leader`.
 pub(crate) fn request_name(group: &GroupId, leader: &PeerId) -> String {
@@ -56,7 +58,7 @@ pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]
     for number in [term.0, cluster_id.current, *origin, *epoch, *sequence] {
         bytes.put_u64(number);
     }
-    put_bytes(&mut bytes, sender.to_string().as_bytes());
+    put_bytes(&mut bytes, sender.to_smolstr().as_bytes());
     for command in commands {
         bytes.put_u64(command.number);
         put_bytes(&mut bytes, command.envelope);
@@ -106,7 +108,7 @@ impl BatchResponse {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(COMMITTED_LEN);
         match self {
             Self::Outcome(BatchOutcome::Committed(last)) => {
                 bytes.put_u8(COMMITTED);

@@ -77,19 +77,18 @@ pub(crate) fn prepare_payloads(
     header: &BatchHeader,
     commands: &[BatchCommand<'_>],
 ) -> Result<Vec<(Bytes, Option<u64>)>, BatchResponse> {
-    let payloads = if commands.is_empty() {
-        vec![envelope::fence(ForwardId { origin: header.origin, number: header.epoch }).into()]
-    } else {
-        let time = versions::timestamp(leader).map_err(BatchResponse::rejected)?;
-        validate_all(leader, commands, time)?;
-        to_payloads(commands, header.origin, time)
-    };
     let has_checksums = leader.node.options().raft.enable_log_entry_checksum;
     let with_checksum = |payload: Bytes| {
         let checksum = has_checksums.then(|| LogEntry::data_checksum(&payload));
         (payload, checksum)
     };
-    Ok(payloads.into_iter().map(with_checksum).collect())
+    if commands.is_empty() {
+        let fence = envelope::fence(ForwardId { origin: header.origin, number: header.epoch });
+        return Ok(vec![with_checksum(fence.into())]);
+    }
+    let time = versions::timestamp(leader).map_err(BatchResponse::rejected)?;
+    validate_all(leader, commands, time)?;
+    Ok(to_payloads(commands, header.origin, time).map(with_checksum).collect())
 }
 
 /// Rejects the whole batch if any command cannot be appended. The log therefore always holds a
@@ -144,7 +143,11 @@ fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Res
 }
 
 /// Adds the timestamp and the forward ID to each command. The payloads share one allocation.
-fn to_payloads(commands: &[BatchCommand<'_>], origin: u64, time: GroupTime) -> Vec<Bytes> {
+fn to_payloads(
+    commands: &[BatchCommand<'_>],
+    origin: u64,
+    time: GroupTime,
+) -> impl Iterator<Item = Bytes> {
     let payload_len =
         |command: &BatchCommand<'_>| command.envelope.len() + envelope::LEADER_FIELDS_LEN;
     let mut buffer = Vec::with_capacity(commands.iter().map(payload_len).sum());
@@ -153,5 +156,5 @@ fn to_payloads(commands: &[BatchCommand<'_>], origin: u64, time: GroupTime) -> V
         envelope::put_with_leader_fields(&mut buffer, command.envelope, time, forward_id);
     }
     let mut buffer = Bytes::from(buffer);
-    commands.iter().map(|command| buffer.split_to(payload_len(command))).collect()
+    commands.iter().map(move |command| buffer.split_to(payload_len(command)))
 }

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,23 +18,23 @@ use tokio::sync::oneshot;
 
 use super::batch::BatchResponse;
 use super::queue::Command;
-use super::request::{REQUEST_TIMEOUT, Route};
-use super::stream::{Sent, Stream};
+use super::request::{REQUEST_TIMEOUT, Sent};
+use super::stream::Stream;
 use super::tracker::Progress;
 use crate::command::backoff::Backoff;
 use crate::command::envelope;
 use crate::command::member::Member;
 use crate::command::wake_timer::WakeTimer;
 use crate::error::{Error, Rejection};
-use crate::node::Batching;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
 use crate::worker::fsm::{replaced_by_snapshot_status, shutdown_status};
 
 /// Spawns the sender task of a started member. It runs until the node has shut down.
 pub(crate) fn spawn_sender(member: Member) {
-    let env = member.node.inner().env.clone();
-    env.spawn_on_loop("command sender", Sender::new(member).run());
+    let event_loop = Arc::clone(&member.node.inner().event_loop);
+    let mut sender = Sender::new(member);
+    event_loop.spawn(async move { sender.run().await });
 }
 
 struct Sender {
@@ -47,9 +48,6 @@ struct Sender {
     first_retry_until: Option<MonoTime>,
     /// Empty between steps, and kept only to reuse the allocation.
     taken: Vec<Command>,
-    batching: Batching,
-    /// Whether several commands were pending when the last ones were taken from the queue.
-    has_concurrent_callers: bool,
     stream: Option<Stream>,
     /// The highest epoch that a stream or a fence has used.
     last_epoch: u64,
@@ -75,8 +73,6 @@ impl Sender {
             unsent: VecDeque::new(),
             first_retry_until: None,
             taken: Vec::new(),
-            batching: Batching::default(),
-            has_concurrent_callers: false,
             stream: None,
             last_epoch: 0,
             backoff: Backoff::default(),
@@ -90,7 +86,7 @@ impl Sender {
         }
     }
 
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let mut leadership = self.member.node.watch_leader();
         loop {
             let change = tokio::select! {
@@ -110,7 +106,6 @@ impl Sender {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Infallible> {
         self.poll_events(context);
         self.step();
-        // This also sends the requests that the step has prepared.
         if self.poll_events(context) || self.poll_shared_state(context) {
             context.waker().wake_by_ref();
         }
@@ -120,8 +115,9 @@ impl Sender {
     /// Handles responses, the timer and a shutdown request. Returns whether there were any.
     fn poll_events(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_events = false;
+        let needs_room = !self.unsent.is_empty();
         while let Some(stream) = &mut self.stream
-            && let Poll::Ready((sent, response)) = stream.poll_response(context)
+            && let Poll::Ready((sent, response)) = stream.poll_response(context, needs_room)
         {
             self.on_response(sent, response);
             has_events = true;
@@ -189,20 +185,9 @@ impl Sender {
 
     /// Moves the queued commands to `unsent`.
     fn take_commands(&mut self) {
-        let forwarding = &self.member.forwarding;
-        let may_poll =
-            forwarding.queue.ready_len() > 0 && self.member.node.inner().may_poll_for_proposals();
-        let can_send = self.stream.as_ref().is_some_and(Stream::can_send);
-        if may_poll && self.has_concurrent_callers && can_send {
-            let clock = &*self.member.node.inner().env.clock;
-            self.batching.wait(clock, || forwarding.queue.ready_len());
-        }
-        forwarding.queue.take(&mut self.taken);
-        if !self.taken.is_empty() {
-            self.has_concurrent_callers = self.taken.len() > 1 || !forwarding.tracker.is_empty();
-            self.first_retry_until = earliest_retry_until(self.first_retry_until, &self.taken);
-            self.unsent.extend(self.taken.drain(..));
-        }
+        self.member.forwarding.queue.take(&mut self.taken);
+        self.first_retry_until = earliest_retry_until(self.first_retry_until, &self.taken);
+        self.unsent.extend(self.taken.drain(..));
     }
 
     fn on_response(&mut self, sent: Sent, response: BatchResponse) {
@@ -212,19 +197,16 @@ impl Sender {
         let (status, is_rejected) = match (response, &sent) {
             (BatchResponse::Outcome(BatchOutcome::Committed(last)), _) => {
                 match sent {
-                    Sent::Batch(numbers) => {
+                    Sent::Batch { numbers, .. } => {
                         stream.confirmed = stream.confirmed.max((*numbers.end(), last.index));
                     }
                     // Leave time for this member to apply the fence.
                     Sent::Fence => self.retry_at = now + REQUEST_TIMEOUT,
                 }
-                if stream.route != Route::Local {
-                    self.member.node.inner().confirm_batch(last);
-                }
                 (self.backoff, self.last_error) = (Backoff::default(), None);
                 return;
             }
-            (BatchResponse::Invalid(invalid), Sent::Batch(numbers)) => {
+            (BatchResponse::Invalid(invalid), Sent::Batch { numbers, .. }) => {
                 let commands = self.member.forwarding.tracker.take(numbers.clone());
                 return self.on_invalid_commands(commands, invalid);
             }
@@ -237,7 +219,7 @@ impl Sender {
         if std::mem::take(&mut stream.is_open) || matches!(sent, Sent::Fence) {
             (self.retry_at, self.last_error) = (now + self.backoff.next_delay(), Some(status));
         }
-        if let (Sent::Batch(numbers), true) = (sent, is_rejected) {
+        if let (Sent::Batch { numbers, .. }, true) = (sent, is_rejected) {
             self.requeue(self.member.forwarding.tracker.take(numbers));
         }
     }
@@ -367,12 +349,11 @@ impl Sender {
             }
         } else if !self.unsent.is_empty() {
             let sender = self.member.node.id().clone();
-            let route = if *leader == sender { Route::Local } else { Route::Remote };
             self.last_epoch += 1;
             let (cluster_id, origin, epoch) =
                 (self.status.cluster_id, tracker.origin(), self.last_epoch);
             let header = BatchHeader { term, cluster_id, sender, origin, epoch, sequence: 0 };
-            self.stream = Some(Stream::open(leader.clone(), route, header));
+            self.stream = Some(Stream::open(&self.member, leader.clone(), header));
         }
     }
 

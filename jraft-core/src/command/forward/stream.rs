@@ -1,36 +1,31 @@
 //! A stream: the consecutive batches that a member sends to one leader in one epoch.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
-use jraft_spi::env::{BoxFuture, MonoTime};
+use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, PeerId, Term};
+use smallvec::SmallVec;
 
 use super::batch::{BatchCommand, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
 use super::queue::Command;
-use super::request::{self, Route};
+use super::request::{Responses, Route, Sent};
 use crate::command::member::Member;
 use crate::raft::replication::batch::BatchHeader;
 
 /// The maximum number of batches in flight to another member. Commands that are queued meanwhile
 /// form the next batch, so a small window gives large batches.
 const MAX_BATCHES_IN_FLIGHT: usize = 4;
-
-/// What a request carried.
-pub(super) enum Sent {
-    /// The commands with these numbers.
-    Batch(RangeInclusive<u64>),
-    Fence,
-}
+/// The bytes in flight after which a member sends no further batch. This also limits the leader,
+/// whose commands would otherwise delay other members and groups in the queue of the log worker.
+const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
 
 /// The batches of one epoch, and the fences that resolve them.
 pub(super) struct Stream {
     pub(super) leader: PeerId,
-    pub(super) route: Route,
+    route: Route,
     /// The header of the next batch.
     header: BatchHeader,
     /// Whether further batches may be sent. Any failure closes the stream.
@@ -40,20 +35,26 @@ pub(super) struct Stream {
     pub(super) is_fence_in_flight: bool,
     /// The number and log index of the last command that the leader has confirmed as committed.
     pub(super) confirmed: (u64, LogIndex),
-    responses: FuturesUnordered<BoxFuture<'static, (Sent, BatchResponse)>>,
+    /// The number of requests whose response has not been polled.
+    in_flight: usize,
+    /// The size of the commands in those requests.
+    bytes_in_flight: usize,
+    responses: Arc<Responses>,
 }
 
 impl Stream {
-    pub(super) fn open(leader: PeerId, route: Route, header: BatchHeader) -> Self {
+    pub(super) fn open(member: &Member, leader: PeerId, header: BatchHeader) -> Self {
         Self {
+            route: Route::to(&leader, member),
             leader,
-            route,
             header,
             is_open: true,
             needs_fence: false,
             is_fence_in_flight: false,
             confirmed: (0, LogIndex::ZERO),
-            responses: FuturesUnordered::new(),
+            in_flight: 0,
+            bytes_in_flight: 0,
+            responses: Arc::default(),
         }
     }
 
@@ -68,15 +69,16 @@ impl Stream {
     pub(super) fn can_send(&self) -> bool {
         let window = match self.route {
             Route::Local => usize::MAX,
-            Route::Remote => MAX_BATCHES_IN_FLIGHT,
+            Route::Remote { .. } => MAX_BATCHES_IN_FLIGHT,
         };
-        self.is_open && self.responses.len() < window
+        let max_bytes = threshold("forwarded_bytes_in_flight", MAX_BYTES_IN_FLIGHT);
+        self.is_open && self.in_flight < window && self.bytes_in_flight < max_bytes
     }
 
     /// Sends the first commands of `unsent`, which must not be empty, as one batch.
     pub(super) fn send_batch(&mut self, member: &Member, unsent: &mut VecDeque<Command>) {
         let len = self.batch_len(member, unsent);
-        let commands: Vec<_> = unsent
+        let commands: SmallVec<[_; 4]> = unsent
             .range(..len)
             .map(|command| BatchCommand {
                 number: command.number,
@@ -84,32 +86,38 @@ impl Stream {
                 app_version: Some(command.app_version),
             })
             .collect();
-        let sent = Sent::Batch(unsent[0].number..=unsent[len - 1].number);
-        let (header, queued_at) = (self.header.clone(), unsent[0].queued_at);
-        let request =
-            request::prepare(member, &self.leader, self.route, header, &commands, queued_at);
+        let bytes = commands.iter().map(|command| command.envelope.len()).sum();
+        let sent = Sent::Batch { numbers: unsent[0].number..=unsent[len - 1].number, bytes };
+        let request = self.route.prepare(member, &self.header, &commands, unsent[0].queued_at);
+        drop(commands);
         // The commands must be tracked before the FSM worker can apply them.
         member.forwarding.tracker.add(unsent.drain(..len));
-        self.responses.push(request.map(|response| (sent, response)).boxed());
+        request.send(member, sent, &self.responses);
+        self.in_flight += 1;
+        self.bytes_in_flight += bytes;
         self.header.sequence += 1;
     }
 
     /// Sends a fence that starts `epoch`.
     pub(super) fn send_fence(&mut self, member: &Member, epoch: u64, now: MonoTime) {
         let header = BatchHeader { epoch, sequence: 0, ..self.header.clone() };
-        let response = request::prepare(member, &self.leader, self.route, header, &[], now);
-        self.responses.push(response.map(|response| (Sent::Fence, response)).boxed());
+        self.route.prepare(member, &header, &[], now).send(member, Sent::Fence, &self.responses);
+        self.in_flight += 1;
         self.is_fence_in_flight = true;
     }
 
+    /// See [`Responses::poll`].
     pub(super) fn poll_response(
         &mut self,
-        context: &mut Context<'_>,
+        context: &Context<'_>,
+        needs_room: bool,
     ) -> Poll<(Sent, BatchResponse)> {
-        match self.responses.poll_next_unpin(context) {
-            Poll::Ready(Some(response)) => Poll::Ready(response),
-            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        let response = std::task::ready!(self.responses.poll(context, needs_room));
+        self.in_flight -= 1;
+        if let (Sent::Batch { bytes, .. }, _) = response {
+            self.bytes_in_flight -= bytes;
         }
+        Poll::Ready(response)
     }
 
     /// Returns how many commands go into the next batch.

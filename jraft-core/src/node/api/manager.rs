@@ -1,12 +1,12 @@
 //! The registry of nodes, which routes incoming RPCs (SOFAJRaft's `NodeManager`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RaftServerService;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
-
+use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 use super::handle::Node;
@@ -26,7 +26,7 @@ type GroupNodes = SmallVec<[(PeerId, Node); 1]>;
 /// Unlike SOFAJRaft's `NodeManager`, it is not a process-wide singleton.
 #[derive(Debug, Default)]
 pub struct NodeManager {
-    nodes: RwLock<BTreeMap<GroupId, GroupNodes>>,
+    nodes: RwLock<FxHashMap<GroupId, GroupNodes>>,
     /// The summed counters of the removed nodes of each address. Without them, a sum over all
     /// groups would decrease when a group stops. Locked after `nodes`.
     removed_counters: RwLock<BTreeMap<Endpoint, NodeMetrics>>,
@@ -59,14 +59,13 @@ impl NodeManager {
 
     /// Returns all nodes that run in this runtime.
     pub fn all(&self) -> Vec<Node> {
-        self.nodes.read().values().flatten().map(|(_, node)| node.clone()).collect()
+        sorted(&self.nodes.read())
     }
 
     /// Returns all nodes, and the summed counters of the nodes that have been removed, by address.
     pub(crate) fn all_with_removed_counters(&self) -> (Vec<Node>, BTreeMap<Endpoint, NodeMetrics>) {
         let nodes = self.nodes.read();
-        let all = nodes.values().flatten().map(|(_, node)| node.clone()).collect();
-        (all, self.removed_counters.read().clone())
+        (sorted(&nodes), self.removed_counters.read().clone())
     }
 
     /// Registers a node. The caller must hold the claim on its ID.
@@ -110,8 +109,8 @@ impl NodeManager {
     fn local_groups_hint(&self) -> String {
         const MAX_LISTED: usize = 3;
         let nodes = self.nodes.read();
-        let mut names: Vec<String> =
-            nodes.keys().take(MAX_LISTED).map(GroupId::to_string).collect();
+        let groups: BTreeSet<_> = nodes.keys().collect();
+        let mut names: Vec<_> = groups.iter().take(MAX_LISTED).map(ToString::to_string).collect();
         if nodes.len() > MAX_LISTED {
             names.push(format!("{} more", nodes.len() - MAX_LISTED));
         }
@@ -154,6 +153,12 @@ impl NodeManager {
             }
         }
     }
+}
+
+/// Returns all nodes, ordered by group and ID.
+fn sorted(nodes: &FxHashMap<GroupId, GroupNodes>) -> Vec<Node> {
+    let groups: BTreeMap<_, _> = nodes.iter().collect();
+    groups.into_values().flatten().map(|(_, node)| node.clone()).collect()
 }
 
 impl RaftServerService for NodeManager {

@@ -47,7 +47,7 @@ impl NodeState {
     }
 
     /// Returns whether all readiness checks pass.
-    pub(in crate::raft) fn is_ready(&self, now: MonoTime) -> bool {
+    pub(crate) fn is_ready(&self, now: MonoTime) -> bool {
         Check::ALL.iter().all(|check| self.run_check(*check, now, self.health.applied).is_none())
     }
 

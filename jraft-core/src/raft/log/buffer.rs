@@ -8,11 +8,17 @@ use std::collections::VecDeque;
 
 use jraft_spi::message::{EntryBatch, SharedEncoding};
 use jraft_spi::{LogEntry, LogIndex};
+use smallvec::SmallVec;
+
+/// Consecutive slices. With many groups there is usually one.
+pub(crate) type EntrySlices = SmallVec<[EntrySlice; 1]>;
 
 /// A non-empty range of entries in a shared batch.
 #[derive(Clone, Debug)]
 pub(crate) struct EntrySlice {
     batch: EntryBatch,
+    /// The index of the first entry. Reading it from the batch would often miss the CPU cache.
+    first: LogIndex,
     start_offset: usize,
     end_offset: usize,
 }
@@ -21,8 +27,8 @@ impl EntrySlice {
     /// Creates a slice that covers `batch`, which must not be empty.
     pub(crate) fn new(batch: EntryBatch) -> Self {
         assert!(!batch.is_empty(), "a slice must not be empty");
-        let end_offset = batch.len();
-        Self { batch, start_offset: 0, end_offset }
+        let (first, end_offset) = (batch.entries()[0].id.index, batch.len());
+        Self { batch, first, start_offset: 0, end_offset }
     }
 
     pub(crate) fn entries(&self) -> &[LogEntry] {
@@ -30,11 +36,11 @@ impl EntrySlice {
     }
 
     pub(crate) fn first(&self) -> LogIndex {
-        self.entries()[0].id.index
+        self.first
     }
 
     pub(crate) fn last(&self) -> LogIndex {
-        self.entries()[self.end_offset - self.start_offset - 1].id.index
+        LogIndex(self.first.0 + (self.end_offset - self.start_offset - 1) as u64)
     }
 
     /// Returns the intersection with `first..=last`, or `None` if it is empty.
@@ -46,7 +52,7 @@ impl EntrySlice {
         }
         let start_offset = self.start_offset + (start.0 - self.first().0) as usize;
         let end_offset = start_offset + (end.0 - start.0) as usize + 1;
-        Some(Self { batch: self.batch.clone(), start_offset, end_offset })
+        Some(Self { batch: self.batch.clone(), first: start, start_offset, end_offset })
     }
 
     /// Returns the underlying batch if the slice covers all of it.
@@ -117,7 +123,7 @@ pub(crate) struct LogBuffer {
     bytes: usize,
     /// The last batch that `batch` had to build from copies of the entries. It is cached because
     /// the next peer usually needs the same batch.
-    last_built: Option<EntryBatch>,
+    last_built: Option<(EntryBatch, SharedEncoding)>,
 }
 
 impl LogBuffer {
@@ -170,7 +176,7 @@ impl LogBuffer {
     }
 
     /// Returns the slices that cover `first..=last`, all of which must be in memory.
-    pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> Vec<EntrySlice> {
+    pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> EntrySlices {
         let position = self.position(first);
         let later_slices = self.slices.range(position..).map(|buffered| &buffered.slice);
         later_slices
@@ -191,16 +197,15 @@ impl LogBuffer {
         {
             return stored_batch.for_request(encoding);
         }
-        let last_built = self.last_built.as_ref().filter(|last_built| last_built.len() == count);
-        if let Some(last_built) =
-            last_built.filter(|last_built| last_built.entries()[0].id.index == from)
+        if let Some((batch, encoding)) = &mut self.last_built
+            && (batch.entries()[0].id.index, batch.len()) == (from, count)
         {
-            return last_built.clone();
+            return batch.for_request(encoding);
         }
-        let batch =
-            EntryBatch::new(self.entries_from(position, from).take(count).cloned().collect());
-        self.last_built = Some(batch.clone());
-        batch
+        let entries = self.entries_from(position, from).take(count).cloned().collect();
+        let (batch, encoding) =
+            self.last_built.insert((EntryBatch::new(entries), SharedEncoding::default()));
+        batch.for_request(encoding)
     }
 
     /// Iterates from index `from`, which is in the slice at `position`.

@@ -17,7 +17,7 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 pub(crate) use self::budget::{LogBudget, LogShare};
 use self::buffer::LogBuffer;
-pub(crate) use self::buffer::{BatchLimit, BatchSizer, EntrySlice};
+pub(crate) use self::buffer::{BatchLimit, BatchSizer, EntrySlice, EntrySlices};
 use self::configurations::ConfigurationManager;
 pub(crate) use self::retention::{Retention, RetentionLimit};
 use self::terms::TermIndex;
@@ -172,10 +172,10 @@ impl Log {
     }
 
     /// Returns the entries appended since the last call, which the caller must persist.
-    pub(crate) fn take_unwritten(&mut self) -> Vec<EntrySlice> {
+    pub(crate) fn take_unwritten(&mut self) -> EntrySlices {
         let last = self.last().index;
         if self.last_submitted >= last {
-            return Vec::new();
+            return EntrySlices::new();
         }
         let slices = self.buffer.slices(self.last_submitted.next(), last);
         self.last_submitted = last;
@@ -287,9 +287,9 @@ impl Log {
     }
 
     /// Returns the in-memory part of `first..=last`. Earlier entries must be read from disk.
-    pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> Vec<EntrySlice> {
+    pub(crate) fn slices(&self, first: LogIndex, last: LogIndex) -> EntrySlices {
         let first = first.max(self.first_in_memory());
-        if first > last { Vec::new() } else { self.buffer.slices(first, last) }
+        if first > last { EntrySlices::new() } else { self.buffer.slices(first, last) }
     }
 }
 

@@ -5,11 +5,9 @@ pub(crate) mod group_clock;
 pub(crate) mod group_time;
 pub(crate) mod versions;
 
-use std::collections::BTreeMap;
-
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{MemberReport, SupportedVersions, TimeEstimate};
-use jraft_spi::{LogIndex, PeerId};
+use jraft_spi::{LogIndex, PeerId, PeerMap};
 
 use self::group_clock::{GroupClock, wall_clock_offset};
 use self::versions::ClusterVersion;
@@ -17,7 +15,7 @@ use self::versions::ClusterVersion;
 /// The latest report of each member. A member without one is assumed to support only the minimum
 /// versions.
 #[derive(Debug, Default)]
-pub(crate) struct PeerReports(BTreeMap<PeerId, ReportEntry>);
+pub(crate) struct PeerReports(PeerMap<ReportEntry>);
 
 #[derive(Clone, Copy, Debug)]
 struct ReportEntry {
@@ -65,7 +63,7 @@ impl PeerReports {
     /// Adds `newer_reports`, replacing any existing reports of the same members. A new leader adds
     /// the reports from the vote responses of its election.
     pub(crate) fn merge(&mut self, newer_reports: Self) {
-        self.0.extend(newer_reports.0);
+        newer_reports.0.iter().for_each(|(peer, entry)| self.0.insert(peer.clone(), *entry));
     }
 
     /// Returns the log index at which the member's state machine halted, if the member reported a

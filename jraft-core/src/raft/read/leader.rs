@@ -4,6 +4,7 @@
 //! a heartbeat is sent immediately. Corresponds to `NodeImpl#readLeader` in SOFAJRaft.
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::ReadIndexRequest;
 use jraft_spi::{Configuration, ConfigurationEntry, LogIndex};
 
 use crate::raft::effect::{Effect, ReadResponder, Step};
@@ -30,6 +31,27 @@ impl Leadership {
             }
             _ => self.reads.push_back(ReadBatch { at: now, index, responders }),
         }
+    }
+
+    /// Returns whether `request` itself confirms this leadership for its reads, so that the commit
+    /// index is their read index.
+    ///
+    /// The follower sent it after the reads began. If it was in this term then, the request proves
+    /// as much as its response to a heartbeat. With up to three voters, that completes a quorum.
+    pub(super) fn is_confirmed_by(
+        &self,
+        request: &ReadIndexRequest,
+        conf: &ConfigurationEntry,
+    ) -> bool {
+        let (me, sender) = (self.outbound.setup.me(), &request.server);
+        let confirming = conf.conf.peers().iter().filter(|voter| [me, sender].contains(voter));
+        request.term == self.outbound.term
+            // A follower that has lost its data may have forgotten a later term.
+            && conf.incarnation(sender) == Some(request.incarnation)
+            && self.replicators.get(sender).is_some_and(|peer| peer.pending_incarnation() == 0)
+            && self.first_own_index_if_uncommitted().is_none()
+            && conf.is_stable()
+            && confirming.count() >= conf.conf.quorum()
     }
 
     /// Removes and returns all queued reads.

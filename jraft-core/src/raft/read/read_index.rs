@@ -11,6 +11,7 @@ use jraft_spi::{LogIndex, ReadOnlyOption};
 
 use crate::node_status::Role;
 use crate::raft::effect::{Effect, ReadResponder, ReplyTo, RequestKind, SentRequest, Step};
+use crate::raft::leadership::LeaderOnly;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
 use crate::raft::recovery::cluster_id::HistoryMismatch;
@@ -95,6 +96,8 @@ impl NodeState {
             peer: Some(leader.clone()),
             option: if allows_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
             cluster_id: self.membership.leader_cluster_id,
+            term: self.term,
+            incarnation: self.membership.incarnation,
         });
         let sent = SentRequest { peer: leader.clone(), term: self.term, at: step.now, kind };
         let timeout = self.timing().read_timeout;
@@ -144,7 +147,12 @@ impl NodeState {
             let reason = Reason::ReadFromNonMember(sender.clone(), Arc::clone(&self.conf));
             return step.reject(reply, reason);
         }
-        self.read_as_leader(vec![ReadResponder::Remote(reply)], request.option, step);
+        let (responders, committed) = (vec![ReadResponder::Remote(reply)], self.committed());
+        let leadership = self.leadership.required_mut();
+        if leadership.is_confirmed_by(request, &self.conf) {
+            return leadership.respond_to_reads(responders, committed, &self.log, step);
+        }
+        self.read_as_leader(responders, request.option, step);
     }
 
     /// Responds immediately if `option` allows lease reads and this leader holds a lease. Otherwise

@@ -18,10 +18,8 @@
 //!
 //! SOFAJRaft members have no incarnation, and are identified by their peer ID alone.
 
-use std::collections::BTreeMap;
-
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
-use jraft_spi::{ConfigurationEntry, PeerId};
+use jraft_spi::{ConfigurationEntry, PeerId, PeerMap};
 
 use crate::raft::effect::Step;
 use crate::raft::log_event::LogEvent;
@@ -29,7 +27,7 @@ use crate::raft::node_state::NodeState;
 
 /// The incarnations reported in one term.
 #[derive(Debug, Default)]
-pub(crate) struct Incarnations(BTreeMap<PeerId, u64>);
+pub(crate) struct Incarnations(PeerMap<u64>);
 
 impl Incarnations {
     /// Records a peer's incarnation. Ignores the value 0, which means that the peer has no

@@ -4,10 +4,10 @@
 //! entries per configuration, and the match index of each peer. The two are equivalent, because
 //! acknowledging an entry also acknowledges all earlier ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use jraft_spi::{Configuration, ConfigurationEntry, LogIndex, PeerId};
+use jraft_spi::{Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap};
 
 /// Uncommitted entries that share a configuration.
 #[derive(Debug)]
@@ -26,14 +26,14 @@ pub(crate) struct BallotBox {
     /// The last result of [`Self::commit_at`], or zero.
     committed: LogIndex,
     ranges: VecDeque<PendingRange>,
-    match_indexes: BTreeMap<PeerId, LogIndex>,
+    match_indexes: PeerMap<LogIndex>,
 }
 
 impl BallotBox {
     /// Creates a ballot box for the entries starting at `pending_index`.
     pub(crate) const fn new(pending_index: LogIndex) -> Self {
         let committed = LogIndex::ZERO;
-        Self { pending_index, committed, ranges: VecDeque::new(), match_indexes: BTreeMap::new() }
+        Self { pending_index, committed, ranges: VecDeque::new(), match_indexes: PeerMap::new() }
     }
 
     /// Returns the last entry of this term that a quorum has persisted, or zero.
@@ -61,7 +61,7 @@ impl BallotBox {
         match self.match_indexes.get_mut(peer) {
             Some(match_index) if *match_index >= last => return None,
             Some(match_index) => *match_index = last,
-            None => drop(self.match_indexes.insert(peer.clone(), last)),
+            None => self.match_indexes.insert(peer.clone(), last),
         }
         if last < self.pending_index { None } else { self.advance() }
     }

@@ -143,6 +143,30 @@ fn read_is_confirmed_only_by_later_requests() {
 }
 
 #[test]
+fn request_of_follower_confirms_leader_only_if_it_completes_quorum() {
+    let is_answered_at_once = |voters: usize, change: fn(&mut ReadIndexRequest)| {
+        let mut group = Group::with_directory_ids_and_leader(voters);
+        group.advance_ms(1);
+        let state = group.state(1);
+        let mut request = ReadIndexRequest {
+            group: state.id().group.clone(),
+            server: peer(1),
+            peer: Some(peer(0)),
+            option: ReadOnlyOption::Safe,
+            cluster_id: Default::default(),
+            term: state.term(),
+            incarnation: state.membership.incarnation,
+        };
+        change(&mut request);
+        group.request(0, RaftRequest::ReadIndex(request)).get().is_some()
+    };
+    assert!(is_answered_at_once(3, |_| {}));
+    assert!(!is_answered_at_once(4, |_| {}), "two of four voters are no quorum");
+    assert!(!is_answered_at_once(3, |request| request.term = request.term.next()));
+    assert!(!is_answered_at_once(3, |request| request.incarnation += 1), "it has lost its data");
+}
+
+#[test]
 fn append_requests_confirm_reads() {
     let mut group = group_with_entries(1);
     // The event loop iteration stays open, so the entry is sent only after the read has started.
@@ -300,6 +324,8 @@ fn read_index_request_must_be_from_member_to_leader() {
             peer: Some(peer(to)),
             option: ReadOnlyOption::Safe,
             cluster_id: Default::default(),
+            term: Default::default(),
+            incarnation: 0,
         })
     };
     let mut rejection = |server, to| {

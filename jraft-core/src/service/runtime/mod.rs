@@ -19,6 +19,7 @@ use crate::memory::Network;
 use crate::node::{EventLoop, LimitSettings, Node, NodeManager, ProcessLimits};
 use crate::sync::Mutex;
 use jraft_spi::env::Env;
+use jraft_spi::identity::Identity;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
@@ -107,8 +108,9 @@ pub struct RuntimeBuilder {
 }
 
 impl RuntimeBuilder {
-    /// Sets the number of event loop threads, to which groups are assigned round-robin. Default: 1.
-    /// Additional threads help only with many groups.
+    /// Sets the number of event loop threads, to which groups and incoming connections are assigned
+    /// round-robin. Default: 1, which 0 also means. [The guide](crate::guide::groups#sizing) has
+    /// sizing advice.
     pub const fn loops(mut self, loops: usize) -> Self {
         self.loops = loops;
         self
@@ -244,7 +246,7 @@ impl RuntimeBuilder {
         }
         let inner = Inner {
             repeats: Repeats::new(&loops[0].env),
-            net: self.net.build(&loops[0].env, &self.options)?,
+            net: self.net.build(loops.iter().map(|it| it.env.clone()).collect(), &self.options)?,
             options: self.options,
             loops,
             next_loop_index: AtomicUsize::new(0),
@@ -314,6 +316,15 @@ impl Runtime {
     /// run alongside the nodes.
     pub fn env(&self) -> Env {
         self.inner.loops[0].env.clone()
+    }
+
+    pub(crate) fn first_loop(&self) -> &EventLoop {
+        &self.inner.loops[0].shared
+    }
+
+    /// Returns the identity that other processes see in this one's certificate, if it uses TLS.
+    pub(crate) fn own_identity(&self) -> Option<Arc<Identity>> {
+        self.inner.net.own_identity()
     }
 
     /// Returns the environment of each event loop.
@@ -452,6 +463,5 @@ pub(super) mod members;
 pub(crate) mod net;
 pub(crate) mod os_env;
 mod pool;
-mod relay;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 #[cfg(feature = "bolt")]
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_spi::env::Env;
+use jraft_spi::identity::Identity;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
 use jraft_spi::{Endpoint, RuntimeOptions};
 
@@ -36,11 +37,11 @@ pub(in crate::service) struct NetSettings {
 impl NetSettings {
     pub(in crate::service) fn build(
         self,
-        env: &Env,
+        loops: Vec<Env>,
         options: &RuntimeOptions,
     ) -> Result<SharedNet, StartError> {
         // These are unused without the features `tls` and `bolt`.
-        let _ = (env, options);
+        let _ = (&loops, options);
         #[cfg(feature = "bolt")]
         let transport = self.transport.unwrap_or_else(|| Transport::Streams(Arc::new(TcpNet)));
         #[cfg(not(feature = "bolt"))]
@@ -50,7 +51,7 @@ impl NetSettings {
         let tls = match (self.tls, &transport) {
             (None, _) => None,
             (Some(files), Transport::Streams(net)) => {
-                let tls = jraft_rpc::io::tls::TlsNet::new(env, Arc::clone(net), files);
+                let tls = jraft_rpc::io::tls::TlsNet::new(&loops[0], Arc::clone(net), files);
                 Some(tls.map_err(|error| StartError::Tls(error.to_string()))?)
             }
             (Some(_), _) => {
@@ -61,6 +62,8 @@ impl NetSettings {
             transport,
             #[cfg(feature = "bolt")]
             options: options.clone(),
+            #[cfg(feature = "bolt")]
+            loops,
             #[cfg(feature = "tls")]
             tls,
             #[cfg(feature = "tls")]
@@ -77,6 +80,8 @@ pub(in crate::service) struct SharedNet {
     transport: Transport,
     #[cfg(feature = "bolt")]
     options: RuntimeOptions,
+    #[cfg(feature = "bolt")]
+    loops: Vec<Env>,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
     /// The hosts for which the TLS settings were checked, so that many groups warn only once.
@@ -104,11 +109,18 @@ impl SharedNet {
                 #[cfg(feature = "tls")]
                 let net = self.tls.clone().map_or(net, |tls| Arc::new(tls));
                 let bolt = jraft_rpc::BoltRpcFactory::new(env.clone(), net, self.options.clone());
-                Arc::new(bolt.with_observed_addrs(&self.observed_addrs))
+                Arc::new(bolt.with_observed_addrs(&self.observed_addrs).with_loops(&self.loops))
             }
             Transport::Memory(network) => network.factory(env),
             Transport::Factory(factory) => Arc::clone(factory),
         }
+    }
+
+    pub(super) fn own_identity(&self) -> Option<Arc<Identity>> {
+        #[cfg(feature = "tls")]
+        return self.tls.as_ref().map(|tls| tls.own_identity());
+        #[cfg(not(feature = "tls"))]
+        None
     }
 
     /// Returns whether a listener has no address other than that of its members.

@@ -15,7 +15,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
 use super::pool::Pool;
-use super::relay::{Relay, Side};
 use crate::service::block_on::block_on;
 use crate::sync::panic_text;
 
@@ -32,17 +31,12 @@ impl LoopThread {
         let handle = runtime.handle().clone();
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
-        let relay = Arc::<Relay>::default();
-        drop(handle.spawn(relay.deliver()));
-        let loop_relay = Arc::clone(&relay);
-        std::thread::Builder::new().name(format!("jraft-loop-{number}")).spawn(move || {
-            loop_relay.enter_loop();
-            runtime.block_on(stopped.notified());
-        })?;
+        let builder = std::thread::Builder::new().name(format!("jraft-loop-{number}"));
+        builder.spawn(move || runtime.block_on(stopped.notified()))?;
         let pool = Pool::start(log).inspect_err(|_| stop.notify_one())?;
         let log = log.clone();
         let event_loop = handle.clone();
-        let spawner = OsSpawner { handle, relay, pool: Arc::clone(&pool), log: log.clone() };
+        let spawner = OsSpawner { handle, pool: Arc::clone(&pool), log: log.clone() };
         let env = Env::new(
             Arc::new(OsClock { start: uptime(), event_loop }),
             Arc::new(SeededRng::new(entropy())),
@@ -151,26 +145,26 @@ impl Clock for OsClock {
 
 struct OsSpawner {
     handle: Handle,
-    relay: Arc<Relay>,
     pool: Arc<Pool>,
     log: slog::Logger,
 }
 
 impl Spawner for OsSpawner {
     fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
-        let log = self.log.clone();
+        let task = log_panic(task, name, self.log.clone());
         match target {
-            SpawnTarget::Loop => {
-                drop(self.handle.spawn(log_panic(self.relay.wrap(task, Side::Loop), name, log)));
-            }
-            SpawnTarget::Pool => self.pool.spawn(&self.relay, log_panic(task, name, log)),
+            SpawnTarget::Loop => drop(self.handle.spawn(task)),
+            SpawnTarget::Pool => self.pool.spawn(task),
             SpawnTarget::Thread(thread_name) => {
-                let task = log_panic(self.relay.wrap(task, Side::Worker), name, log);
                 if let Err(error) = start_thread(thread_name, task) {
                     slog::error!(self.log, "cannot spawn a worker thread"; "thread" => thread_name, "error" => %error);
                 }
             }
         }
+    }
+
+    fn batch(&self, run: &mut dyn FnMut()) {
+        self.pool.batch(run);
     }
 }
 

@@ -12,14 +12,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io;
 use std::num::NonZero;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, OnceLock};
-use std::task::{Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use async_task::Runnable;
 
-use super::relay::{Relay, Side};
 use crate::sync::{Mutex, MutexGuard};
 
 /// A thread counts as blocked once it has run one task for this long, and the queue as backed up
@@ -50,6 +49,8 @@ struct State {
     idle: Vec<(u64, Thread)>,
     /// Whether a thread was woken or spawned, and has not looked at the queue yet.
     is_waking: bool,
+    /// Whether [`Pool::batch`] is running.
+    is_batching: bool,
     last_thread_number: u64,
     is_monitor_active: bool,
     has_spawn_failed: bool,
@@ -85,25 +86,29 @@ impl Pool {
     }
 
     /// Runs `task` to completion. It must not panic.
-    pub(super) fn spawn(
-        self: &Arc<Self>,
-        relay: &Arc<Relay>,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let (pool, relay) = (Arc::clone(self), Arc::clone(relay));
-        let dispatch = Waker::from(Arc::clone(self));
+    pub(super) fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
+        let pool = Arc::clone(self);
         let schedule = move |runnable| {
             let mut state = pool.state.lock();
             state.queue.push_back((runnable, Instant::now()));
-            let is_first = state.queue.len() == 1;
-            drop(state);
-            if is_first {
-                relay.wake(&dispatch, Side::Worker);
+            if state.queue.len() == 1 && !state.is_batching {
+                pool.dispatch(state);
             }
         };
         let (runnable, task) = async_task::spawn(task, schedule);
         task.detach();
         runnable.schedule();
+    }
+
+    /// Calls `run`, and only then wakes a thread for the tasks that became runnable meanwhile. A
+    /// thread that was woken for the first one could finish it and sleep again before the next.
+    pub(super) fn batch(self: &Arc<Self>, run: &mut dyn FnMut()) {
+        self.state.lock().is_batching = true;
+        let result = catch_unwind(AssertUnwindSafe(run));
+        let mut state = self.state.lock();
+        state.is_batching = false;
+        self.dispatch(state);
+        result.unwrap_or_else(|panic| resume_unwind(panic));
     }
 
     /// Makes idle threads exit. The remaining tasks still run to completion.
@@ -211,13 +216,6 @@ impl Pool {
     }
 }
 
-/// Waking the pool dispatches its queue.
-impl Wake for Pool {
-    fn wake(self: Arc<Self>) {
-        self.dispatch(self.state.lock());
-    }
-}
-
 #[cfg(test)]
 #[cfg(not(feature = "shuttle"))]
 mod tests {
@@ -226,33 +224,49 @@ mod tests {
 
     use super::*;
 
-    fn start() -> (Arc<Pool>, Arc<Relay>) {
-        (Pool::start(&slog::Logger::root(slog::Discard, slog::o!())).unwrap(), Arc::default())
+    fn start() -> Arc<Pool> {
+        Pool::start(&slog::Logger::root(slog::Discard, slog::o!())).unwrap()
     }
 
     /// Returns once `count` tasks are running at the same time.
-    fn block_tasks(pool: &Arc<Pool>, relay: &Arc<Relay>, count: usize) {
+    fn block_tasks(pool: &Arc<Pool>, count: usize) {
         let barrier = Arc::new(Barrier::new(count + 1));
         for _ in 0..count {
             let barrier = Arc::clone(&barrier);
-            pool.spawn(relay, async move { _ = barrier.wait() });
+            pool.spawn(async move { _ = barrier.wait() });
         }
         barrier.wait();
     }
 
     #[test]
     fn blocked_tasks_do_not_block_others() {
-        let (pool, relay) = start();
-        block_tasks(&pool, &relay, 2 * MANY_THREADS);
+        let pool = start();
+        block_tasks(&pool, 2 * MANY_THREADS);
         pool.close();
-        block_tasks(&pool, &relay, 3);
+        block_tasks(&pool, 3);
+    }
+
+    #[test]
+    fn batch_defers_dispatch_until_its_end() {
+        let pool = start();
+        while pool.state.lock().idle.is_empty() {
+            thread::yield_now();
+        }
+        let (sender, finished) = channel();
+        pool.batch(&mut || {
+            let sender = sender.clone();
+            pool.spawn(async move { sender.send(()).unwrap() });
+            let state = pool.state.lock();
+            assert_eq!((state.queue.len(), state.is_waking), (1, false));
+        });
+        finished.recv().unwrap();
     }
 
     #[test]
     fn closed_pool_releases_its_threads() {
-        let (pool, relay) = start();
+        let pool = start();
         let (sender, finished) = channel();
-        pool.spawn(&relay, async move { sender.send(()).unwrap() });
+        pool.spawn(async move { sender.send(()).unwrap() });
         finished.recv().unwrap();
         pool.close();
         // Each thread holds a reference.

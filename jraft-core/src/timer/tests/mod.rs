@@ -6,7 +6,7 @@
 
 mod driver;
 mod repeated;
-mod support;
+pub(crate) mod support;
 #[cfg(feature = "shuttle")]
 mod threads;
 mod wheel;

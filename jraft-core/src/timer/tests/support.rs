@@ -14,15 +14,15 @@ use crate::sync::Mutex;
 use crate::timer::Timer;
 
 /// An event loop on virtual time.
-pub(super) struct TestEnv {
-    pub(super) env: Env,
+pub(crate) struct TestEnv {
+    pub(crate) env: Env,
     clock: Arc<VirtualClock>,
     tasks: Arc<Tasks>,
     log_line_count: Arc<AtomicUsize>,
 }
 
 impl TestEnv {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         // Start at a non-zero time, to detect code that computes deadlines from zero instead of
         // from the current time.
         let time = Time { now: MonoTime::from_nanos(12_345_678), ..Time::default() };

@@ -20,6 +20,8 @@ const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 
 /// The proposed tasks that are waiting for these entries to be applied, in log order.
 type PendingTasks = Peekable<std::vec::IntoIter<AcceptedTask>>;
+/// With many groups, most batches have one entry.
+type Slots = smallvec::SmallVec<[Slot; 1]>;
 
 impl FsmWorker {
     /// Applies a range of committed entries and completes their tasks. The range is skipped if the
@@ -166,7 +168,7 @@ impl FsmWorker {
     }
 
     fn apply_batch(&mut self, batch: &[LogEntry], tasks: &mut PendingTasks) -> Result<(), Status> {
-        let mut slots: Vec<Slot> = batch
+        let mut slots: Slots = batch
             .iter()
             .map(|entry| Slot {
                 task: tasks
@@ -212,9 +214,11 @@ impl FsmWorker {
         let failure = failure.map(|(_, cause)| self.halted_at_entry(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
         let status = status.or_else(|| is_interrupted.then(shutdown_status));
-        self.run_task_closures(|worker| {
-            worker.complete_batch(batch, slots, applied, status.as_ref())
-        });
+        if slots.iter().any(|slot| slot.task.is_some() || slot.reply.is_some()) {
+            self.run_task_closures(|worker| {
+                worker.complete_batch(batch, slots, applied, status.as_ref())
+            });
+        }
         if let Some(halted) = failure {
             self.halt(halted);
         }
@@ -229,7 +233,7 @@ impl FsmWorker {
     fn complete_batch(
         &self,
         batch: &[LogEntry],
-        slots: Vec<Slot>,
+        slots: Slots,
         applied: LogIndex,
         error: Option<&Status>,
     ) {

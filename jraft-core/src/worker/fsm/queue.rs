@@ -9,7 +9,7 @@ use super::waiters::Waiters;
 use crate::completion::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
 use crate::raft::effect::FsmNotice;
 use crate::raft::ids::JobId;
-use crate::raft::log::EntrySlice;
+use crate::raft::log::EntrySlices;
 use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use crate::worker::thread::{Work, WorkerThread};
@@ -18,7 +18,7 @@ use crate::worker::thread::{Work, WorkerThread};
 pub(crate) struct ApplyRange {
     /// First and last index of the entries that are only on disk. They precede `slices`.
     pub(crate) from_disk: Option<(LogIndex, LogIndex)>,
-    pub(crate) slices: Vec<EntrySlice>,
+    pub(crate) slices: EntrySlices,
     /// The index of the last entry to apply.
     pub(crate) upto: LogIndex,
     /// The tasks that wait for these entries, in log order.

@@ -46,9 +46,6 @@ pub(crate) struct OpenedGroup {
     pub(crate) meta: Option<RaftMeta>,
 }
 
-/// Writes of one group, in order.
-pub(crate) type Writes = Vec<(Write, WriteId)>;
-
 /// Receives the result of a command.
 type Reply<T> = oneshot::Sender<Result<T, StorageError>>;
 
@@ -94,14 +91,6 @@ pub(crate) struct WriteBatch {
 }
 
 impl WriteBatch {
-    fn new(slot: u64, writes: Writes) -> Self {
-        let mut batch = Self { writes: Vec::with_capacity(writes.len()), ..Self::default() };
-        for (write, write_id) in writes {
-            batch.push(slot, write, write_id);
-        }
-        batch
-    }
-
     /// Adds a write. It replaces the group's previous write if both save the metadata.
     fn push(&mut self, slot: u64, write: Write, write_id: WriteId) {
         if let Some(position) = self.last_meta_saves.remove(&slot)
@@ -115,6 +104,30 @@ impl WriteBatch {
             self.last_meta_saves.insert(slot, self.writes.len());
         }
         self.writes.push((slot, write, write_id));
+    }
+}
+
+/// The writes of one iteration of an event loop, by log worker.
+#[derive(Default)]
+pub(crate) struct LogWrites(Vec<(Arc<LogThread>, WriteBatch)>);
+
+impl LogWrites {
+    /// Adds a write of the group in `slot`. Its ID is reported once it is durable. Callers must add
+    /// writes in the order in which the protocol issued them.
+    pub(crate) fn add(&mut self, log: &Arc<LogThread>, slot: u64, write: Write, write_id: WriteId) {
+        let position = self.0.iter().position(|(other, _)| Arc::ptr_eq(log, other));
+        let position = position.unwrap_or_else(|| {
+            self.0.push((Arc::clone(log), WriteBatch::default()));
+            self.0.len() - 1
+        });
+        self.0[position].1.push(slot, write, write_id);
+    }
+
+    /// Queues the writes at their workers.
+    pub(crate) fn submit(&mut self) {
+        for (log, batch) in self.0.drain(..) {
+            log.thread.push_or_merge(Command::Write(batch), Command::merge);
+        }
     }
 }
 
@@ -174,12 +187,6 @@ impl LogThread {
     /// and the worker retries them every [`MAINTENANCE_INTERVAL`].
     pub(crate) fn attach(&self, slot: u64, inbox: Arc<Inbox>) {
         self.thread.push(Command::Attach { slot, inbox });
-    }
-
-    /// Queues `writes`. Their IDs are reported once they are durable. Callers must submit writes in
-    /// the order in which the protocol issued them.
-    pub(crate) fn write(&self, slot: u64, writes: Writes) {
-        self.thread.push_or_merge(Command::Write(WriteBatch::new(slot, writes)), Command::merge);
     }
 
     /// Removes the entries before `first_kept`. Those entries must be durable and covered by a

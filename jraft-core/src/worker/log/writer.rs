@@ -11,6 +11,7 @@ use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::sim::threshold;
 use jraft_spi::storage::{LogEngine, LogStorage, RaftMeta, StorageError, SyncCallback};
 use jraft_spi::{GroupId, LogIndex, sim_point};
+use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use super::{Command, LogThread, Reply, closed_error};
@@ -122,7 +123,7 @@ struct LogWorker {
     engine: Box<dyn LogEngine>,
     clock: Arc<dyn Clock>,
     /// The open groups by slot, a number that this worker assigns when it opens a group.
-    groups: BTreeMap<u64, Group>,
+    groups: FxHashMap<u64, Group>,
     slots: BTreeMap<GroupId, u64>,
     next_slot: u64,
     unsynced: Unsynced,
@@ -211,7 +212,7 @@ impl LogWorker {
             handle,
             engine,
             clock,
-            groups: BTreeMap::new(),
+            groups: FxHashMap::default(),
             slots: BTreeMap::new(),
             next_slot: 0,
             unsynced: Unsynced::default(),

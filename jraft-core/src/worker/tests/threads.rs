@@ -62,7 +62,7 @@ fn range_without_entries(done: Done) -> ApplyRange {
     let task =
         AcceptedTask { id: LogId::new(LogIndex(1), Term(1)), done: Some(done), context: None };
     let tasks = vec![task];
-    ApplyRange { from_disk: None, slices: Vec::new(), upto: LogIndex::ZERO, tasks }
+    ApplyRange { from_disk: None, slices: Default::default(), upto: LogIndex::ZERO, tasks }
 }
 
 fn rejected() -> Outcome {

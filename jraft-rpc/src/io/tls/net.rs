@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::{BoxFuture, Env, ready};
+use jraft_spi::identity::Identity;
 use tokio_rustls::TlsConnector;
 
 use super::acceptor::TlsAcceptor;
@@ -73,6 +74,12 @@ impl TlsNet {
     /// certificate from a trusted CA is treated as a group member.
     pub fn lists_members(&self) -> bool {
         !self.shared.active_config().files.members.is_empty()
+    }
+
+    /// Returns the identity that a server with these settings sees in this process's certificate.
+    #[doc(hidden)]
+    pub fn own_identity(&self) -> Arc<Identity> {
+        Arc::clone(&self.shared.active_config().own_identity)
     }
 
     /// Declares that this process serves a member at `host`. From then on, a new certificate is

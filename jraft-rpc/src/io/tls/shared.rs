@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_spi::env::Env;
+use jraft_spi::identity::Identity;
 use jraft_spi::metrics::Counter;
 use jraft_spi::stats::TlsStats;
 use parking_lot::Mutex;
@@ -39,6 +40,7 @@ pub(super) struct ActiveConfig {
     pub(super) files: TlsFiles,
     /// The rustls configurations that were built from the files.
     pub(super) configs: TlsConfigs,
+    pub(super) own_identity: Arc<Identity>,
     /// The contents of the files, kept to detect changes.
     pem: PemFiles,
 }
@@ -48,7 +50,8 @@ impl ActiveConfig {
         check_names(&files)?;
         let pem = PemFiles::read(&files)?;
         let configs = TlsConfigs::new(&files, &pem, env)?;
-        Ok(Arc::new(Self { files, configs, pem }))
+        let own_identity = Arc::new(identify(&configs.own_chain[0], &files));
+        Ok(Arc::new(Self { files, configs, own_identity, pem }))
     }
 
     /// Returns the reason for revoking a connection, if this configuration would reject `peer` or

@@ -7,15 +7,15 @@ use super::Plan;
 
 /// The thresholds that a plan can replace, each with values that a small run reaches. The first
 /// three are settings of the runtime, and the others are constants of the library.
-pub const THRESHOLDS: [(&str, &[u64]); 23] = [
+pub const THRESHOLDS: [(&str, &[u64]); 25] = [
     ("log_memory_bytes", &[16_000, 64_000]),
     ("snapshot_transfers", &[1, 4]),
     ("snapshot_bytes_per_sec", &[50_000]),
     ("applied_hash_interval", &[4]),
     ("commands_per_batch", &[1, 3]),
+    ("forwarded_bytes_in_flight", &[200]),
     ("deferred_messages", &[16]),
     ("inline_call_bytes", &[100]),
-    ("many_nodes", &[1]),
     ("memory_charge_bytes", &[256]),
     ("min_log_margin_bytes", &[8_000]),
     ("min_log_share_bytes", &[8_000]),
@@ -23,6 +23,7 @@ pub const THRESHOLDS: [(&str, &[u64]); 23] = [
     ("min_request_key_bytes", &[1_000]),
     ("min_window_bytes", &[4_000]),
     ("nodes_per_heartbeat_interval", &[1]),
+    ("nodes_to_spread", &[2]),
     ("open_newest_segments", &[2]),
     ("open_older_segments", &[1]),
     ("pending_command_bytes", &[4_000]),
@@ -30,6 +31,7 @@ pub const THRESHOLDS: [(&str, &[u64]); 23] = [
     ("reply_bytes", &[]),
     ("request_ids", &[]),
     ("shutdown_stall_ms", &[500]),
+    ("steps_per_iteration", &[2]),
     ("sync_bytes", &[2_000]),
     ("wal_batch_bytes", &[2_000]),
 ];

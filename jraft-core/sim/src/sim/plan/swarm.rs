@@ -66,7 +66,7 @@ fn generate_learners(seed: u64, nodes: usize) -> usize {
 
 fn generate_policy(rng: &mut SimRng, nodes: usize) -> Policy {
     const TASKS: [&str; 8] =
-        ["node", "fsm", "log", "log disk", "log files", "timer", "rpc response", "port"];
+        ["groups", "fsm", "log", "log disk", "log files", "timer", "rpc response", "port"];
     // The `Starve` policies delay each poll of the chosen tasks by a number of microseconds.
     match rng.below(10) {
         0 | 1 => Policy::Fair,

@@ -9,7 +9,6 @@ use shuttle::future::block_on;
 
 use crate::completion::{RejectedTask, Task};
 use crate::error::Rejection;
-use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
 use crate::sync::tests::support::{Call, ManualClock, explore, run_concurrently};
 use crate::sync::{WorkQueue, thread};
@@ -93,15 +92,12 @@ impl Fixture {
     /// Drains the queue as the node driver does, until the queue is closed. Returns the tasks'
     /// numbers.
     fn take_all(&self) -> Vec<u8> {
-        let (mut taken_tasks, mut batching, clock) =
-            (Vec::new(), Batching::default(), ManualClock::default());
+        let mut taken_tasks = Vec::new();
         let mut events = Vec::new();
         loop {
             // `take` waits for a wakeup, and returns `false` once the inbox is closed and empty.
             let is_closed = !block_on(self.inbox.take(&mut events));
             events.clear();
-            // Wait until the queue stops growing, so that tasks are taken in batches.
-            batching.wait(&clock, || self.proposals.len());
             loop {
                 assert!(self.proposals.len() <= CAPACITY);
                 let mut tasks = Vec::new();

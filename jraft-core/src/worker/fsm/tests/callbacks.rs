@@ -129,7 +129,12 @@ impl Fixture {
         let entry = |index: u64| LogEntry::data(id(index), index.to_string().into());
         let slices = vec![EntrySlice::new(EntryBatch::new(indexes.clone().map(entry).collect()))];
         let (upto, tasks) = (LogIndex(*indexes.end()), indexes.map(task).collect());
-        self.run(FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks }));
+        self.run(FsmCommand::Apply(ApplyRange {
+            from_disk: None,
+            slices: slices.into(),
+            upto,
+            tasks,
+        }));
     }
 
     /// Asserts that the state machine halted after entry `applied`. The test must have committed
@@ -178,7 +183,12 @@ fn missing_committed_entry_fails_node() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     fixture.worker.applied = LogIndex(10);
     let (upto, from_disk) = (LogIndex(11), Some((LogIndex(11), LogIndex(11))));
-    fixture.run(FsmCommand::Apply(ApplyRange { from_disk, slices: vec![], upto, tasks: vec![] }));
+    fixture.run(FsmCommand::Apply(ApplyRange {
+        from_disk,
+        slices: Default::default(),
+        upto,
+        tasks: vec![],
+    }));
     let expected = Status::new(RaftError::EIO, "Corrupted entry at index=11, not found");
     let events = fixture.worker.inbox.close_and_drain();
     assert!(matches!(&events[..], [Event::Failed(status)] if *status == expected));

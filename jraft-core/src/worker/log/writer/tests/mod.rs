@@ -224,7 +224,11 @@ fn open_request(group: &str) -> OpenGroup {
 }
 
 fn write_command(slot: u64, writes: Vec<(Write, WriteId)>) -> Command {
-    Command::Write(WriteBatch::new(slot, writes))
+    let mut batch = WriteBatch::default();
+    for (write, write_id) in writes {
+        batch.push(slot, write, write_id);
+    }
+    Command::Write(batch)
 }
 
 fn maintain_command() -> Command {

@@ -8,7 +8,6 @@ use hdrhistogram::Histogram;
 use jraft_example::cluster::reserve_ports;
 use jraft_example::logging::print_error;
 use jraft_example::real_time::{self, Instant};
-use jraft_example::settings::Settings;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -34,10 +33,9 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn jraft(settings: &Settings, in_memory: bool) -> Result<Self> {
+    pub(super) fn jraft(arguments: Vec<String>) -> Result<Self> {
         let mut command = vec![std::env::current_exe()?.display().to_string(), "worker".to_owned()];
-        command.extend(settings.to_arguments());
-        command.extend(in_memory.then(|| "--memory".to_owned()));
+        command.extend(arguments);
         Ok(Self { name: "jraft".to_owned(), command })
     }
 }

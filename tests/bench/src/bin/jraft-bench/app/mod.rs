@@ -4,6 +4,7 @@
 //! runs each [`case`] on them, and verifies the counter.
 
 mod case;
+mod flood;
 mod footprint;
 mod group;
 mod protocol;
@@ -56,6 +57,13 @@ pub(crate) struct AppArgs {
     /// Keep jraft's logs and snapshots in memory. The members still communicate over TCP
     #[arg(long)]
     memory: bool,
+    /// Number of event loops in each of jraft's processes
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    loops: u16,
+    /// Check that groups are isolated: flood one more group with commands of 1 MiB, and fail if
+    /// that causes an election in the others
+    #[arg(long, conflicts_with = "memory")]
+    flood: bool,
     /// Also measure another worker program in each round; may be repeated. COMMAND is split at
     /// spaces
     #[arg(long, value_name = "NAME=COMMAND")]
@@ -123,7 +131,11 @@ pub(crate) async fn run(args: &AppArgs) -> Result<ExitCode> {
 }
 
 async fn run_rounds(args: &AppArgs) -> Result<(Vec<Row>, Vec<Footprint>)> {
-    let programs = [&[Program::jraft(&args.settings, args.memory)?], &args.compare[..]].concat();
+    let mut arguments = args.settings.to_arguments();
+    arguments.push(format!("--loops={}", args.loops));
+    arguments.extend(args.memory.then(|| "--memory".to_owned()));
+    arguments.extend(args.flood.then(|| "--flood".to_owned()));
+    let programs = [&[Program::jraft(arguments)?], &args.compare[..]].concat();
     let cases: Vec<_> = args.cases.iter().flat_map(|cases| &cases.0).collect();
     let steps = u64::from(args.rounds) * (programs.len() * cases.len()) as u64;
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len}, {eta} left  {msg}")?;

@@ -1,5 +1,5 @@
 //! The protocol between the coordinator and a worker: one line of JSON on the worker's stdin, and
-//! one line in response on its stdout. `peers/dragonboat` implements it too.
+//! one line in response on its stdout. The programs in `peers` implement it too.
 //!
 //! A worker is started with `--peers`, and a member also with `--self` and `--data`. If there
 //! are several groups, each worker also gets `--groups`. It exits at the end of its input.

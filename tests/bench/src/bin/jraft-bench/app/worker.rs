@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 
 use super::Result;
 use super::case::Call;
+use super::flood::Flood;
 use super::protocol::{Load, LoadResult, Request};
 use crate::print;
 use crate::schedule::Schedule;
@@ -45,6 +46,12 @@ pub(crate) struct WorkerArgs {
     /// Do not use the data directory
     #[arg(long)]
     memory: bool,
+    /// Number of event loops
+    #[arg(long, default_value_t = 1)]
+    loops: usize,
+    /// During each load, also flood one more group with commands of 1 MiB
+    #[arg(long)]
+    flood: bool,
     #[command(flatten)]
     settings: Settings,
 }
@@ -99,11 +106,15 @@ impl Target {
 /// thread of tokio.
 pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
     let options = args.settings.apply_to(NodeOptions::default())?.runtime;
-    let runtime = Runtime::builder().options(options).build()?;
-    let (mut services, mut targets) = (Vec::new(), Vec::new());
+    let runtime = Runtime::builder().options(options).loops(args.loops).build()?;
+    let (mut services, mut targets, mut flood) = (Vec::new(), Vec::new(), None);
     if let (Some(me), Some(data)) = (&args.me, &args.data) {
         services = start_groups(args, &runtime, me, data).await?;
         targets.extend(services.iter().map(|service| Target::Member(service.handle().clone())));
+        if args.flood {
+            let builder = RaftGroupService::builder("flood", me).initial_conf(args.peers.as_str());
+            flood = Some(Flood::start(builder.runtime(&runtime).data_dir(data)).await?);
+        }
     } else {
         let client = Client::new(&runtime, &args.peers)?;
         for number in 0..args.groups {
@@ -115,7 +126,10 @@ pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
             Request::IsLeader => print(&targets[0].is_leader())?,
             Request::Leaders => print(&targets.iter().filter(|group| group.is_leader()).count())?,
             Request::Counter => print(&sum_of_counters(&targets).await?)?,
-            Request::Load(load) => print(&generate(&targets, load).await?)?,
+            Request::Load(load) => match &flood {
+                Some(flood) => print(&flood.during(&runtime, generate(&targets, load)).await??)?,
+                None => print(&generate(&targets, load).await?)?,
+            },
         }
     }
     drop(services);
