@@ -34,11 +34,13 @@ impl Learners {
 }
 
 /// Returns whether `peer` is a learner in the node's configuration. In a joint configuration, it
-/// must not be a voter (listed in `peers()`) in either the new or the old part.
+/// must not be a voter (listed in `peers()`) in either the new or the old part. A demoted voter
+/// still campaigns until it knows that its demotion is committed (Raft thesis 4.2.2).
 fn is_learner(peer: &PeerId, view: &dyn NodeView) -> bool {
     let conf = view.conf();
     let member_sets = || [&conf.conf, &conf.old_conf].into_iter();
-    member_sets().any(|members| members.learners().contains(peer))
+    conf.id.index <= view.committed()
+        && member_sets().any(|members| members.learners().contains(peer))
         && !member_sets().any(|members| members.peers().contains(peer))
 }
 

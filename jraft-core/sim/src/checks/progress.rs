@@ -15,6 +15,7 @@
 //! ones on its connection, so a node may miss the leader's heartbeats and start legitimate
 //! elections.
 
+use jraft_core::status::Role;
 use jraft_core::{LogId, LogIndex, PeerId, Term};
 use jraft_spi::message::RaftRequest;
 
@@ -133,6 +134,10 @@ impl Check for Progress {
         else {
             return Ok(());
         };
+        // A leader that cannot compact its log transfers leadership on purpose.
+        if view.role() == Role::Transferring && view.exceeds_log_share() {
+            window.stable_term = None;
+        }
         window.check_term(*node, view.term(), facts.now >= facts.last_delayed_arrival)?;
         let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
         let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
@@ -237,7 +242,6 @@ pub fn check_converged(facts: &Facts) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use jraft_core::status::Role;
 
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
