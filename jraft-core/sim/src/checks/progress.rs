@@ -54,8 +54,8 @@ struct Window {
     /// Whether a running node has needed entries that the leader has already compacted, or has had
     /// to save a snapshot before it accepts entries.
     needs_snapshot: bool,
-    /// Whether the leader that was inspected last since `started_at` had nothing to commit.
-    is_leader_idle: bool,
+    /// The last time at which a leader had nothing to commit.
+    leader_idle_at: u64,
 }
 
 /// Checks that commits resume (`progress`) and elections terminate (`election_termination`) after
@@ -72,7 +72,7 @@ impl Window {
             quorum: quorum.to_vec(),
             stable_term: None,
             needs_snapshot: false,
-            is_leader_idle: false,
+            leader_idle_at: 0,
         }
     }
 
@@ -153,7 +153,7 @@ impl Check for Progress {
         let is_commit_optional = !has_quorum || is_fully_committed && may_be_idle;
         if is_commit_optional || facts.committed.len() > window.initial_commit_count {
             (window.started_at, window.initial_commit_count) = (facts.now, facts.committed.len());
-            (window.needs_snapshot, window.is_leader_idle) = (false, false);
+            window.needs_snapshot = false;
             return Ok(());
         }
         let waited = facts.now - window.started_at;
@@ -163,12 +163,13 @@ impl Check for Progress {
             view.role().is_leader_like() && facts.nodes.iter().any(needs_compacted_entries);
         window.needs_snapshot |= view.exceeds_log_share();
         let snapshot_delay = if window.needs_snapshot { LOST_CHUNK_DELAY } else { 0 };
-        if view.role().is_leader_like() {
-            window.is_leader_idle = is_fully_committed;
+        if is_fully_committed {
+            window.leader_idle_at = facts.now;
         }
         // A single client may time out on each outsider in turn before it reaches the quorum.
         let outsiders = facts.nodes.len().saturating_sub(window.quorum.len()) as u64;
-        let client_delay = u64::from(window.is_leader_idle) * outsiders * CLIENT_TIMEOUT;
+        let idle_time = window.leader_idle_at.saturating_sub(window.started_at);
+        let client_delay = idle_time.min(outsiders * CLIENT_TIMEOUT);
         if waited <= commit_timeout(facts) + snapshot_delay + client_delay {
             return Ok(());
         }
