@@ -9,38 +9,25 @@ use futures_util::future::join_all;
 use jraft_core::env::BoxFuture;
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{App, AppHandle, RaftGroupService};
+use jraft_core::{AppHandle, RaftGroupService};
 use jraft_rpc::io::{Accept, Net, PipeNet, Stream};
 use jraft_spi::Endpoint;
 use jraft_spi::env::{Rng, SeededRng};
-use jraft_spi::metrics::Counter;
-use serde::{Deserialize, Serialize};
+use jraft_spi::metrics;
 use tokio_util::io::{InspectReader, InspectWriter};
 
+use crate::support::counter::Counter;
 use crate::support::{PEERS, in_virtual_time, runtime_builder};
 
 const GROUPS: usize = 100;
 const CALLERS: usize = 63;
 
-#[derive(Default, Serialize, Deserialize)]
-struct Total(u64);
-
-impl App for Total {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, add: u64) -> u64 {
-        self.0 += add;
-        self.0
-    }
-}
-
 /// Pipes that count what their clients send and receive.
 #[derive(Clone, Default)]
 struct CountingNet {
     pipes: PipeNet,
-    requests: Arc<Counter>,
-    bytes: Arc<Counter>,
+    requests: Arc<metrics::Counter>,
+    bytes: Arc<metrics::Counter>,
 }
 
 impl Net for CountingNet {
@@ -63,14 +50,14 @@ impl Net for CountingNet {
     }
 }
 
-async fn start_process(me: &str, net: &CountingNet) -> Vec<RaftGroupService<AppHandle<Total>>> {
+async fn start_process(me: &str, net: &CountingNet) -> Vec<RaftGroupService<AppHandle<Counter>>> {
     let runtime = runtime_builder().transport(Arc::new(net.clone())).build().unwrap();
     let log = SharedLogEngine::new(MemoryLogEngine::new());
     let start = async |number| {
         let builder = RaftGroupService::builder(format!("g{number}"), me).runtime(&runtime);
         let builder = builder.initial_conf(PEERS.join(",")).log_engine(&log);
         let builder = builder.snapshot_storage(MemorySnapshotStorage::new());
-        builder.start_app(Total::default()).await.unwrap()
+        builder.start_app(Counter::default()).await.unwrap()
     };
     join_all((0..GROUPS).map(start)).await
 }
