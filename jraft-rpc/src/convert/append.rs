@@ -330,7 +330,8 @@ impl<'a> RawRequest<'a> {
         if self.entries.is_empty() {
             // Estimate the number of entries, assuming that each is about as long as the first. The
             // estimate is bounded by the received bytes, so a peer cannot force a large allocation.
-            let estimated_count = (remaining.saturating_sub(len) / (meta_len + len) + 1).min(1024);
+            let entry_len = meta_len.saturating_add(len);
+            let estimated_count = (remaining.saturating_sub(len) / entry_len + 1).min(1024);
             self.entries.reserve_exact(estimated_count);
             self.data_lens.reserve(estimated_count);
         }
