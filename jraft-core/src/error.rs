@@ -157,6 +157,9 @@ pub enum Rejection {
     /// A queue or the disk is full (backpressure), or a leadership transfer or membership change is
     /// in progress. Retry after a short delay.
     Busy(Status),
+    /// The disks of a `StoredApp` are almost full (`ENOSPC`). Until there is space again, the group
+    /// accepts only reads, and commands that free space.
+    NoSpace(Status),
     /// The payload does not fit into one RPC frame (option `max_frame_bytes`).
     TooLarge(Status),
     /// The request is invalid. A retry would fail too.
@@ -208,6 +211,7 @@ impl Rejection {
     pub(crate) fn from_code(status: Status) -> Self {
         match status.error() {
             RaftError::EBUSY => Self::Busy(status),
+            RaftError::ENOSPC => Self::NoSpace(status),
             RaftError::EINVAL => Self::Invalid(status),
             RaftError::ENODESHUTDOWN | RaftError::ESHUTDOWN => Self::ShuttingDown(status),
             RaftError::ETIMEDOUT => Self::Timeout(status),
@@ -262,6 +266,7 @@ impl Rejection {
             | Self::NotMember { status, .. }
             | Self::RequestIdReused { status, .. }
             | Self::Busy(status)
+            | Self::NoSpace(status)
             | Self::TooLarge(status)
             | Self::Invalid(status)
             | Self::ShuttingDown(status)

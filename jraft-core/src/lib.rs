@@ -50,8 +50,8 @@
 //! - A program that is not a member calls the group through a [`client`].
 //! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
-//! - If the state does not fit in memory, keep it [in a database](guide::on_disk). One process can
-//!   run [many groups](guide::groups).
+//! - If the state does not fit in memory, implement [`StoredApp`] to keep it
+//!   [in a database](guide::on_disk). One process can run [many groups](guide::groups).
 //! - The crate `jraft-sim` [tests your state machine](guide::testing) under simulated faults.
 //! - [`Node`] provides the status and the administrative operations of a node. [`NodeOptions`] and
 //!   [`RaftOptions`] configure the node.
@@ -80,7 +80,7 @@
 //! | feature | default | enables |
 //! | ------- | ------- | ------- |
 //! | `bolt` | yes | the TCP transport |
-//! | `wal` | yes | the write-ahead log and snapshots on disk |
+//! | `wal` | yes | the write-ahead log and snapshots on disk, and [`StoredApp`] |
 //! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
 //! | `prometheus-client` | no | a [`Runtime`] as a collector of the `prometheus-client` crate |
 //! | `tls` | no | TLS for all connections, without a C compiler |
@@ -126,10 +126,11 @@ pub use crate::command::RequestId;
 #[doc(hidden)]
 pub use crate::command::fuzz::fuzz_forwarding;
 pub use crate::state_machine::{
-    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
-    StateMachine, SyncState,
+    ApplyContext, ApplyError, Entries, Entry, GroupTime, Position, StateMachine, SyncState,
 };
 pub use app::{App, AppHandle};
+#[cfg(feature = "wal")]
+pub use app::{StoredApp, StoredHandle};
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use client::fuzz::fuzz_client;
@@ -223,11 +224,16 @@ pub mod storage {
     pub use jraft_spi::{EntryType, LogEntry};
 }
 
-/// Tasks with callbacks, as in SOFAJRaft; the futures and results of proposals and reads; and the
-/// handle for a group that runs a [`ForwardingStateMachine`].
+/// The interface between a [`StoredApp`] and its database.
+#[cfg(feature = "wal")]
+pub mod store {
+    pub use crate::app::{MetadataChange, Store, Stored, TransactionOf, ViewOf};
+    pub use crate::service::{DiskSpace, Location};
+}
+
+/// Tasks with callbacks, as in SOFAJRaft, and the futures and results of proposals and reads.
 pub mod task {
-    pub use crate::app::AppProposal;
-    pub use crate::command::{RawHandle, RawProposal};
+    pub use crate::app::{AppProposal, Application};
     pub use crate::completion::{Committed, Outcome, RejectedTask, Reply, Task};
     pub use crate::node::{Proposal, ReadIndex};
 }
@@ -237,8 +243,11 @@ pub mod task {
 #[doc(hidden)]
 pub mod sim {
     pub use crate::app::{StandaloneApp, decode_replicated, encode_command, required_version};
-    pub use crate::command::{ClientInterceptor, ProposalCallback, apply_standalone, state_hash};
+    pub use crate::command::{
+        ClientInterceptor, ProposalCallback, RawHandle, RawProposal, apply_standalone, state_hash,
+    };
     pub use crate::node::{Inspector, PeerProgress};
+    pub use crate::state_machine::ForwardingStateMachine;
     #[doc(inline)]
     pub use jraft_spi::sim::*;
 }

@@ -31,6 +31,11 @@ pub enum Role {
 }
 
 impl Role {
+    /// Returns whether the node has failed, or its shutdown has begun.
+    pub(crate) const fn has_stopped(self) -> bool {
+        matches!(self, Self::Error | Self::ShuttingDown | Self::Shutdown)
+    }
+
     /// Returns whether the node participates in the protocol.
     pub fn is_active(self) -> bool {
         self < Self::Error

@@ -245,6 +245,12 @@ pub struct LogMetrics {
     pub written_entries: u64,
     /// The total payload size of the entries written.
     pub written_bytes: u64,
+    /// The disk space of all databases in the directory of a `StoredApp`.
+    pub database_bytes: u64,
+    /// The free space on the disk of those databases, or 0 if there are none.
+    pub disk_free_bytes: u64,
+    /// Whether that is less than the option `min_free_disk_bytes`.
+    pub is_low_on_space: bool,
     /// The number of fsyncs of the log and the Raft metadata.
     pub fsyncs: u64,
     /// The latency of log fsyncs.

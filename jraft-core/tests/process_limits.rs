@@ -8,11 +8,11 @@ use std::task::{Context, Wake};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use jraft_core::members::ConfigurationChange;
+use jraft_core::sim::{ForwardingStateMachine, RawHandle};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::task::RawHandle;
 use jraft_core::{
-    ApplyError, Entries, ForwardingStateMachine, RaftError, RaftGroupBuilder, RaftGroupService,
-    RequestId, Runtime, RuntimeBuilder, StateMachine,
+    ApplyError, Entries, RaftError, RaftGroupBuilder, RaftGroupService, RequestId, Runtime,
+    RuntimeBuilder, StateMachine,
 };
 
 use crate::support::{
@@ -441,7 +441,7 @@ fn stored_replies_share_budget() {
         let mut groups = Vec::new();
         for (group, requests) in [(0, 1), (1, 40)] {
             let builder = member(&runtime, group, "a:1").initial_conf("a:1");
-            let service = builder.start_forwarding(Machine::default()).await.unwrap();
+            let service = builder.start_raw(Machine::default()).await.unwrap();
             service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
             let mut ids = Vec::new();
             for _ in 0..requests {
@@ -466,7 +466,7 @@ fn idle_group_evicts_replies_when_another_group_needs_budget() {
         let runtime = build(Runtime::builder().log_memory_bytes(4 * 16 * REPLY_BYTES));
         let groups = join_all((0..4).map(|group| {
             let builder = member(&runtime, group, "a:1").initial_conf("a:1");
-            builder.start_forwarding(Machine::default())
+            builder.start_raw(Machine::default())
         }));
         let groups: Vec<_> = groups.await.into_iter().map(Result::unwrap).collect();
         // Proposes `count` commands, and returns whether the group still has the first reply.
@@ -496,7 +496,7 @@ fn runtime_with_id_budget() -> Runtime {
 }
 
 async fn start_forwarding(builder: RaftGroupBuilder, conf: &str) -> RaftGroupService<RawHandle> {
-    builder.initial_conf(conf).start_forwarding(Machine::default()).await.unwrap()
+    builder.initial_conf(conf).start_raw(Machine::default()).await.unwrap()
 }
 
 /// Proposes `count` empty commands, and returns the IDs of those that were applied. The IDs are

@@ -10,8 +10,9 @@ use std::time::Duration;
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::members::ConfigurationChange;
+use jraft_core::sim::{RawHandle, RawProposal};
 use jraft_core::status::StatusWatch;
-use jraft_core::task::{AppProposal, RawHandle, RawProposal};
+use jraft_core::task::AppProposal;
 use jraft_core::{
     AppHandle, Configuration, GroupId, LogIndex, Node, PeerId, RaftGroupBuilder, RaftGroupService,
     Runtime, block_on,
@@ -73,8 +74,8 @@ fn every_public_future_runs_without_tokio() {
     let leaderless = block_on(builder("b:1", "b:1,missing:1").start_app(Counter(0))).unwrap();
     drive_app(&mut driver, leaderless.handle());
     drive_node(&mut driver, leaderless.node());
-    let start_raw = builder("c:1", "c:1,missing:1").start_forwarding(Recorder::default());
-    let raw = driver.run("RaftGroupBuilder::start_forwarding", start_raw).unwrap();
+    let start_raw = builder("c:1", "c:1,missing:1").start_raw(Box::new(Recorder::default()));
+    let raw = driver.run("RaftGroupBuilder::start_raw", start_raw).unwrap();
     driver.run("RawProposal", raw.handle().propose("")).unwrap_err();
     drive! { driver,
         RawProposal::with_index(raw.handle().propose(""));
@@ -206,7 +207,8 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
 #[allow(unused_variables, reason = "the use of the arguments depends on the features")]
 fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: RaftGroupBuilder) {
     let names = [
-        "RaftGroupBuilder::start_with_version",
+        // The tests of `jraft-db` run this one.
+        "RaftGroupBuilder::start_stored",
         "Runtime::destroy_stored_group",
         "Runtime::serve_status",
         "Runtime::serve_status_with_tls",
@@ -214,8 +216,7 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
         "UserClient::invoke",
     ];
     driver.0.extend(names.map(str::to_owned));
-    #[cfg(feature = "sim")]
-    drive!(driver, RaftGroupBuilder::start_with_version(builder, Recorder::default(), 1, |_| Ok(1)););
+    drive!(driver, RaftGroupBuilder::start_with_version(builder, Box::new(Recorder::default()), 1, |_| Ok(1)););
     #[cfg(feature = "wal")]
     drive!(driver, Runtime::stored_groups(runtime, "missing"););
     #[cfg(feature = "wal")]

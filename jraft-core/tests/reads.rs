@@ -76,7 +76,7 @@ fn read_times_out_if_apply_stalls() {
     });
 }
 
-impl jraft_core::ForwardingStateMachine for SignalledMachine {}
+impl jraft_core::sim::ForwardingStateMachine for SignalledMachine {}
 
 #[test]
 fn local_read_times_out_if_apply_stalls() {
@@ -84,7 +84,7 @@ fn local_read_times_out_if_apply_stalls() {
         let (runtime, (resume, signals)) = (blocking_runtime(), unbounded_channel());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let builder = builder.in_memory();
-        let service = builder.start_forwarding(SignalledMachine(signals)).await.unwrap();
+        let service = builder.start_raw(SignalledMachine(signals)).await.unwrap();
         service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
         let _proposal = service.handle().propose(encode_number(1));
         sleep_ms(5000).await;

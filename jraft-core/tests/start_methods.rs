@@ -5,16 +5,14 @@
 use std::path::Path;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{
-    ApplyError, Entries, ForwardingStateMachine, Node, RaftGroupBuilder, StartError, StateMachine,
-};
+use jraft_core::{ApplyError, Entries, Node, RaftGroupBuilder, StartError, StateMachine};
 use jraft_rpc::io::PipeNet;
 
 use crate::recovery::named_builder;
 use crate::support::counter::Counter;
 use crate::support::{TEST_TIMEOUT, copy_dir, in_virtual_time, sleep_ms};
 
-const METHODS: [&str; 3] = ["start", "start_forwarding", "start_app"];
+const METHODS: [&str; 2] = ["start", "start_app"];
 
 /// Accepts any command and any snapshot, so only the library can detect a mistake.
 struct Lenient;
@@ -34,8 +32,6 @@ impl StateMachine for Lenient {
     }
 }
 
-impl ForwardingStateMachine for Lenient {}
-
 /// A started node, and the future that shuts its service down.
 struct Started(Node, futures_util::future::LocalBoxFuture<'static, ()>);
 
@@ -45,7 +41,6 @@ async fn start(builder: RaftGroupBuilder, method: &str) -> Result<Started, Start
     }
     match method {
         "start" => builder.start(Lenient).await.map(erase),
-        "start_forwarding" => builder.start_forwarding(Lenient).await.map(erase),
         _ => builder.start_app(Counter::default()).await.map(erase),
     }
 }
@@ -109,19 +104,10 @@ fn refuses_backup_of_other_start_method() {
             started.1.await;
             for wrong in others(right) {
                 let restore = || single_voter(&net, &root.path().join(wrong));
-                let mut result = start(restore().recover_from(&backup), wrong).await;
-                // This combination migrates a group to forwarding.
-                let is_migration = (right, wrong) == ("start", "start_forwarding");
-                if !is_migration {
-                    assert_refused(result, right);
-                    result = start(restore().recover_from(&backup), right).await;
-                }
-                let restored = result.unwrap();
+                assert_refused(start(restore().recover_from(&backup), wrong).await, right);
+                let restored = start(restore().recover_from(&backup), right).await.unwrap();
                 restored.0.wait_for_leader(TEST_TIMEOUT).await.unwrap();
                 restored.1.await;
-                if is_migration {
-                    assert_refused(start(restore(), right).await, wrong);
-                }
             }
         });
     }

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use jraft_core::sim::ForwardingStateMachine;
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Configuration, Entries, Error,
-    ForwardingStateMachine, LogId, RaftGroupService, RequestId, StateMachine,
+    App, AppHandle, ApplyContext, ApplyError, Configuration, Entries, Error, LogId,
+    RaftGroupService, RequestId, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -291,7 +292,7 @@ fn new_group_does_not_wait_for_learner() {
             let builder = host.builder(i).initial_conf("a:1,b:1/learner");
             // The gate stays open, so the state machine never blocks.
             let gate = tokio::sync::watch::channel(true).1;
-            builder.runtime(&blocking_runtime()).start_forwarding(TimeEcho { gate }).await.unwrap()
+            builder.runtime(&blocking_runtime()).start_raw(TimeEcho { gate }).await.unwrap()
         };
         let voter = start(0).await;
         assert_ne!(
@@ -331,7 +332,7 @@ struct TimeEcho {
 impl StateMachine for TimeEcho {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            let time = entry.time().0.to_be_bytes();
+            let time = entry.apply_context().time.0.to_be_bytes();
             entry.reply(Bytes::copy_from_slice(&time));
         }
         Ok(())
@@ -352,7 +353,7 @@ fn leader_timestamps_commands_during_log_replay() {
         let (gate_tx, gate) = tokio::sync::watch::channel(true);
         let start = async |i| {
             let builder = host.builder(i).runtime(&runtime);
-            builder.start_forwarding(TimeEcho { gate: gate.clone() }).await.unwrap()
+            builder.start_raw(TimeEcho { gate: gate.clone() }).await.unwrap()
         };
         let members = [start(0).await, start(1).await, start(2).await];
         let first_reply = members[0].handle().propose("").await.unwrap();

@@ -255,7 +255,7 @@ fn forwarding_group_hides_envelopes_and_internal_entries() {
         for (address, disk) in PEERS.into_iter().zip(&disks) {
             let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
             let builder = disk.attach(builder.runtime(&runtime).in_memory());
-            services.push(builder.start_forwarding(Recorder::default()).await.unwrap());
+            services.push(builder.start_raw(Box::new(Recorder::default())).await.unwrap());
         }
         let mut expected = Vec::new();
         // Each member proposes one command. The leader appends its own directly, and the followers

@@ -4,7 +4,6 @@ use std::error::Error;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
@@ -12,17 +11,18 @@ use futures_util::future::{join_all, select_all, try_join_all};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::rpc::Access;
 use jraft_core::status::MetricsLevel;
-use jraft_core::task::RawHandle;
+use jraft_core::task::Application;
 use jraft_core::{
-    AppHandle, Configuration, GroupId, NodeOptions, PeerId, RaftError, RaftGroupBuilder,
-    RaftGroupService, Rejection, Runtime, StartError, Status,
+    AppHandle, ApplyError, Configuration, GroupId, NodeOptions, PeerId, RaftError,
+    RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError, Status, StoredHandle,
 };
+use jraft_db::rows::Rows;
 use slog::Level;
 use tokio::sync::oneshot;
 
 use crate::certificates::{AccessArgs, Certificates};
-use crate::counter::{Counter, Stats, group_names};
-use crate::ledger::{DatabaseArgs, Ledger};
+use crate::counter::{Add, Counter, Stats, group_names};
+use crate::ledger::{Ledger, StoreKind, Table};
 use crate::settings::{Settings, parse_member, parse_members, write_banner};
 use crate::{logging, real_time};
 
@@ -64,9 +64,11 @@ pub struct ServerArgs {
     /// for each group, under the group's name
     #[arg(long, value_name = "SNAPSHOT")]
     pub recover_from: Option<PathBuf>,
-    /// Arguments for a counter on disk.
-    #[command(flatten)]
-    pub database: DatabaseArgs,
+    /// Keep the counter in a database, with a row for each addition. All nodes of a group need the
+    /// same store. `sqlite` needs the Cargo feature of that name
+    #[arg(long, value_name = "STORE", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "rows")]
+    pub on_disk: Option<StoreKind>,
     /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,
@@ -131,27 +133,34 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     if let Some(status_port) = &status_port {
         writeln!(out, "status {}", status_port.url())?;
     }
-    let builders = group_names(&args.group, args.groups)?.into_iter().map(|group| {
-        let args = ServerArgs { group, ..args.clone() };
-        (builder(&args, options.clone(), &runtime), args.group)
-    });
-    // Groups that start concurrently share their fsyncs.
-    let Some(database) = args.database.open(&args.data_dir)? else {
-        let starts = builders.map(|(builder, group)| start(builder, group, args.access.clone()));
-        return run_until_exit(try_join_all(starts).await?, &args, signal).await;
-    };
-    let starts = builders.map(|(builder, group)| {
-        let ledger = Ledger::new(Arc::clone(&database), group.clone(), &args.database);
-        start_on_disk(builder, group, ledger, args.access.clone())
-    });
-    run_until_exit(try_join_all(starts).await?, &args, signal).await
+    let groups = group_names(&args.group, args.groups)?;
+    let builders = groups
+        .into_iter()
+        .map(|group| builder(&ServerArgs { group, ..args.clone() }, options.clone(), &runtime));
+    match args.on_disk {
+        None => run_until_exit(builders.map(|it| start(it, &args.access)), &args, signal).await,
+        Some(StoreKind::Rows) => {
+            let starts = builders.map(|it| start_on_disk::<Rows>(it, &args.access));
+            run_until_exit(starts, &args, signal).await
+        }
+        #[cfg(feature = "sqlite")]
+        Some(StoreKind::Sqlite) => {
+            let starts =
+                builders.map(|it| start_on_disk::<jraft_db::sqlite::Sqlite>(it, &args.access));
+            run_until_exit(starts, &args, signal).await
+        }
+    }
 }
 
+type Started<H> = Result<RaftGroupService<H>, StartError>;
+
 async fn run_until_exit<H>(
-    services: Vec<RaftGroupService<H>>,
+    starts: impl Iterator<Item: Future<Output = Started<H>>>,
     args: &ServerArgs,
     signal: impl Future<Output = &'static str>,
 ) -> Result<ExitCode, Box<dyn Error>> {
+    // Groups that start concurrently share their fsyncs.
+    let services = try_join_all(starts).await?;
     let out = &mut io::stdout();
     writeln!(out, "{READY} {} of group {}", args.me, args.group)?;
     out.flush()?;
@@ -172,50 +181,38 @@ async fn run_until_exit<H>(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts a member that serves client requests on its Raft port.
-async fn start(
-    builder: RaftGroupBuilder,
-    group: GroupId,
-    access: AccessArgs,
-) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
-    let service = builder.start_app(Counter::default()).await?;
-    service.on_request(Stats::request_name(&group), Access::Anyone, |counter, _| async move {
-        let value = async { Ok(counter.read_local(|counter| counter.value).await?) };
-        Stats::respond(counter.node(), value).await
-    })?;
-    // With TLS, only clients with a certificate from a trusted CA reach this access check.
-    service.serve::<Counter>(
-        move |identity, _| access.allows_client(identity),
-        |counter, ()| counter.value,
-    )?;
-    Ok(service)
+async fn start(builder: RaftGroupBuilder, access: &AccessArgs) -> Started<AppHandle<Counter>> {
+    serve_clients(builder.start_app(Counter::default()).await?, access, |it| Ok(it.value))
 }
 
-/// Like [`start`], but keeps the counter in a database.
-async fn start_on_disk(
+async fn start_on_disk<S: Table>(
     builder: RaftGroupBuilder,
-    group: GroupId,
-    ledger: Ledger,
-    access: AccessArgs,
-) -> Result<RaftGroupService<RawHandle>, StartError> {
-    let read_error = |error| Status::new(RaftError::EIO, format!("cannot read a row: {error}"));
-    let reader = ledger.clone();
-    let service = builder.start_forwarding(ledger.clone()).await?;
-    service.on_request(Stats::request_name(&group), Access::Anyone, move |handle, _| {
-        let reader = reader.clone();
-        // A load is one transaction, so a direct read is consistent. The row is cached.
-        let value = async move { reader.value().map_err(read_error) };
-        async move { Stats::respond(handle.node(), value).await }
-    })?;
-    let handle = service.handle().clone();
-    let query = move |()| {
-        let (handle, ledger) = (handle.clone(), ledger.clone());
-        async move {
-            let value = handle.read_local(move || ledger.value()).await?;
-            value.map_err(|error| Rejection::Failed(read_error(error)))
-        }
+    access: &AccessArgs,
+) -> Started<StoredHandle<Ledger<S>>> {
+    let value = |db: &S::View| Ok(Ledger::<S>::count_and_value(db)?.1);
+    serve_clients(builder.start_stored::<Ledger<S>>().await?, access, value)
+}
+
+/// Serves client requests on the member's Raft port. `value` reads the counter.
+fn serve_clients<A: Application<Command = Add, Reply = Option<i64>>>(
+    service: RaftGroupService<AppHandle<A>>,
+    access: &AccessArgs,
+    value: fn(&A::View) -> Result<i64, ApplyError>,
+) -> Started<AppHandle<A>> {
+    let read = move |counter: AppHandle<A>| async move {
+        let failed = |error| Rejection::Failed(Status::new(RaftError::EIO, format!("{error}")));
+        counter.read_local(value).await?.map_err(failed)
     };
-    service.serve::<Counter, _>(move |identity, _| access.allows_client(identity), query)?;
+    let name = Stats::request_name(service.node().group());
+    service.on_request(name, Access::Anyone, move |counter, _| async move {
+        Stats::respond(counter.node(), async { Ok(read(counter.clone()).await?) }).await
+    })?;
+    // With TLS, only clients with a certificate from a trusted CA reach this access check.
+    let (access, counter) = (access.clone(), service.handle().clone());
+    service.serve_async::<Counter, _>(
+        move |identity, _| access.allows_client(identity),
+        move |()| read(counter.clone()),
+    )?;
     Ok(service)
 }
 

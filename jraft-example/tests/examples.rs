@@ -18,8 +18,11 @@ fn kv_example_fits_in_110_lines() {
 }
 
 #[test]
-fn on_disk_example_fits_in_150_lines() {
-    assert!(include_str!("../examples/on_disk.rs").lines().count() <= 150);
+fn bank_example_is_short_and_matches_guide() {
+    let example = include_str!("../examples/bank.rs");
+    assert!(example.lines().count() <= 60);
+    let app = &example[example.find("use jraft_core").unwrap()..example.find("#[tokio").unwrap()];
+    assert!(include_str!("../../jraft-core/src/guide/on_disk.md").contains(app.trim_end()));
 }
 
 #[test]
@@ -215,15 +218,15 @@ async fn election_replaces_killed_leader() {
 }
 
 #[tokio::test]
-async fn on_disk_counters_survive_restarts_and_loss_of_database() {
+async fn bank_survives_restarts_and_loss_of_database() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let (list, data) = (peers.join(","), |index: usize| dir.path().join(index.to_string()));
-    let start = |index: usize| ConsoleMember::start("on_disk", &peers[index], &list, &data(index));
+    let start = |index: usize| ConsoleMember::start("bank", &peers[index], &list, &data(index));
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
-    assert_eq!(members[0].total("apples").await, 0);
+    assert_eq!(members[0].total("").await, 0);
     // An addition is repeated only if it has failed, so the reply is the reference.
-    let total = members[0].total("apples 5").await;
+    let total = members[0].total("ann 5").await;
     assert!(total >= 5, "{total}");
 
     for member in &mut members {
@@ -231,16 +234,16 @@ async fn on_disk_counters_survive_restarts_and_loss_of_database() {
     }
     members = (0..3).map(start).collect();
     for member in &mut members {
-        assert_eq!(member.total("apples").await, total, "after a crash");
+        assert_eq!(member.total("").await, total, "after a crash");
     }
 
     for member in members {
         member.shut_down().await;
     }
-    std::fs::remove_file(data(2).join("counters.redb")).unwrap();
+    std::fs::remove_dir_all(data(2).join("database")).unwrap();
     members = (0..3).map(start).collect();
     for member in &mut members {
-        assert_eq!(member.total("apples").await, total, "after a shutdown");
+        assert_eq!(member.total("").await, total, "after a shutdown");
     }
 }
 

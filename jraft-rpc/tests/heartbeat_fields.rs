@@ -31,6 +31,7 @@ const REPORT: MemberReport = MemberReport {
     // The hash of the applied entries with indexes in `(after, last]`.
     applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
     is_unready: true,
+    is_low_on_space: true,
     lost_checkpoint: Some(LogIndex(4000)),
 };
 
@@ -176,6 +177,7 @@ fn clamps_out_of_range_values() {
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
         is_unready: false,
+        is_low_on_space: false,
         lost_checkpoint: None,
     };
     let (_, decoded) = round_trip_response(extreme_report);

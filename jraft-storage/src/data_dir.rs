@@ -24,6 +24,7 @@ use open::{Engine, OpenDir};
 /// GROUPS                      a copy of the names of the groups
 /// log/                        write-ahead log
 /// snapshot/<number>-<group>/  state machine snapshots of one group
+/// database/                   the databases of `StoredApp`s
 /// recorder/                   dumps of recent protocol events, for diagnosis
 /// ```
 ///

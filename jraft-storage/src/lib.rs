@@ -41,6 +41,7 @@
 #![warn(missing_debug_implementations)]
 
 mod data_dir;
+mod database_dir;
 mod disk;
 mod proto_file;
 mod recorder;
@@ -54,6 +55,7 @@ mod wal;
 mod testing;
 
 pub use data_dir::{DataDir, DataDirEngine};
+pub use database_dir::DatabaseDir;
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
 pub use snapshot::FileSnapshotStorage;
 pub use wal::WalOptions;

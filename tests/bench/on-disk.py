@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Measures a state machine on disk: a key-value store on redb with values of 1 KiB.
+"""Measures a `StoredApp`: a key-value store with values of 1 KiB.
 
 The parts, which all run by default:
   fsync    The throughput of a trivial state machine in memory and on disk, alternately. On disk, the
            leader waits for its own fsync.
   restart  One member with four times the state: a restart after SIGKILL.
-  group    Three members: checkpoints, bytes written, a restart after SIGKILL, a new member under
+  group    Three members: writes, checkpoints, a restart after SIGKILL, a new member under
            load, and the disk use at rest.
 
 Requires Linux, and disk space for 12 times the state. Takes 10 minutes; keep the machine idle.
@@ -27,7 +27,7 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 MIB = 1 << 20
-COMMAND_BYTES = 8 + 1024
+COMMAND_BYTES = 9 + 1024
 CHUNK = 2048
 ADDRESSES = [f"127.0.0.1:{port}" for port in range(19391, 19395)]
 processes = []
@@ -68,13 +68,13 @@ class Member:
 
     def __init__(self, data, index, peers):
         self.dir, self.address = data / str(index), ADDRESSES[index]
-        self.command = [args.programs / "disk-store", self.dir, self.address]
+        self.command = [args.programs / "disk-store", "--store", args.store, self.dir, self.address]
         self.command += [",".join(peers)] * bool(peers) + [f"--set={pair}" for pair in args.set]
         self.start()
 
     def start(self):
         self.process = spawn(self.command, self.dir.with_suffix(".log"))
-        self.startup = json.loads(self.process.stdout.readline())
+        self.process.stdout.readline()
 
     def try_call(self, kind, **fields):
         print(json.dumps({"type": kind, **fields}), file=self.process.stdin, flush=True)
@@ -97,7 +97,7 @@ class Member:
         return self.call("write", keys=keys, with_ids=with_ids)["max_latency_s"]
 
     def snapshots(self, prefix):
-        return list(self.dir.glob(f"raft/snapshot/*/{prefix}_*"))
+        return list(self.dir.glob(f"snapshot/*/{prefix}_*"))
 
     def memory_mib(self, field):
         return proc_field(f"/proc/{self.process.pid}/status", field) / 1024
@@ -105,12 +105,8 @@ class Member:
     def reset_peak_memory(self):
         pathlib.Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
-    def library_bytes_written(self):
-        """Returns what the process has written, except for redb and the event loop's sockets."""
-        process = pathlib.Path(f"/proc/{self.process.pid}")
-        loop = next(comm.parent for comm in process.glob("task/*/comm") if comm.read_text().startswith("jraft-loop"))
-        database_bytes = self.call("status")["calls"]["database_bytes"]
-        return proc_field(process / "io", "wchar") - proc_field(loop / "io", "wchar") - database_bytes
+    def count_in_log(self, text):
+        return self.dir.with_suffix(".log").read_text().count(text)
 
 
 def find_leader(members):
@@ -119,18 +115,19 @@ def find_leader(members):
 
 
 def fill(leader, rows):
+    started = time.monotonic()
     for first in range(0, rows, 16 * CHUNK):
         if first % (128 * CHUNK) == 0:
             log(f"filling: {first // 1024} of {rows // 1024} MiB")
         leader.call("write", keys=list(range(first, min(rows, first + 16 * CHUNK))), with_ids=False)
-    result("bytes written by the library while filling", f"{leader.library_bytes_written() / rows / COMMAND_BYTES:.2f} times the commands")
+    result("sequential writes", f"{rows / (time.monotonic() - started):,.0f}/s")
 
 
 def measure_checkpoints(leader, rows, count, with_ids):
     """Overwrites random rows. Returns the most entries that were not covered by a checkpoint."""
     log(f"overwriting {count} random rows, {'with' if with_ids else 'without'} request IDs")
     leader.write_random(rows, CHUNK, with_ids)
-    written, started = leader.library_bytes_written(), time.monotonic()
+    started = time.monotonic()
     latencies, samples = [], []
     for _ in range(count // CHUNK):
         latencies.append(leader.write_random(rows, CHUNK, with_ids))
@@ -138,13 +135,9 @@ def measure_checkpoints(leader, rows, count, with_ids):
     rate = count / (time.monotonic() - started)
     time.sleep(2)
     size = disk_use(leader.snapshots("checkpoint")[:1])
-    written = leader.library_bytes_written() - written
-    longest = lambda name: max(sample["calls"][name] for sample in samples) / 1000
     name = f"{'with' if with_ids else 'without'} request IDs"
     result(f"random writes {name}", f"{rate:,.0f}/s, at most {max(latencies) * 1000:.0f} ms")
-    result(f"checkpoint {name}", f"{size / 1024:,.0f} KiB; the library pauses commands for at most "
-           f"{longest('max_capture_us'):.0f} ms, and redb for {longest('max_sync_us'):.0f} ms")
-    result(f"bytes written by the library {name}", f"{written / count / COMMAND_BYTES:.2f} times the commands")
+    result(f"checkpoint {name}", f"{size / 1024:,.0f} KiB")
     return max(sample["since_checkpoint"] for sample in samples)
 
 
@@ -155,13 +148,11 @@ def measure_restart(member, rows, backlog):
         member.write_random(rows, CHUNK // 2)
     member.process.kill()
     member.process.wait()
+    started = time.monotonic()
     member.start()
     replayed = member.call("status")["since_checkpoint"]
-    read, calls = member.read(), member.call("status")["calls"]
-    assert read["rows"] == rows and calls["loads"] == 0, (read, calls)
-    result(f"restart with {rows / MIB:g} GiB", f"redb opens in {member.startup['open_s']:.2f} s; then the node starts in "
-           f"{member.startup['start_s']:.2f} s and serves a read after {read['since_open_s']:.2f} s, "
-           f"of which redb takes {calls['apply_us'] / 1e6:.2f} s to apply entries; "
+    assert member.read()["last_key"] == rows - 1 and member.count_in_log("installed snapshot") == 0
+    result(f"restart with {rows / MIB:g} GiB", f"serves a read after {time.monotonic() - started:.2f} s; "
            f"{replayed * COMMAND_BYTES / MIB:.0f} MiB replayed, of at most {backlog * COMMAND_BYTES / MIB:.0f}")
 
 
@@ -179,11 +170,11 @@ def measure_new_member(data, members, rows):
             latencies.append(writer.write_random(rows, 200))
             time.sleep(max(0, started + len(latencies) / 10 - time.monotonic()))
         change.result()
-    assert new.read()["rows"] == rows
-    added, saves, loads = time.monotonic(), leader.call("status")["calls"]["saves"], new.call("status")["calls"]["loads"]
+    assert new.read()["last_key"] == rows - 1
+    added, saves, loads = time.monotonic(), leader.count_in_log("saved snapshot"), new.count_in_log("installed snapshot")
     result("new member", f"added in {added - started:.0f} s; {saves} snapshot saved, {loads} loaded; "
            f"writes take at most {max(latencies) * 1000:.0f} ms")
-    result("peak memory, including redb's cache of 64 MiB", f"leader {leader.memory_mib('VmHWM'):.0f} MiB "
+    result("peak memory", f"leader {leader.memory_mib('VmHWM'):.0f} MiB "
            f"({before[0]:.0f} before); new member {new.memory_mib('VmHWM'):.0f} MiB (a follower: {before[1]:.0f})")
     log("idle for 2 minutes")
     while any(member.snapshots("snapshot") for member in members) and time.monotonic() < added + 120:
@@ -202,7 +193,7 @@ def part_group(data):
     # Enough to fill the table of request IDs before the last checkpoint.
     measure_checkpoints(find_leader(members), rows, 192 * CHUNK, with_ids=True)
     measure_new_member(data, members, rows)
-    for name, path in [("data directories", "raft"), ("databases", "redb")]:
+    for name, path in [("logs", "log"), ("databases", "database")]:
         result(f"{name} at rest", ", ".join(f"{disk_use([member.dir / path]) / MIB:,.0f}" for member in members) + " MiB")
 
 
@@ -237,12 +228,13 @@ def part_fsync(data):
 PARTS = {"fsync": part_fsync, "restart": part_restart, "group": part_group}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--only", choices=PARTS, help="run one part")
+parser.add_argument("--store", choices=["rows", "sqlite"], default="rows")
 parser.add_argument("--mib", type=int, default=1024, help="size of the state (default: 1024)")
 parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a node option of the store")
 parser.add_argument("--programs", type=pathlib.Path, help="use the binaries in this directory instead of building them")
 args = parser.parse_args()
 if not args.programs:
-    subprocess.run("cargo build --release -p jraft-example -p jraft-bench --bins".split(), cwd=ROOT, check=True)
+    subprocess.run("cargo build --release -p jraft-example -p jraft-bench --bins --features sqlite".split(), cwd=ROOT, check=True)
     args.programs = TARGET / "release"
 for part in [args.only] if args.only else PARTS:
     # Not in /tmp, which may be a tmpfs, where fsync does nothing.

@@ -15,7 +15,6 @@ mod counter_options;
 #[path = "../../jraft-example/examples/locks.rs"]
 mod locks;
 mod members;
-mod redb_example;
 mod scripts;
 mod status_port;
 mod tls;

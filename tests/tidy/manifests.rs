@@ -74,7 +74,7 @@ fn sim_feature_uses(files: &[Source]) -> Vec<String> {
         // would enable the hooks in them.
         let has_examples = file.path == "jraft-example/Cargo.toml";
         let enables_sim = |line: &&str| {
-            let has_feature = line.contains("features") && line.contains("\"sim\"");
+            let has_feature = line.contains(" features") && line.contains("\"sim\"");
             has_feature
                 || line.starts_with("default = ") && line.contains("sim")
                 || has_examples && line.starts_with("jraft-sim")

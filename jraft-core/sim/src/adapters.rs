@@ -6,8 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jraft_core::admin::StateHash;
 use jraft_core::env::BoxFuture;
-use jraft_core::sim::{StandaloneApp, encode_command, required_version, state_hash};
-use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
+use jraft_core::sim::{
+    ForwardingStateMachine, StandaloneApp, encode_command, required_version, state_hash,
+};
+use jraft_core::task::Application;
+use jraft_core::{App, AppHandle, GroupTime, StateMachine};
 
 use crate::sim::app::checker::{
     AppHash, AppSpec, AppUnderTest, ClientFn, CommandGenerator, hash_bytes,
@@ -21,19 +24,20 @@ use crate::value::Value;
 pub(crate) type Invariant<S> = (&'static str, Box<dyn Fn(&S) -> bool + Send + Sync>);
 
 /// Returns the name of the first violated invariant as an error.
-fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), String> {
+pub(crate) fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), String> {
     let violation = invariants.iter().find(|(_, holds)| !holds(state));
     violation.map_or(Ok(()), |(name, _)| Err((*name).to_owned()))
 }
 
 /// Application code that acts as one simulated client of an `App`.
-type AppClientFn<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
+pub(crate) type AppClientFn<A> =
+    dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Generates an `App` command.
-type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Command + Send + Sync>;
+type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as Application>::Command + Send + Sync>;
 
 /// The workload of an `App`.
-pub(crate) enum Clients<A: App> {
+pub(crate) enum Clients<A: Application> {
     /// Each client proposes the commands that this function generates.
     Generate(GenerateCmd<A>),
     /// Each client runs this function.
@@ -47,21 +51,27 @@ pub(crate) fn app_spec<A: App>(
     invariants: Vec<Invariant<A>>,
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
+    typed_spec(clients, move |_, client_fn| {
+        let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
+        Box::new(AppAdapter { app, invariants, client_fn, found_hash_set: false })
+    })
+}
+
+/// Builds what the descriptions of an `App` and a `StoredApp` have in common.
+pub(crate) fn typed_spec<A: Application>(
+    clients: Clients<A>,
+    init: impl Fn(&dyn Fn() -> SimFile, Option<Arc<AppClientFn<A>>>) -> Box<dyn AppUnderTest>
+    + Send
+    + Sync
+    + 'static,
+) -> AppSpec {
     let (generate, client_fn) = match clients {
         Clients::Generate(generate) => (Some(generate), None),
         Clients::Run(client_fn) => (None, Some(client_fn)),
     };
     AppSpec {
         is_on_disk: false,
-        init: Box::new(move |_| {
-            let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
-            Box::new(AppAdapter {
-                app,
-                invariants,
-                client_fn: client_fn.clone(),
-                found_hash_set: false,
-            })
-        }),
+        init: Box::new(move |open_file| init(open_file, client_fn.clone())),
         command_generator: generate.map(|generate| -> CommandGenerator {
             Box::new(move |rng| match encode_command::<A>(&generate(rng)) {
                 Ok(bytes) => bytes.into(),
@@ -79,8 +89,17 @@ pub(crate) fn app_spec<A: App>(
             Ok(value) => value.to_string(),
             Err(_) => format!("\"{}\"", bytes.escape_ascii()),
         },
-        version: A::VERSION,
+        version: A::version(),
     }
+}
+
+/// Makes `run` a client of the node that hosts `app`.
+pub(crate) fn client_fn<A: Application>(
+    app: &StandaloneApp<A>,
+    run: Arc<AppClientFn<A>>,
+) -> ClientFn {
+    let handle = app.handle_factory();
+    Arc::new(move |member, rng| run(handle(member), rng))
 }
 
 struct AppAdapter<A: App> {
@@ -114,8 +133,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
     /// Returns the function that each simulated client runs, or `None` if the clients only propose
     /// generated commands.
     fn client_fn(&self) -> Option<ClientFn> {
-        let (client_fn, handle) = (self.client_fn.clone()?, self.app.handle_factory());
-        Some(Arc::new(move |member, rng| client_fn(handle(member), rng)))
+        Some(client_fn(&self.app, self.client_fn.clone()?))
     }
 
     fn check_state(&mut self) -> Result<AppHash, String> {
@@ -203,16 +221,21 @@ impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
     }
 
     fn convert_reply(&self, reply: &Bytes) -> Result<Bytes, String> {
-        let error = |error: &dyn std::error::Error| {
-            format!("reply divergence: the old version cannot decode the new reply ({error})")
-        };
-        let reply: Old::Reply = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
-        Ok(rmp_serde::to_vec_named(&reply).map_err(|cause| error(&cause))?.into())
+        convert_reply::<Old>(reply)
     }
 }
 
+/// Converts a reply of the new version to the version `Old`.
+pub(crate) fn convert_reply<Old: Application>(reply: &Bytes) -> Result<Bytes, String> {
+    let error = |error: &dyn std::error::Error| {
+        format!("reply divergence: the old version cannot decode the new reply ({error})")
+    };
+    let reply: Old::Reply = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
+    Ok(rmp_serde::to_vec_named(&reply).map_err(|cause| error(&cause))?.into())
+}
+
 /// Builds the simulator's description of a `StateMachine`. The argument of `init` opens its file.
-pub(crate) fn machine_spec<M: ForwardingStateMachine>(
+pub(crate) fn machine_spec<M: StateMachine>(
     init: impl Fn(&dyn Fn() -> SimFile) -> M + Send + Sync + 'static,
     generate_command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     invariants: Vec<Invariant<M>>,
@@ -222,7 +245,7 @@ pub(crate) fn machine_spec<M: ForwardingStateMachine>(
         is_on_disk: false,
         init: Box::new(move |open_file| {
             Box::new(MachineAdapter {
-                machine: init(open_file),
+                machine: Box::new(init(open_file)),
                 invariants: Arc::clone(&invariants),
             })
         }),
@@ -235,11 +258,11 @@ pub(crate) fn machine_spec<M: ForwardingStateMachine>(
 }
 
 struct MachineAdapter<M> {
-    machine: M,
+    machine: Box<M>,
     invariants: Arc<Vec<Invariant<M>>>,
 }
 
-impl<M: ForwardingStateMachine> AppUnderTest for MachineAdapter<M> {
+impl<M: StateMachine> AppUnderTest for MachineAdapter<M> {
     fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
         &mut self.machine
     }
@@ -249,7 +272,7 @@ impl<M: ForwardingStateMachine> AppUnderTest for MachineAdapter<M> {
     }
 
     fn check_state(&mut self) -> Result<AppHash, String> {
-        check_invariants(&self.invariants, &self.machine)?;
+        check_invariants(&self.invariants, &*self.machine)?;
         // `state_hash` returns `None` if the state machine does not support snapshots. All of its
         // states then get the hash 0.
         let hash = match state_hash(&mut self.machine) {

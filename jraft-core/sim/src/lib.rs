@@ -62,6 +62,8 @@
 //!
 //! [`Sim::client`] runs your own client code instead, such as request handlers and retry loops.
 //!
+//! [`Sim::stored`] runs a `StoredApp` on its real database.
+//!
 //! [`Sim::machine`] runs a `StateMachine`, and [`Sim::on_disk`] one that keeps its state in a file.
 //!
 //! [`Sim::upgrade`] runs a rolling upgrade between two versions of your application.
@@ -75,7 +77,7 @@
 //! | The state machine reads the clock, entropy or the environment. | `SystemTime::now()` in `apply` |
 //! | Members diverge in state or replies after the same commands. | `HashMap` iteration order |
 //! | A member diverges after loading a snapshot. | a `#[serde(skip)]` field that affects results |
-//! | The state machine panics or fails. | an index out of bounds |
+//! | The state machine panics or fails. | an index out of bounds, or a violated SQL constraint |
 //! | An invariant given to [`Sim::always`] is violated. | a negative balance |
 //! | Two versions disagree ([`Sim::upgrade`]). | a new field without a new `App::VERSION` |
 //! | A database is inconsistent after a crash ([`Sim::on_disk`]). | a position stored outside the transaction |
@@ -118,6 +120,7 @@ mod settings;
 #[doc(hidden)]
 pub mod sim;
 mod simulation;
+mod stored;
 #[doc(hidden)]
 pub mod value;
 

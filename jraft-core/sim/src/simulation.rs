@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::thread;
 
 use jraft_core::env::BoxFuture;
-use jraft_core::{App, AppHandle, ForwardingStateMachine};
+use jraft_core::store::Store;
+use jraft_core::{App, AppHandle, StateMachine, StoredApp, StoredHandle};
 
 use crate::adapters::{Clients, Invariant, app_spec, machine_spec, previous_app_spec};
 use crate::failure::{Failure, test_name};
@@ -19,6 +20,7 @@ use crate::sim::plan::shrink::{Violation, shrink};
 use crate::sim::rng::SimRng;
 use crate::sim::run::{Report, run_app};
 use crate::sim::storage::file::SimFile;
+use crate::stored::stored_spec;
 
 /// Runs the state machine `S` in simulated groups and panics if an invariant is violated.
 ///
@@ -215,9 +217,52 @@ impl<A: App> Sim<A> {
     }
 }
 
-impl<M: ForwardingStateMachine> Sim<M> {
-    /// Creates a simulation of a [`ForwardingStateMachine`], started as by
-    /// [`start_forwarding`](jraft_core::RaftGroupBuilder::start_forwarding).
+impl<V: 'static> Sim<V> {
+    /// Creates a simulation of a [`StoredApp`] whose clients propose generated commands.
+    ///
+    /// Each member runs the real store in a temporary directory, and a power failure loses
+    /// transactions that were not synced. Each transaction has at most one command. The database is
+    /// exported and compared after each, so keep it small. [`always`](Self::always) receives a view.
+    ///
+    /// ```ignore
+    /// Sim::stored::<Bank>(|rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))
+    ///     .always("no debts", |db| !db.prepare(DEBTS).unwrap().exists([]).unwrap())
+    ///     .run();
+    /// ```
+    pub fn stored<A: StoredApp<Store: Store<View = V>>>(
+        generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_spec_builder(|it| stored_spec::<A>(Clients::Generate(Box::new(generate)), it))
+    }
+
+    /// Like [`Sim::client`], for a [`StoredApp`].
+    pub fn stored_client<
+        A: StoredApp<Store: Store<View = V>>,
+        F: Future<Output = ()> + Send + 'static,
+    >(
+        run: impl Fn(StoredHandle<A>, SimRng) -> F + Send + Sync + 'static,
+    ) -> Self {
+        let run =
+            Arc::new(move |handle, rng| -> BoxFuture<'static, ()> { Box::pin(run(handle, rng)) });
+        Self::with_spec_builder(|invariants| stored_spec::<A>(Clients::Run(run), invariants))
+    }
+
+    /// Like [`Sim::upgrade`], for a [`StoredApp`]. Until its migration, `A` must write exactly the
+    /// rows that `Old` writes.
+    pub fn stored_upgrade<Old: StoredApp, A: StoredApp<Store: Store<View = V>>>(
+        old_generate: impl Fn(&mut SimRng) -> Old::Command + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
+    ) -> Self {
+        let previous = stored_spec::<Old>(Clients::Generate(Box::new(old_generate)), Vec::new());
+        Self::with_spec_builder(|invariants| AppSpec {
+            previous: Some(Box::new(previous)),
+            ..stored_spec::<A>(Clients::Generate(Box::new(generate)), invariants)
+        })
+    }
+}
+
+impl<M: StateMachine> Sim<M> {
+    /// Creates a simulation of a [`StateMachine`]. Its replies, if any, must be `Bytes`.
     ///
     /// `init` creates the initial state and `generate` generates a command. States are compared by
     /// taking a snapshot after each command, so equal states must produce identical snapshot files.
@@ -238,8 +283,7 @@ impl<M: ForwardingStateMachine> Sim<M> {
     /// In addition to the checks of [`Sim::machine`], the test fails if, after a crash:
     ///
     /// - the state is not the one at the position that `on_open` returns;
-    /// - that position is older than what `on_sync` had to persist;
-    /// - `stored_reply` returns a reply that differs from the original one.
+    /// - that position is older than what `on_sync` had to persist.
     ///
     /// ```
     #[doc = include_str!("simulation/on_disk_example.rs")]
@@ -360,12 +404,12 @@ impl<S> Sim<S> {
 }
 
 fn generate_plan(spec: &AppSpec, seed: u64) -> plan::Plan {
-    match spec {
+    let plan = match spec {
         AppSpec { previous: Some(_), .. } => upgrade_plan(seed),
         AppSpec { command_generator: None, .. } => custom_client_plan(seed),
-        AppSpec { is_on_disk: true, .. } => on_disk_plan(seed),
         _ => app_plan(seed),
-    }
+    };
+    if spec.is_on_disk { on_disk_plan(plan) } else { plan }
 }
 
 /// Prints the statistics, which `cargo test -- --show-output` displays.

@@ -5,7 +5,7 @@ use std::fs;
 use std::panic::catch_unwind;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
+use jraft_core::{ApplyError, Entries, StateMachine};
 use jraft_sim::{Plan, Sim};
 
 /// Counts bytes, and remembers the last command.
@@ -42,8 +42,6 @@ impl StateMachine for ByteCounter {
         Ok(())
     }
 }
-
-impl ForwardingStateMachine for ByteCounter {}
 
 fn counter_sim(loses_last_command: bool) -> Sim<ByteCounter> {
     let init = move || ByteCounter { loses_last_command, ..ByteCounter::default() };

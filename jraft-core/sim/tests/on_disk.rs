@@ -5,11 +5,8 @@ mod total;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{
-    ApplyError, Entries, ForwardingStateMachine, LogIndex, Position, StateMachine, SyncState,
-};
+use jraft_core::{ApplyError, Entries, LogIndex, Position, StateMachine, SyncState};
 use jraft_sim::{Sim, SimFile, SimRng};
 
 use self::total::Total;
@@ -19,7 +16,6 @@ enum Bug {
     /// The position is stored by a second write, to another sector.
     SeparatePosition,
     NoSync,
-    WrongStoredReply,
 }
 
 /// The offset of the position with [`Bug::SeparatePosition`].
@@ -62,12 +58,6 @@ impl StateMachine for BuggyTotal {
     }
 }
 
-impl ForwardingStateMachine for BuggyTotal {
-    fn stored_reply(&mut self, _: LogIndex) -> Option<Bytes> {
-        (self.bug == Bug::WrongStoredReply).then(Bytes::new)
-    }
-}
-
 fn command(rng: &mut SimRng) -> Vec<u8> {
     vec![rng.within(1, 9) as u8]
 }
@@ -100,13 +90,6 @@ fn detects_position_outside_transaction() {
 fn detects_sync_without_effect() {
     let violation = violation(Bug::NoSync);
     assert!(violation.starts_with("lost transactions: "), "{violation}");
-}
-
-#[test]
-#[ignore = "takes several seconds"]
-fn detects_wrong_stored_reply() {
-    let violation = violation(Bug::WrongStoredReply);
-    assert!(violation.starts_with("reply divergence: `stored_reply`"), "{violation}");
 }
 
 #[test]

@@ -72,6 +72,8 @@ raft_errors! {
     EINVAL = 1015,
     /// Access denied.
     EACCES = 1016,
+    /// The disk of a database is almost full. Not in SOFAJRaft, and never sent to it.
+    ENOSPC = 1100,
     /// A Raft timeout expired: election, step-down or TimeoutNow.
     ERAFTTIMEDOUT = 10001,
     /// The application's state machine failed.

@@ -88,6 +88,8 @@ pub enum StateHash {
     Computed {
         /// The member's `App::VERSION`. Hashes from different versions are not comparable.
         app_version: u32,
+        /// Whether the member runs a `StoredApp`, whose hash is not comparable to that of an `App`.
+        has_store: bool,
         /// The name, length and checksum of each file of the encoded state.
         hash: String,
     },
@@ -122,7 +124,7 @@ impl CliService {
     /// state.
     ///
     /// # Errors
-    /// Returns `ENOENT` if the group was not started with `start_app` or `start_forwarding`,
+    /// Returns `ENOENT` if the group was not started with `start_app` or `start_stored`,
     /// `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is unreachable.
     /// Failures of other members appear in the result as [`StateHash::Unavailable`].
     ///
@@ -201,7 +203,7 @@ impl HashChecker<'_> {
             Err(error) if error.is(RaftError::ENOENT) => {
                 let message = format!(
                     "{peer} does not support hash checks: start it with `start_app` or \
-                     `start_forwarding`"
+                     `start_stored`"
                 );
                 Err(Status::new(RaftError::ENOENT, message))
             }
@@ -247,7 +249,7 @@ impl HashCheck {
     pub fn states(&self) -> Vec<Vec<&PeerId>> {
         let mut states: BTreeMap<_, Vec<&PeerId>> = BTreeMap::new();
         for (peer, hash) in &self.members {
-            if let StateHash::Computed { app_version, hash } = hash {
+            if let StateHash::Computed { app_version, hash, .. } = hash {
                 states.entry((app_version, hash)).or_default().push(peer);
             }
         }
@@ -267,10 +269,12 @@ impl HashCheck {
         self.states().len() == 1 && self.members.values().all(StateHash::is_computed)
     }
 
-    /// Returns each application version in use, with one member that runs it.
-    fn app_versions(&self) -> BTreeMap<u32, &PeerId> {
+    /// Returns each application version in use and whether it has a store, with one member that runs it.
+    fn app_versions(&self) -> BTreeMap<(u32, bool), &PeerId> {
         let versions = self.members.iter().filter_map(|(peer, hash)| match hash {
-            StateHash::Computed { app_version, .. } => Some((*app_version, peer)),
+            StateHash::Computed { app_version, has_store, .. } => {
+                Some(((*app_version, *has_store), peer))
+            }
             _ => None,
         });
         versions.collect()
@@ -287,8 +291,9 @@ impl fmt::Display for HashCheck {
             }
             [peers] => write!(f, "{} have the same state at index {index}", format_peers(peers))?,
             _ if self.app_versions().len() > 1 => {
-                for (version, peer) in self.app_versions() {
-                    write!(f, "{peer} runs application version {version}; ")?;
+                for ((version, has_store), peer) in self.app_versions() {
+                    let place = if has_store { " on a database" } else { "" };
+                    write!(f, "{peer} runs application version {version}{place}; ")?;
                 }
                 f.write_str("retry when all members run the same version")?;
             }
@@ -338,7 +343,11 @@ mod tests {
     /// Returns a member's recent hashes: the given strings at log indexes 1, 2 and so on, all
     /// computed by application version `app_version`.
     fn hashes(app_version: u32, hashes: &[&str]) -> StateHashes {
-        let computed = |hash: &&str| StateHash::Computed { app_version, hash: (*hash).to_owned() };
+        let computed = |hash: &&str| StateHash::Computed {
+            app_version,
+            has_store: false,
+            hash: (*hash).to_owned(),
+        };
         (1..).map(LogIndex).zip(hashes.iter().map(computed)).collect()
     }
 

@@ -43,6 +43,11 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     decode_strictly(bytes)
 }
 
+/// Decodes the command of a committed entry.
+pub(super) fn decode_committed<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    decode(bytes).map_err(|error| format!("cannot decode the command: {error}"))
+}
+
 pub(super) fn decode_strictly<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     Ok(strict::deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes))?)
 }

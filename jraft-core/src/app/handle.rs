@@ -1,4 +1,4 @@
-//! The typed handle that proposes commands to an `App`.
+//! The typed handle that proposes commands to an application.
 
 use std::fmt;
 use std::future::Future;
@@ -8,16 +8,16 @@ use std::task::{Context, Poll, ready};
 
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::App;
+use super::Application;
 use super::codec::{decode_reply, encode_command_into};
-use super::state::State;
+use super::read::Reader;
 use crate::command::{
     AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
 };
 use crate::error::{Error, Rejection};
 use crate::node::Node;
 
-/// Proposes commands to an [`App`] and reads its state, on any member.
+/// Proposes commands to an [`App`](crate::App) or a `StoredApp` and reads its state, on any member.
 ///
 /// Cloning is cheap. Dropping a handle does not stop the node.
 ///
@@ -29,40 +29,40 @@ use crate::node::Node;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// # }).unwrap();
 /// ```
-pub struct AppHandle<A: App> {
+pub struct AppHandle<A: Application> {
     pub(super) raw: RawHandle,
-    pub(super) state: State<A>,
+    pub(super) reader: Reader<A::View>,
 }
 
-impl<A: App> Clone for AppHandle<A> {
+impl<A: Application> Clone for AppHandle<A> {
     fn clone(&self) -> Self {
-        Self { raw: self.raw.clone(), state: self.state.clone() }
+        Self { raw: self.raw.clone(), reader: self.reader.clone() }
     }
 }
 
-impl<A: App> fmt::Debug for AppHandle<A> {
+impl<A: Application> fmt::Debug for AppHandle<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AppHandle({:?})", self.node())
     }
 }
 
-impl<A: App> AppHandle<A> {
-    pub(super) const fn new(raw: RawHandle, state: State<A>) -> Self {
-        Self { raw, state }
+impl<A: Application> AppHandle<A> {
+    pub(super) const fn new(raw: RawHandle, reader: Reader<A::View>) -> Self {
+        Self { raw, reader }
     }
 
     pub(crate) const fn raw(&self) -> &RawHandle {
         &self.raw
     }
 
-    /// Returns the underlying node. Do not propose commands through it: in an `App` group,
-    /// [`Node::apply`] and [`Node::propose`] always fail. Use [`propose`](Self::propose) instead.
+    /// Returns the underlying node. Do not propose commands through it: [`Node::apply`] and
+    /// [`Node::propose`] always fail. Use [`propose`](Self::propose) instead.
     pub const fn node(&self) -> &Node {
         self.raw.node()
     }
 
     /// Proposes a command from any member. The returned future resolves to the result of
-    /// [`App::apply`].
+    /// `apply`.
     ///
     /// The command is queued before this method returns, and a follower forwards it to the leader.
     /// The commands of one member are applied in the order of the calls, also across leader
@@ -89,8 +89,9 @@ impl<A: App> AppHandle<A> {
     ///   failed or halted, or is [not a member](Rejection::NotMember), or the command is invalid
     ///   (`EINVAL`). A command is invalid
     ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting), or
-    ///   requires an [`App::VERSION`] that some member does not run yet. It is also invalid if it
-    ///   is proposed from within [`App::apply`] or a read closure, because that could deadlock.
+    ///   requires a `VERSION` that some member does not run yet. It is also invalid if it
+    ///   is proposed from within `apply` or a read closure, because that could deadlock.
+    ///   A `StoredApp` also rejects commands while its disks are [almost full](Rejection::NoSpace).
     /// - [`Error::Unknown`]: the command may have been applied. This node stopped, its state
     ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may
     ///   include the command, or it could not reach a quorum before the timeout.
@@ -145,7 +146,7 @@ impl<A: App> AppHandle<A> {
 
     fn send(&self, id: Option<RequestId>, cmd: &A::Command) -> AppProposal<A> {
         AppProposal::new(match self.encode(id, cmd) {
-            Ok(command) => self.raw.submit_encoded(id, command, A::required_version(cmd)),
+            Ok(command) => self.raw.submit_encoded(id, command, A::requirements(cmd)),
             Err(error) => self.raw.reject(error),
         })
     }
@@ -157,7 +158,7 @@ impl<A: App> AppHandle<A> {
         self.raw.new_request_id()
     }
 
-    /// Returns the highest [`App::VERSION`] that all members support, as recorded in the entries
+    /// Returns the highest `VERSION` that all members support, as recorded in the entries
     /// that this member has applied.
     ///
     /// Commands that require a higher version are rejected. The value never decreases.
@@ -166,12 +167,11 @@ impl<A: App> AppHandle<A> {
     }
 
     fn encode(&self, id: Option<RequestId>, cmd: &A::Command) -> Result<Vec<u8>, Rejection> {
-        self.state.check_not_reentrant().map_err(Rejection::Invalid)?;
+        self.reader.check_not_reentrant().map_err(Rejection::Invalid)?;
         let invalid = |message| Rejection::Invalid(Status::new(RaftError::EINVAL, message));
-        let (required, own) = (A::required_version(cmd), A::VERSION);
+        let (required, own) = (A::requirements(cmd).version, A::version());
         if required > own {
-            let message =
-                format!("the command needs version {required}, but `App::VERSION` is {own}");
+            let message = format!("the command needs version {required}, but `VERSION` is {own}");
             return Err(invalid(message));
         }
         let mut command = envelope_header(id.map(RequestKey::Id));
@@ -182,18 +182,18 @@ impl<A: App> AppHandle<A> {
 
 /// The future of a proposed command. See [`AppHandle::propose`].
 #[must_use = "dropping the future loses the result of the command"]
-pub struct AppProposal<A: App> {
+pub struct AppProposal<A: Application> {
     reply_future: ReplyFuture,
     app: PhantomData<fn() -> A>,
 }
 
-impl<A: App> fmt::Debug for AppProposal<A> {
+impl<A: Application> fmt::Debug for AppProposal<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "AppProposal({:?})", self.reply_future)
     }
 }
 
-impl<A: App> AppProposal<A> {
+impl<A: Application> AppProposal<A> {
     const fn new(reply_future: ReplyFuture) -> Self {
         Self { reply_future, app: PhantomData }
     }
@@ -219,7 +219,7 @@ impl<A: App> AppProposal<A> {
     }
 }
 
-impl<A: App> Future for AppProposal<A> {
+impl<A: Application> Future for AppProposal<A> {
     type Output = Result<A::Reply, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -230,6 +230,6 @@ impl<A: App> Future for AppProposal<A> {
     }
 }
 
-fn decode_reply_at<A: App>(reply: &[u8], index: LogIndex) -> Result<A::Reply, Error> {
+fn decode_reply_at<A: Application>(reply: &[u8], index: LogIndex) -> Result<A::Reply, Error> {
     decode_reply(reply).map_err(|status| Error::ReplyUnavailable { index, reason: status })
 }

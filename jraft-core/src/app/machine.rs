@@ -1,9 +1,10 @@
 //! Adapts an `App` to the `StateMachine` trait.
 
 use bytes::BytesMut;
+use serde::de::DeserializeOwned;
 
 use super::App;
-use super::codec::{decode, decode_state, encode_reply, encode_state};
+use super::codec::{decode_committed, decode_state, encode_reply, encode_state};
 use super::state::State;
 use crate::state_machine::{
     ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
@@ -27,10 +28,8 @@ impl<A: App> AppMachine<A> {
 impl<A: App> StateMachine for AppMachine<A> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut app = self.state.lock();
-        for entry in entries {
-            let cmd = decode::<A::Command>(entry.data())
-                .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
-            let reply = app.apply(&entry.apply_context(), cmd);
+        for mut entry in entries {
+            let reply = app.apply(&entry.apply_context(), decode_committed(entry.data())?);
             if entry.needs_reply() {
                 entry.set_encoded_reply(encode_reply(&mut self.reply_buffer, &reply));
             }
@@ -65,12 +64,7 @@ impl<A: App> StateMachine for AppMachine<A> {
 
     /// Replaces the state. Readers see either the old state or the new one.
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let state = decode_state(&snapshot.read(STATE_FILE)?).map_err(|error| {
-            ApplyError::new(format!(
-                "{error}. If a newer version wrote the snapshot, run that version. If an older one \
-                 did, the fields added since then need `#[serde(default)]`"
-            ))
-        })?;
+        let state = snapshot.app()?;
         self.state.lock().restore(state);
         Ok(())
     }
@@ -83,6 +77,25 @@ impl<A: App> ForwardingStateMachine for AppMachine<A> {
 
     fn wake_at(&self) -> Option<GroupTime> {
         self.state.lock().read(A::wake_at).ok().flatten()
+    }
+}
+
+impl SnapshotReader {
+    /// Decodes the state of the [`App`] that saved this snapshot. `T` can be any type with the same
+    /// fields.
+    ///
+    /// # Errors
+    /// Fails if no `App` saved the snapshot, or if its fields differ from those of `T`.
+    pub fn app<T: DeserializeOwned>(&self) -> Result<T, ApplyError> {
+        if self.names().any(|name| name == DATABASE_FILE) {
+            return Err(ApplyError::new("it holds a database, so it needs `start_stored`"));
+        }
+        decode_state(&self.read(STATE_FILE)?).map_err(|error| {
+            ApplyError::new(format!(
+                "{error}. If a newer version wrote the snapshot, run that version. If an older one \
+                 did, the fields added since then need `#[serde(default)]`"
+            ))
+        })
     }
 }
 
@@ -128,3 +141,5 @@ fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
 
 /// The snapshot file that holds the state.
 const STATE_FILE: &str = "state";
+/// The file that a `StoredApp` writes instead.
+pub(super) const DATABASE_FILE: &str = "database";

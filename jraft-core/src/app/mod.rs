@@ -1,6 +1,6 @@
-//! The high-level API: a replicated serde value with automatic encoding, snapshots and forwarding.
+//! The typed API: an `App` replicates a serde value, and a `StoredApp` a database.
 //!
-//! An `App` runs as the state machine of a forwarding group, in which every member accepts commands
+//! Either runs as the state machine of a forwarding group, in which every member accepts commands
 //! and forwards them to the leader. SOFAJRaft has no equivalent.
 
 pub(crate) mod codec;
@@ -13,6 +13,8 @@ mod read;
 mod shape;
 mod start;
 mod state;
+#[cfg(feature = "wal")]
+mod stored;
 mod strict;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -24,6 +26,11 @@ use serde::de::DeserializeOwned;
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]
 pub use self::standalone::{StandaloneApp, decode_replicated, encode_command, required_version};
+#[cfg(feature = "wal")]
+pub use self::stored::{
+    MetadataChange, Store, Stored, StoredApp, StoredHandle, TransactionOf, ViewOf,
+};
+use crate::command::Requirements;
 use crate::state_machine::{ApplyContext, GroupTime};
 
 /// A replicated state machine whose state, commands and replies are serde types.
@@ -160,5 +167,38 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.
     fn required_version(_cmd: &Self::Command) -> u32 {
         1
+    }
+}
+
+/// An application that has an [`AppHandle`]: any [`App`], or `Stored<A>` for a `StoredApp`.
+///
+/// Use it as a bound in code that works with both. It cannot be implemented outside this crate.
+pub trait Application: 'static {
+    /// The command type.
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// The reply type.
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+    /// What a read receives: the `App` itself, or a view of the database.
+    type View: Send + 'static;
+
+    /// Returns the application version of this binary.
+    fn version() -> u32;
+
+    #[doc(hidden)]
+    fn requirements(command: &Self::Command) -> Requirements;
+}
+
+impl<A: App> Application for A {
+    type Command = A::Command;
+    type Reply = A::Reply;
+    type View = Self;
+
+    fn version() -> u32 {
+        const { assert!(A::VERSION >= 1, "`App::VERSION` must be at least 1") };
+        A::VERSION
+    }
+
+    fn requirements(command: &A::Command) -> Requirements {
+        Requirements::version(A::required_version(command))
     }
 }

@@ -1,17 +1,74 @@
-//! Linearizable, read-your-writes and stale reads of an `App`.
+//! Linearizable, read-your-writes and stale reads of an application.
 
-use jraft_spi::{LogIndex, Status};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::state::TryReadError;
-use super::{App, AppHandle};
+use jraft_spi::env::SpawnTarget;
+use jraft_spi::{LogIndex, RaftError, Status};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::state::{State, TryReadError};
+use super::{AppHandle, Application};
 use crate::error::Rejection;
 
-impl<A: App> AppHandle<A> {
+/// The number of reads of one database that can run at a time. Each takes a thread and a view.
+const MAX_DATABASE_READS: usize = 32;
+
+/// Opens a view of a database. Only the FSM worker may call it, so that it never sees a snapshot
+/// that is half loaded.
+type OpenView<V> = Arc<dyn Fn() -> Result<V, Status> + Send + Sync>;
+
+/// The access of a handle to the state.
+pub(super) enum Reader<V> {
+    Memory(State<V>),
+    Database { open_view: OpenView<V>, permits: Arc<Semaphore> },
+}
+
+impl<V> Clone for Reader<V> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Memory(state) => Self::Memory(state.clone()),
+            Self::Database { open_view, permits } => {
+                Self::Database { open_view: Arc::clone(open_view), permits: Arc::clone(permits) }
+            }
+        }
+    }
+}
+
+impl<V> Reader<V> {
+    #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
+    pub(super) fn database(open: impl Fn() -> Result<V, Status> + Send + Sync + 'static) -> Self {
+        let permits = Arc::new(Semaphore::new(MAX_DATABASE_READS));
+        Self::Database { open_view: Arc::new(open), permits }
+    }
+
+    /// Runs `f` on the state. Only the FSM worker may call this.
+    pub(super) fn read_blocking<T>(&self, f: impl FnOnce(&V) -> T) -> Result<T, Status> {
+        match self {
+            Self::Memory(state) => state.lock().read(f),
+            Self::Database { open_view, .. } => Ok(f(&open_view()?)),
+        }
+    }
+
+    /// Fails with `EINVAL` if the calling thread has locked the state.
+    pub(super) fn check_not_reentrant(&self) -> Result<(), Status> {
+        match self {
+            Self::Memory(state) => state.check_not_reentrant(),
+            Self::Database { .. } => Ok(()),
+        }
+    }
+}
+
+impl<A: Application> AppHandle<A> {
     /// Runs `f` on the state as a linearizable read, on any member.
     ///
     /// The state includes every command acknowledged before the call. The read uses
-    /// [`Node::read_index`](crate::Node::read_index) and does not write to the log. Keep `f` short,
-    /// because no command can be applied while it runs.
+    /// [`Node::read_index`](crate::Node::read_index) and does not write to the log.
+    ///
+    /// With an `App`, keep `f` short, because no command can be applied while it runs. With a
+    /// `StoredApp`, `f` runs on a worker thread and may block. It delays no command, and up to 32
+    /// reads run at a time.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -24,21 +81,21 @@ impl<A: App> AppHandle<A> {
     /// # Errors
     /// Returns a [`Rejection`] if no leader is found within `request_timeout_ms`; if this node has
     /// failed, is shutting down or is not a member; if its state machine has
-    /// [halted](crate::status::NodeStatus::halted); or if called from within [`App::apply`] or
+    /// [halted](crate::status::NodeStatus::halted); or if called from within `apply` or
     /// another read.
     ///
     /// # Cancel safety
     /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn read<T: Send + 'static>(
         &self,
-        f: impl FnOnce(&A) -> T + Send + 'static,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
+        self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
         // The simulator records when the read starts and when it observes the state.
         #[cfg(feature = "sim")]
         let f = {
             let on_read = self.raw.begin_read();
-            move |app: &A| {
+            move |app: &A::View| {
                 on_read();
                 f(app)
             }
@@ -70,12 +127,12 @@ impl<A: App> AppHandle<A> {
     pub async fn read_after<T: Send + 'static>(
         &self,
         index: LogIndex,
-        f: impl FnOnce(&A) -> T + Send + 'static,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         if self.node().applied() >= index {
             return self.read_local(f).await;
         }
-        self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
+        self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
         self.read_when_applied(index, f).await
     }
 
@@ -95,31 +152,33 @@ impl<A: App> AppHandle<A> {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the state machine has [halted](crate::status::NodeStatus::halted)
-    /// or stays busy for `request_timeout_ms`, or if called from within [`App::apply`] or another
+    /// or stays busy for `request_timeout_ms`, or if called from within `apply` or another
     /// read.
     ///
     /// # Cancel safety
     /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn read_local<T: Send + 'static>(
         &self,
-        f: impl FnOnce(&A) -> T + Send + 'static,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         self.read_current_state(LogIndex::ZERO, f).await
     }
 
     /// Runs `f` on the state. This node must already have applied the entry at `index`.
     ///
-    /// If the state is not locked, `f` runs on the calling thread. Otherwise it runs on the state
-    /// machine's worker, which may block until the lock is free.
+    /// If the state is in memory and not locked, `f` runs on the calling thread.
     async fn read_current_state<T: Send + 'static>(
         &self,
         index: LogIndex,
-        f: impl FnOnce(&A) -> T + Send + 'static,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         if let Some(error) = self.node().inner().view.halt_reason() {
             return Err(self.rejection(error));
         }
-        match self.state.try_read(f) {
+        let Reader::Memory(state) = &self.reader else {
+            return self.read_when_applied(index, f).await;
+        };
+        match state.try_read(f) {
             Err(TryReadError::Locked(f)) => self.read_when_applied(index, f).await,
             Err(TryReadError::Rejected(error)) => Err(self.rejection(error)),
             Ok(result) => Ok(result),
@@ -130,14 +189,51 @@ impl<A: App> AppHandle<A> {
         self.node().inner().rejection(error)
     }
 
-    /// Runs `f` on the state machine's worker, once this node has applied the entry at `index`.
+    /// Runs `f` on a worker, once this node has applied the entry at `index`.
     async fn read_when_applied<T: Send + 'static>(
         &self,
         index: LogIndex,
-        f: impl FnOnce(&A) -> T + Send + 'static,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
-        let (shared, state) = (self.node().inner(), self.state.clone());
-        let query = move || state.lock().read(f);
-        shared.query_when_applied(index, shared.read_limit(), query).result().await
+        let shared = self.node().inner();
+        let Reader::Database { open_view, permits } = &self.reader else {
+            let reader = self.reader.clone();
+            let query = move || reader.read_blocking(f);
+            return shared.query_when_applied(index, shared.read_limit(), query).result().await;
+        };
+        // A read that waits for its index must not hold a permit.
+        if self.node().applied() < index {
+            shared.read_at(index, || ()).await?;
+        }
+        let (permit, open_view) = (self.read_permit(permits).await?, Arc::clone(open_view));
+        let ((sender, receiver), spawner) = (oneshot::channel(), Arc::clone(&shared.env.spawn));
+        let start = move || {
+            let view = open_view()?;
+            let task = async move {
+                let result = catch_unwind(AssertUnwindSafe(move || f(&view)));
+                drop((permit, sender.send(result)));
+            };
+            spawner.spawn("read", &SpawnTarget::Pool, Box::pin(task));
+            Ok(())
+        };
+        shared.query_when_applied(index, shared.read_limit(), start).result().await?;
+        let result = receiver.await.map_err(|_| Rejection::shutting_down())?;
+        Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+
+    async fn read_permit(
+        &self,
+        permits: &Arc<Semaphore>,
+    ) -> Result<OwnedSemaphorePermit, Rejection> {
+        let shared = self.node().inner();
+        let timeout = Duration::from_millis(shared.options.request_timeout_ms);
+        tokio::select! {
+            biased;
+            Ok(permit) = Arc::clone(permits).acquire_owned() => Ok(permit),
+            () = async { shared.env.sleep(timeout).await } => {
+                let message = format!("{MAX_DATABASE_READS} other reads are still running");
+                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message)))
+            }
+        }
     }
 }

@@ -1,22 +1,24 @@
-//! Runs an `App` without a node, for the simulator.
+//! Runs an application without a node, for the simulator.
 
 use jraft_spi::{RaftError, Status};
 use serde::de::DeserializeOwned;
 
 use super::codec::{decode_strictly, encode_command_into};
 use super::machine::AppMachine;
-use super::state::State;
-use super::{App, AppHandle};
+use super::read::Reader;
+#[cfg(feature = "wal")]
+use super::stored::machine::{OpenStore, StoredMachine};
+use super::{App, AppHandle, Application};
 use crate::command::RawHandle;
 use crate::state_machine::{ForwardingStateMachine, GroupTime};
 
-/// An app and its state machine, not attached to a node.
-pub struct StandaloneApp<A: App> {
-    machine: AppMachine<A>,
-    state: State<A>,
+/// An application and its state machine, not attached to a node.
+pub struct StandaloneApp<A: Application> {
+    machine: Box<dyn ForwardingStateMachine>,
+    reader: Reader<A::View>,
 }
 
-impl<A: App> std::fmt::Debug for StandaloneApp<A> {
+impl<A: Application> std::fmt::Debug for StandaloneApp<A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StandaloneApp").finish_non_exhaustive()
     }
@@ -26,19 +28,30 @@ impl<A: App> StandaloneApp<A> {
     /// Wraps `app` in a state machine.
     pub fn new(app: A) -> Self {
         let (machine, state) = AppMachine::new(app);
-        Self { machine, state }
+        Self { machine: Box::new(machine), reader: Reader::Memory(state) }
     }
+}
 
+#[cfg(feature = "wal")]
+impl<A: super::StoredApp> StandaloneApp<super::Stored<A>> {
+    /// Creates a state machine whose `on_open` calls `open`.
+    pub fn stored(location: crate::service::Location, open: OpenStore<A>) -> Self {
+        let machine = StoredMachine::<A>::new(location, open, std::sync::Arc::new(|| false));
+        Self { reader: machine.reader(), machine: Box::new(machine) }
+    }
+}
+
+impl<A: Application> StandaloneApp<A> {
     /// Returns the state machine.
-    pub const fn machine(&mut self) -> &mut impl ForwardingStateMachine {
-        &mut self.machine
+    pub fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
+        &mut *self.machine
     }
 
     /// Returns a function that wraps the `RawHandle` of a node in a typed `AppHandle`. That node
     /// must run this state machine.
     pub fn handle_factory(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
-        let state = self.state.clone();
-        move |raw| AppHandle::new(raw, state.clone())
+        let reader = self.reader.clone();
+        move |raw| AppHandle::new(raw, reader.clone())
     }
 
     /// Returns the result of [`App::wake_at`].
@@ -49,9 +62,9 @@ impl<A: App> StandaloneApp<A> {
     /// Runs `query` on the state.
     ///
     /// # Errors
-    /// Returns `ESTATEMACHINE` if `apply` has panicked.
-    pub fn read<T>(&self, query: impl FnOnce(&A) -> T) -> Result<T, Status> {
-        self.state.lock().read(query)
+    /// Returns `ESTATEMACHINE` if `apply` has panicked, and `EIO` if the database has failed.
+    pub fn read<T>(&self, query: impl FnOnce(&A::View) -> T) -> Result<T, Status> {
+        self.reader.read_blocking(query)
     }
 }
 
@@ -60,7 +73,7 @@ impl<A: App> StandaloneApp<A> {
 ///
 /// # Errors
 /// Returns `EINVAL` if the command cannot be encoded, or cannot be decoded again.
-pub fn encode_command<A: App>(cmd: &A::Command) -> Result<Vec<u8>, Status> {
+pub fn encode_command<A: Application>(cmd: &A::Command) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
     encode_command_into(&mut bytes, cmd)
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
@@ -79,6 +92,6 @@ pub fn decode_replicated<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String>
 ///
 /// # Errors
 /// Returns a message if the command cannot be decoded.
-pub fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
-    super::start::required_version::<A>(command)
+pub fn required_version<A: Application>(command: &[u8]) -> Result<u32, String> {
+    Ok(super::start::requirements::<A>(command)?.version)
 }

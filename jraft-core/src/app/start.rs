@@ -1,11 +1,10 @@
 //! Starts a group that replicates an `App`.
 
-use jraft_spi::message::StartMethod;
-
 use super::codec::decode;
 use super::machine::AppMachine;
-use super::{App, AppHandle};
-use crate::command::AppInfo;
+use super::read::Reader;
+use super::{App, AppHandle, Application};
+use crate::command::{AppInfo, Requirements};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
@@ -30,22 +29,17 @@ impl RaftGroupBuilder {
         self,
         app: A,
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
-        const { assert!(A::VERSION >= 1, "`App::VERSION` must be at least 1") };
         let (machine, state) = AppMachine::new(app);
-        let app_info = AppInfo {
-            start_method: StartMethod::StartApp,
-            required_version: required_version::<A>,
-            version: A::VERSION,
-            // The leader periodically checks that all members have the same state hash.
-            periodic_hash_check: true,
-        };
-        let service = self.start_forwarding_node(Box::new(machine), app_info).await?;
-        Ok(service.map(|raw_handle| AppHandle::new(raw_handle, state)))
+        let service = self.start_forwarding_node(Box::new(machine), app_info::<A>()).await?;
+        Ok(service.map(|raw| AppHandle::new(raw, Reader::Memory(state))))
     }
 }
 
-/// Decodes a command and returns the application version that it requires.
-pub(super) fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
-    let cmd = decode::<A::Command>(command).map_err(|error| error.to_string())?;
-    Ok(A::required_version(&cmd))
+pub(super) fn app_info<A: Application>() -> AppInfo {
+    AppInfo { requirements: Box::new(requirements::<A>), version: A::version(), has_store: false }
+}
+
+/// Decodes a command and returns what it requires.
+pub(super) fn requirements<A: Application>(command: &[u8]) -> Result<Requirements, String> {
+    Ok(A::requirements(&decode(command).map_err(|error| error.to_string())?))
 }

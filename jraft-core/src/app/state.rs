@@ -40,7 +40,7 @@ impl<A> Clone for State<A> {
     }
 }
 
-impl<A: App> State<A> {
+impl<A> State<A> {
     pub(super) fn new(app: A) -> Self {
         let value = Mutex::new(Value { app, is_mutating: false });
         Self(Arc::new(Shared { value, holder: Mutex::new(None) }))
@@ -76,13 +76,16 @@ pub(super) struct StateGuard<'a, A> {
     holder: &'a Mutex<Option<ThreadId>>,
 }
 
-impl<'a, A: App> StateGuard<'a, A> {
+impl<'a, A> StateGuard<'a, A> {
     fn new(value: MutexGuard<'a, Value<A>>, holder: &'a Mutex<Option<ThreadId>>) -> Self {
         *holder.lock() = Some(current().id());
         Self { value, holder }
     }
 
-    pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Command) -> A::Reply {
+    pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Command) -> A::Reply
+    where
+        A: App,
+    {
         self.mutate(|app| {
             // Pass the group's replicated time to the application before it applies the command.
             app.on_time(context);
@@ -99,7 +102,10 @@ impl<'a, A: App> StateGuard<'a, A> {
     }
 
     /// Replaces the state and calls [`App::on_restored`].
-    pub(super) fn restore(&mut self, app: A) {
+    pub(super) fn restore(&mut self, app: A)
+    where
+        A: App,
+    {
         let old = std::mem::replace(&mut self.value.app, app);
         self.mutate(|app| app.on_restored(old));
     }

@@ -4,11 +4,11 @@ use std::future::Future;
 
 use jraft_spi::{RaftError, Status, Term};
 
-use super::{App, AppHandle};
+use super::{AppHandle, Application};
 use crate::error::Rejection;
 use crate::node_status::{NodeStatus, Role};
 
-impl<A: App> AppHandle<A> {
+impl<A: Application> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.
     ///
     /// This suits long polls and watches: `f` runs once at the start and again after each batch of
@@ -39,17 +39,17 @@ impl<A: App> AppHandle<A> {
     /// - [`Rejection::NotMember`]: this node was removed from the group, or is not added yet.
     /// - [`Rejection::ShuttingDown`] or [`Rejection::Failed`]: the node has stopped, or its state
     ///   machine has halted.
-    /// - [`Rejection::Invalid`]: the call was made from within [`App::apply`] or a read.
+    /// - [`Rejection::Invalid`]: the call was made from within `apply` or a read.
     ///
     /// # Cancel safety
     /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn wait_for<T: Send + 'static>(
         &self,
-        mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
+        mut f: impl FnMut(&A::View) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
-        self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        let state = self.state.clone();
-        self.raw.watch_state(move || state.lock().read(&mut f)).await
+        self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
+        let reader = self.reader.clone();
+        self.raw.watch_state(move || reader.read_blocking(&mut f)).await
     }
 
     /// Runs a future each time this node becomes leader.
@@ -84,9 +84,9 @@ impl<A: App> AppHandle<A> {
     ) -> Status {
         let mut watch = self.node().watch();
         loop {
-            let is_due = |node: &NodeStatus| is_active_leader(node) || has_stopped(node.role);
+            let is_due = |node: &NodeStatus| is_active_leader(node) || node.role.has_stopped();
             let status = watch.until_or_shutdown(is_due).await;
-            if has_stopped(status.role) {
+            if status.role.has_stopped() {
                 let shut_down = || Status::new(RaftError::ESHUTDOWN, "the node has shut down");
                 return status.error.unwrap_or_else(shut_down);
             }
@@ -121,8 +121,4 @@ fn is_active_leader(node: &NodeStatus) -> bool {
 /// Returns whether the node has stepped down or its state machine has halted.
 fn has_lost_leadership(node: &NodeStatus) -> bool {
     !node.role.is_leader_like() || node.halted.is_some()
-}
-
-const fn has_stopped(role: Role) -> bool {
-    matches!(role, Role::Error | Role::ShuttingDown | Role::Shutdown)
 }

@@ -109,7 +109,7 @@ impl PendingCall {
 
 /// Returns the error in `result` if another attempt may succeed.
 pub(super) fn retry_reason(result: &CommandResult) -> Option<&Status> {
-    let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE];
+    let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE, RaftError::ENOSPC];
     error_of(result).filter(|status| !is_final.contains(&status.error()))
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, Semaphore};
 use super::api::{Api, Request};
 use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
 use crate::app::codec::{decode, encode_reply};
-use crate::app::{App, AppHandle};
+use crate::app::{AppHandle, Application};
 use crate::command::{
     CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
 };
@@ -32,7 +32,7 @@ const MAX_INLINE_BYTES: usize = 128 << 10;
 /// The encoded size of the queries that may be in memory in decoded form, which can be much larger.
 const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
 
-impl<A: App> RaftGroupService<AppHandle<A>> {
+impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
     /// Call it once on every member. Without it, the member serves no client.
     ///
@@ -41,8 +41,10 @@ impl<A: App> RaftGroupService<AppHandle<A>> {
     ///   each decoded call. If it returns `false`, the client gets `EACCES`.
     /// - `query` answers a query from the state. The read is linearizable.
     ///
-    /// Both closures usually run on the node's event loop, so they must be short and must not
-    /// block. If one panics, only that call fails, with `EINVAL`. A client that may connect learns
+    /// The closures usually run on the node's event loop, so they must be short and must not block.
+    /// Only the `query` of a `StoredApp` may block, because it runs on a worker thread.
+    ///
+    /// If one panics, only that call fails, with `EINVAL`. A client that may connect learns
     /// the addresses of the members and the group time. A call may have up to `max_call_bytes`.
     ///
     /// # Errors
@@ -50,31 +52,43 @@ impl<A: App> RaftGroupService<AppHandle<A>> {
     pub fn serve<P: Api<Command = A::Command, Reply = A::Reply>>(
         &self,
         allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
-        query: impl Fn(&A, P::Query) -> P::Answer + Send + Sync + 'static,
+        query: impl Fn(&A::View, P::Query) -> P::Answer + Send + Sync + 'static,
     ) -> Result<(), StartError> {
         let (app, query) = (self.handle().clone(), Arc::new(query));
         let answer = move |request| {
             let (app, query) = (app.clone(), Arc::clone(&query));
             // The read may run on the state machine's worker. Move a panic back to the caller.
-            let read = move |state: &A| catch_unwind(AssertUnwindSafe(|| query(state, request)));
+            let read =
+                move |state: &A::View| catch_unwind(AssertUnwindSafe(|| query(state, request)));
             async move { Ok(app.read_local(read).await?.unwrap_or_else(|panic| resume_unwind(panic))) }
         };
-        self.add_client_server(processor::<P, _>(self.handle().raw().clone(), allow, answer))
+        self.serve_async::<P, _>(allow, answer)
     }
-}
 
-impl RaftGroupService<RawHandle> {
-    /// Accepts the commands and queries of remote [clients](crate::client) on this node's port,
-    /// like the `serve` method for an [`App`].
+    /// Like [`serve`](Self::serve), for queries that must await something, such as a proposal.
     ///
-    /// The state machine receives each command as MessagePack, and must reply with `P::Reply` as
-    /// MessagePack. `query` is called after a [read barrier](RawHandle::read_index), so it can
-    /// read the local state directly. Its future is polled on the event loop and must not block:
-    /// read a database in [`read_local`](RawHandle::read_local). tokio's cooperative budget does
-    /// not interrupt it.
+    /// `query` is called once this member has applied every command that was acknowledged before
+    /// the query was sent, so [`read_local`](AppHandle::read_local) is linearizable in it. Its
+    /// future is polled on the event loop, and must not block.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
+    pub fn serve_async<P: Api<Command = A::Command, Reply = A::Reply>, F>(
+        &self,
+        allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
+        query: impl Fn(P::Query) -> F + Send + Sync + 'static,
+    ) -> Result<(), StartError>
+    where
+        F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
+    {
+        self.add_client_server(processor::<P, F>(self.handle().raw().clone(), allow, query))
+    }
+}
+
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+impl RaftGroupService<RawHandle> {
+    /// Like `serve_async`. The state machine's commands and replies are MessagePack.
     pub fn serve<P: Api, F>(
         &self,
         allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,

@@ -28,8 +28,8 @@ use crate::node_status::LeaderChange;
 use crate::raft::peer_reports::versions::PROTOCOL_VERSION;
 use crate::state_machine::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, GroupTime,
-    HostedMachine, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine, SyncState,
-    library_state_file,
+    HostedMachine, LIBRARY_STATE_FILE, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine,
+    SyncState,
 };
 
 /// Wraps the application's state machine.
@@ -94,7 +94,7 @@ impl EnvelopeMachine {
                 self.forwarding.clear_state_divergence();
                 catch_panic("on_snapshot_save", || self.start_hashing(index))?;
             }
-            Content::RaiseVersion(versions) => self.raise_version(versions)?,
+            Content::RaiseVersion(versions) => self.raise_version(versions),
             Content::Fence(_) | Content::Tick | Content::Command(_) => {}
         }
         Ok(())
@@ -147,8 +147,8 @@ impl EnvelopeMachine {
                 return self.infos.is_empty().then_some(result);
             }
             let is_local = self.local_number(&envelope).is_some();
-            let needs_reply = is_local || envelope.key.is_some();
-            self.infos.push(CommandInfo { start, needs_reply, is_local });
+            let can_be_retried = envelope.key.is_some();
+            self.infos.push(CommandInfo { start, can_be_retried, is_local });
             self.envelopes.push(envelope);
         }
         None
@@ -164,7 +164,7 @@ impl EnvelopeMachine {
         let first = &remaining[0];
         let envelope = Envelope::decode(&first.data)
             .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
-        let has_called_on_time = envelope.time > Some(self.time) && !self.is_replaying;
+        let mut has_changes = envelope.time > Some(self.time) && !self.is_replaying;
         if let Some(time) = envelope.time {
             catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
@@ -175,8 +175,19 @@ impl EnvelopeMachine {
                 None => return self.apply_batch(remaining, entries),
             }
         }
-        if has_called_on_time && entries.is_on_disk() {
-            // A database stores the changes of `on_time` with the next batch.
+        if let Content::RaiseVersion(versions) = envelope.content {
+            self.check_supported(versions)?;
+            if versions.app_version > self.version && !self.is_replaying {
+                self.inner.on_version(&ApplyContext::new(
+                    first.id,
+                    self.time,
+                    versions.app_version,
+                ));
+                has_changes = true;
+            }
+        }
+        if has_changes && entries.is_on_disk() {
+            // A database stores the changes of `on_time` and `on_version` with the next batch.
             apply_all(&mut *self.inner, &mut entries.empty_batch())?;
         }
         self.apply_internal(first.id.index, envelope.content)?;
@@ -285,12 +296,9 @@ impl EnvelopeMachine {
         }
     }
 
-    /// Records that all members run `versions`.
-    ///
-    /// # Errors
     /// Fails if this binary has a lower version. That happens if the binary was downgraded, or was
     /// started on another node's data.
-    fn raise_version(&mut self, versions: SupportedVersions) -> Result<(), ApplyError> {
+    fn check_supported(&self, versions: SupportedVersions) -> Result<(), ApplyError> {
         let SupportedVersions { protocol_version, app_version: version } = versions;
         if protocol_version > PROTOCOL_VERSION {
             return Err(ApplyError::new(format!(
@@ -306,10 +314,14 @@ impl EnvelopeMachine {
             );
             return Err(ApplyError::new(message));
         }
-        self.version = self.version.max(version);
-        self.forwarding.set_recorded_app_version(self.version);
-        self.forwarding.raise_recorded_protocol_version(protocol_version);
         Ok(())
+    }
+
+    /// Records that all members run `versions`.
+    fn raise_version(&mut self, versions: SupportedVersions) {
+        self.version = self.version.max(versions.app_version);
+        self.forwarding.set_recorded_app_version(self.version);
+        self.forwarding.raise_recorded_protocol_version(versions.protocol_version);
     }
 
     /// Restores the library's state from `snapshot`. Calls `load_application` once the versions are
@@ -319,10 +331,12 @@ impl EnvelopeMachine {
         snapshot: &SnapshotReader,
         load_application: impl FnOnce(&mut dyn ForwardingStateMachine) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
-        let file = library_state_file(self.start_method());
-        let Metadata { time, versions, dedup, sessions } = metadata::load(snapshot, file)?;
-        self.raise_version(versions)?;
+        let Metadata { time, versions, dedup, sessions } =
+            metadata::load(snapshot, LIBRARY_STATE_FILE)?;
+        self.check_supported(versions)?;
+        self.inner.on_version(&ApplyContext::new(snapshot.last(), time, versions.app_version));
         load_application(&mut *self.inner)?;
+        self.raise_version(versions);
         (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
         self.forwarding.tracker.on_snapshot_loaded();
         self.charge_tables();
@@ -349,7 +363,11 @@ impl EnvelopeMachine {
 
 impl HostedMachine for EnvelopeMachine {
     fn start_method(&self) -> StartMethod {
-        self.forwarding.app_info.start_method
+        StartMethod::Typed
+    }
+
+    fn converts_snapshots(&self) -> bool {
+        self.forwarding.app_info.has_store
     }
 
     fn replay(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
@@ -360,10 +378,9 @@ impl HostedMachine for EnvelopeMachine {
     }
 
     fn save_library_state(&self) -> Option<SaveSnapshot> {
-        let file = library_state_file(self.start_method());
         let versions = self.forwarding.recorded_versions();
         let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
-        Some(SaveSnapshot::new(move |writer| Ok(writer.write(file, &bytes)?)))
+        Some(SaveSnapshot::new(move |writer| Ok(writer.write(LIBRARY_STATE_FILE, &bytes)?)))
     }
 
     fn load_library_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
@@ -408,9 +425,7 @@ impl StateMachine for EnvelopeMachine {
         // `member()` is `None` only during startup, before the node is attached to this state.
         if let Some(member) = self.forwarding.member() {
             member.node.inner().report_log_time(term, self.time);
-            if self.forwarding.app_info.periodic_hash_check {
-                spawn_periodic_check(member.clone(), term);
-            }
+            spawn_periodic_check(member.clone(), term);
             spawn_version_recorder(member, term);
         }
     }

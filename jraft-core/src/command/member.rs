@@ -1,6 +1,5 @@
 //! The state that a member's FSM worker (which calls the state machine) shares with the
-//! application's handles (`AppHandle` and `RawHandle`) and with the processors of incoming
-//! requests.
+//! application's handles and with the processors of incoming requests.
 //!
 //! *Group time* is the time that the leader writes into log entries, so every member sees the same
 //! time when it applies an entry. In a *hash check*, all members hash their state at the same log
@@ -11,7 +10,7 @@ use std::time::Duration;
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::{MonoTime, SpawnTarget};
-use jraft_spi::message::{StartMethod, SupportedVersions};
+use jraft_spi::message::SupportedVersions;
 
 use super::dedup::request_id::RequestId;
 use super::forward::queue::CommandQueue;
@@ -24,21 +23,31 @@ use crate::state_machine::{GroupTime, SaveSnapshot};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// Returns the application version that an encoded command requires, or an error if the command
-/// cannot be decoded.
-pub(crate) type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
+/// What the leader checks before it appends a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Requirements {
+    /// The application version that all members must run.
+    pub(crate) version: u32,
+    /// Whether the disks of the databases must have free space.
+    pub(crate) space: bool,
+}
+
+impl Requirements {
+    pub(crate) const fn version(version: u32) -> Self {
+        Self { version, space: false }
+    }
+}
+
+/// Returns what an encoded command requires, or an error if it cannot be decoded.
+type RequirementsFn = Box<dyn Fn(&[u8]) -> Result<Requirements, String> + Send + Sync>;
 
 /// Describes the application to the forwarding layer.
-#[derive(Clone, Copy)]
 pub(crate) struct AppInfo {
-    pub(crate) start_method: StartMethod,
-    pub(crate) required_version: RequiredVersionFn,
+    pub(crate) requirements: RequirementsFn,
     /// The application version of this binary.
     pub(crate) version: u32,
-    /// Whether the leader periodically checks that all members have the same state hash. True only
-    /// if the application implements the `App` trait, because its state then has a canonical
-    /// encoding and can be hashed without disk I/O.
-    pub(crate) periodic_hash_check: bool,
+    /// Whether it is a `StoredApp`.
+    pub(crate) has_store: bool,
 }
 
 /// State shared between the FSM worker, the handles and the request processors.
@@ -148,8 +157,9 @@ impl ForwardingState {
         let Some(node) = node else { return };
         let hashes = Arc::clone(&self.hashes);
         hashes.put(index, StateHash::Pending);
-        let own_version = self.app_info.version;
-        let task = async move { hashes.put(index, compute_hash(save, own_version, &metadata)) };
+        let AppInfo { version, has_store, .. } = self.app_info;
+        let task =
+            async move { hashes.put(index, compute_hash(save, version, has_store, &metadata)) };
         node.inner().env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
     }
 

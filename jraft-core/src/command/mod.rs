@@ -4,7 +4,7 @@
 //! member that accepted the command, find that command in the log. It also identifies client
 //! retries ([`dedup`]) and carries the group time, a timestamp on which all members
 //! agree ([`time`]). The application's state machine sees only the command inside. Every
-//! [`App`](crate::App) runs in a forwarding group. SOFAJRaft has no equivalent.
+//! `App` and `StoredApp` runs in a forwarding group. SOFAJRaft has no equivalent.
 //!
 //! # The path of a command
 //!
@@ -33,6 +33,7 @@
 //!   unknown unless the command has a request ID or session, which makes it safe to resend.
 //!
 //! The sender then starts a new epoch and resends the remaining commands before any newer ones.
+#![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
 
 mod backoff;
 mod dedup;
@@ -48,6 +49,8 @@ mod machine;
 mod member;
 mod metadata;
 mod proposal;
+#[cfg(any(test, feature = "sim"))]
+mod raw;
 mod read;
 mod result;
 #[cfg(feature = "sim")]
@@ -65,13 +68,17 @@ pub(crate) use self::backoff::Backoff;
 pub(crate) use self::dedup::owner::Owner;
 pub(crate) use self::dedup::request_id::RandomIds;
 pub use self::dedup::request_id::RequestId;
+#[cfg(feature = "wal")]
+pub(crate) use self::dedup::request_table::MAX_REPLY_LEN;
 pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 pub(crate) use self::member::AppInfo;
-pub use self::proposal::RawProposal;
+pub(crate) use self::member::Requirements;
 pub(crate) use self::proposal::ReplyFuture;
+#[cfg(feature = "sim")]
+pub use self::raw::RawProposal;
 pub(crate) use self::result::{AppliedReply, CommandResult};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};

@@ -6,48 +6,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ApplyTaskMode, LogIndex, RaftError, Status};
+use jraft_spi::{ApplyTaskMode, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::forward::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
 #[cfg(feature = "sim")]
 use super::interceptor::ProposalCallback;
-use super::member::{ForwardingState, Member};
+use super::member::{ForwardingState, Member, Requirements};
+#[cfg(feature = "sim")]
 use super::result::AppliedReply;
 use crate::error::{Error, Rejection};
 use crate::worker::fsm::shutdown_status;
-
-/// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
-#[must_use = "dropping the future loses the result of the command"]
-#[derive(Debug)]
-pub struct RawProposal(ReplyFuture);
-
-impl RawProposal {
-    pub(super) const fn new(reply_future: ReplyFuture) -> Self {
-        Self(reply_future)
-    }
-
-    /// Waits for the reply and also returns the command's log index. The effect of the command is
-    /// visible on every member that has applied this index.
-    ///
-    /// # Errors
-    /// Returns the [`Error`] described at [`RawHandle::propose`](super::RawHandle::propose).
-    pub async fn with_index(self) -> Result<(Bytes, LogIndex), Error> {
-        self.0.await.map(|AppliedReply { index, reply }| (reply, index))
-    }
-}
-
-impl Future for RawProposal {
-    type Output = Result<Bytes, Error>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0)
-            .poll(context)
-            .map(|response| response.map(|AppliedReply { reply, .. }| reply))
-    }
-}
 
 /// The future of a command in the queue of a member.
 pub(crate) struct ReplyFuture {
@@ -64,11 +34,10 @@ impl fmt::Debug for ReplyFuture {
 
 impl ReplyFuture {
     /// Queues a command, which must start with an [`envelope::header`](super::envelope::header).
-    /// `app_version` is the application version that the command requires.
     pub(super) fn start(
         member: &Member,
         envelope: Vec<u8>,
-        app_version: u32,
+        requirements: Requirements,
         mode: ApplyTaskMode,
         retry_until: Option<MonoTime>,
     ) -> Self {
@@ -81,7 +50,7 @@ impl ReplyFuture {
             return reject(error);
         }
         let (sender, result) = oneshot::channel();
-        let mut command = Command::new(envelope, app_version, node.env.clock.now(), sender);
+        let mut command = Command::new(envelope, requirements, node.env.clock.now(), sender);
         command.retry_until = retry_until;
         match member.forwarding.queue.push(command, mode, node) {
             Pushed::Queued => Self { result, blocked_in: None },

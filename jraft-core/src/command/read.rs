@@ -13,52 +13,6 @@ use crate::error::Rejection;
 use crate::node::Node;
 
 impl RawHandle {
-    /// Runs `f` as a linearizable read on any member, between two calls of the state machine.
-    ///
-    /// Like [`read_index`](Self::read_index), but `f` cannot observe a half-loaded snapshot, so
-    /// use this for a state machine [on disk](crate::guide::on_disk). No entries are applied while
-    /// `f` runs. For a long read, return a read transaction from `f`.
-    ///
-    /// # Errors
-    /// Returns the same [`Rejection`]s as `read_index`, or [`Rejection::Timeout`] if the state
-    /// machine is busy for `request_timeout_ms`.
-    ///
-    /// # Panics
-    /// A panic in `f` is propagated to the caller.
-    ///
-    /// # Cancel safety
-    /// Cancel safe, although `f` may still run.
-    pub async fn read<R: Send + 'static>(
-        &self,
-        f: impl FnOnce() -> R + Send + 'static,
-    ) -> Result<R, Rejection> {
-        self.node().inner().read_at(self.read_index().await?, f).await
-    }
-
-    /// Runs `f` between two calls of the state machine, without contacting the leader.
-    ///
-    /// The state may be stale, unless a [`read_index`](Self::read_index) has completed before
-    /// the call. That is the case in the `query` closure of
-    /// [`serve`](crate::RaftGroupService::serve), where [`read`](Self::read) would cost a second
-    /// round trip. `f` runs on the state machine's thread, so it may wait for the disk.
-    ///
-    /// # Errors
-    /// Returns [`Rejection::ShuttingDown`] if the node has stopped, [`Rejection::Failed`] if its
-    /// state machine has halted, and [`Rejection::Timeout`] if that is busy for
-    /// `request_timeout_ms`.
-    ///
-    /// # Panics
-    /// A panic in `f` is propagated to the caller.
-    ///
-    /// # Cancel safety
-    /// Cancel safe, although `f` may still run.
-    pub async fn read_local<R: Send + 'static>(
-        &self,
-        f: impl FnOnce() -> R + Send + 'static,
-    ) -> Result<R, Rejection> {
-        self.node().inner().read_at(LogIndex::ZERO, f).await
-    }
-
     /// Waits until this member has applied everything that was committed before the call.
     ///
     /// A read of this member's state machine that starts afterwards is linearizable, even if the
@@ -66,17 +20,6 @@ impl RawHandle {
     /// already have applied later entries. Nothing is written to the log. Unlike
     /// [`Node::read_index`], this method retries for up to `request_timeout_ms`, so it can succeed
     /// even if an election is in progress.
-    ///
-    /// # Examples
-    /// ```
-    /// # use std::sync::Mutex;
-    /// # use jraft_core::{Rejection, task::RawHandle};
-    /// // `total` is shared with the state machine.
-    /// async fn read(handle: &RawHandle, total: &Mutex<i64>) -> Result<i64, Rejection> {
-    ///     handle.read_index().await?;
-    ///     Ok(*total.lock().unwrap())
-    /// }
-    /// ```
     ///
     /// # Errors
     /// These errors are returned immediately: [`Rejection::ShuttingDown`],

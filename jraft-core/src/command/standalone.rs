@@ -1,16 +1,11 @@
-//! Entry points for the simulator. They run a [`ForwardingStateMachine`] without a node, or start a
-//! node with a chosen application version.
+//! Entry points for the simulator. They run a [`ForwardingStateMachine`] without a node.
 
 use bytes::Bytes;
-use jraft_spi::message::StartMethod;
 use jraft_spi::{LogEntry, LogIndex};
 
-use super::handle::RawHandle;
 use super::hash_check::local_hashes::compute_hash;
-use super::member::AppInfo;
 use super::result::take_reply;
 use crate::admin::StateHash;
-use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 use crate::state_machine::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Position,
     Positions, Slot, StateMachine,
@@ -22,18 +17,19 @@ use crate::state_machine::{
 /// # Errors
 /// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
 pub fn apply_standalone(
-    machine: &mut dyn StateMachine,
+    machine: &mut dyn ForwardingStateMachine,
     context: ApplyContext,
     command: Option<Bytes>,
     position: Position,
 ) -> Result<Bytes, ApplyError> {
+    machine.on_version(&context);
     let has_command = command.is_some();
     let entry = [LogEntry::data(context.id, command.unwrap_or_default())];
     // The slot receives the state machine's reply.
     let mut slots = [Slot::default()];
     // In a log, a command follows an envelope, which is the forwarding layer's header. This command
     // has none, so it starts at offset 0.
-    let infos = [CommandInfo { start: 0, needs_reply: true, is_local: false }];
+    let infos = [CommandInfo { start: 0, can_be_retried: true, is_local: false }];
     let commands = Commands { infos: &infos, time: context.time, version: context.version };
     let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
     let positions = Positions::like(position);
@@ -50,29 +46,6 @@ pub fn apply_standalone(
 pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
     // The state consists of the application's files only: there is no metadata from the forwarding
     // layer.
-    let (app_version, metadata) = (1, &[]);
-    Some(compute_hash(machine.on_snapshot_save()?, app_version, metadata))
-}
-
-impl RaftGroupBuilder {
-    /// Starts a node like [`start_forwarding`](Self::start_forwarding), with the given [application
-    /// version](crate::App::VERSION). `required_version` returns the version that a command needs,
-    /// or an error if the command cannot be decoded.
-    ///
-    /// # Errors
-    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
-    pub async fn start_with_version(
-        self,
-        machine: impl ForwardingStateMachine,
-        version: u32,
-        required_version: fn(&[u8]) -> Result<u32, String>,
-    ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let app_info = AppInfo {
-            start_method: StartMethod::StartForwarding,
-            required_version,
-            version,
-            periodic_hash_check: true,
-        };
-        self.start_forwarding_node(Box::new(machine), app_info).await
-    }
+    let (app_version, has_store, metadata) = (1, false, &[]);
+    Some(compute_hash(machine.on_snapshot_save()?, app_version, has_store, metadata))
 }

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use jraft_spi::message::StartMethod;
-
 use super::dedup::budget::TrimProcessor;
 use super::envelope::extract_command;
 use super::forward::leader::BatchProcessor;
@@ -17,34 +15,6 @@ use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 use crate::state_machine::ForwardingStateMachine;
 
 impl RaftGroupBuilder {
-    /// Starts a node of a forwarding group: every member accepts commands as bytes, and forwards
-    /// them to the leader.
-    ///
-    /// As with `start_app`, a command is applied at most once even if the leader fails, clients can
-    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time.
-    ///
-    /// Each command is stored with a header that only this library understands, so all members must
-    /// be started with this method and none can run SOFAJRaft. The state machine sees the command
-    /// without the header. The state machine's reply, if any, must be [`Bytes`](bytes::Bytes).
-    ///
-    /// # Errors
-    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
-    pub async fn start_forwarding(
-        self,
-        machine: impl ForwardingStateMachine,
-    ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        // `required_version` validates a command and returns the application version needed to
-        // apply that command. These commands are opaque bytes, so each is valid and requires
-        // version 1.
-        let app_info = AppInfo {
-            start_method: StartMethod::StartForwarding,
-            required_version: |_| Ok(1),
-            version: 1,
-            periodic_hash_check: false,
-        };
-        self.start_forwarding_node(Box::new(machine), app_info).await
-    }
-
     /// Starts a node of a forwarding group, whose log stores each command in an envelope (the
     /// header that forwarding adds). Not generic, so it is compiled once rather than per
     /// application type.
@@ -60,7 +30,7 @@ impl RaftGroupBuilder {
         // state hashes. Each closure runs at startup, before the node's listener opens.
         let state_for_forwarding = Arc::clone(&forwarding);
         let builder = self
-            .app_version(app_info.version)
+            .app_version(forwarding.app_info.version)
             .with_envelope(extract_command)
             .user_processor(move |node: &Node| {
                 state_for_forwarding.attach(node);

@@ -40,19 +40,6 @@ impl RawHandle {
         }
     }
 
-    /// Lets the simulator run a watch on a state machine that is not an `App`.
-    ///
-    /// # Errors
-    /// Returns the errors described at [`AppHandle::wait_for`](crate::AppHandle::wait_for).
-    #[cfg(feature = "sim")]
-    #[doc(hidden)]
-    pub fn wait_for<T: Send + 'static>(
-        &self,
-        mut check: impl FnMut() -> Option<T> + Send + 'static,
-    ) -> impl Future<Output = Result<T, Rejection>> + Send {
-        self.watch_state(move || Ok(check()))
-    }
-
     /// Repeats the read barrier once per election timeout, and fails all watches if it fails. One
     /// task serves all watches of a member, so more watches do not cause more reads.
     async fn monitor_watches(self) {

@@ -234,6 +234,24 @@ pub(super) const METRICS: &[Metric] = &[
     )
     .scope(Scope::Log),
     metric(
+        "database_bytes",
+        "Disk space of the databases of all `StoredApp`s in the directory",
+        Gauge(|node| node.metrics.log.database_bytes as f64),
+    )
+    .scope(Scope::Log),
+    metric(
+        "database_disk_free_bytes",
+        "Free space on the disk of those databases, or 0 if there are none",
+        Gauge(|node| node.metrics.log.disk_free_bytes as f64),
+    )
+    .scope(Scope::Log),
+    metric(
+        "database_low_on_space",
+        "1 if that free space is less than `min_free_disk_bytes`",
+        Gauge(|node| flag(node.metrics.log.is_low_on_space)),
+    )
+    .scope(Scope::Max),
+    metric(
         "disk_full",
         "1 if the disk is full",
         Gauge(|node| flag(node.report.status.disk_full.is_some())),

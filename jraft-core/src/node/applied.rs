@@ -17,7 +17,7 @@ const MAX_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 impl NodeImpl {
     /// Runs `callback` on the FSM worker once `index` is applied. If the wait fails, the callback
     /// runs with an error, on any thread.
-    pub(super) fn when_applied(
+    pub(crate) fn when_applied(
         self: &Arc<Self>,
         index: LogIndex,
         limit: Limit,

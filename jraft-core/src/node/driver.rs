@@ -139,7 +139,7 @@ impl NodeDriver {
             if !tasks.is_empty() {
                 run_handler(state, step, |state, step| state.on_proposals(&mut tasks, step));
             }
-            run_handler(state, step, |state, step| state.on_iteration_end(applied, step));
+            run_handler(state, step, |state, step| state.after_events(applied, step));
         });
         // Tasks remain only if a handler panicked. Dropping them runs their callbacks.
         tasks.clear();

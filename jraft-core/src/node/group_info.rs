@@ -5,7 +5,7 @@
 //! *application version* is set by the application. The values are read from `view`, a copy of the
 //! node's status that does not need the state lock.
 
-use jraft_spi::Term;
+use jraft_spi::{Status, Term};
 
 use super::node_impl::NodeImpl;
 use crate::raft::event::Event;
@@ -37,6 +37,12 @@ impl NodeImpl {
     pub(crate) fn group_time(&self) -> Option<GroupTime> {
         let offset = self.view.group_clock_offset()?;
         Some(GroupTime(time_at(offset, self.env.clock.now()) / 1000))
+    }
+
+    /// Returns the error for a command that does not free space, if this leader must reject it.
+    pub(crate) fn space_shortage(&self) -> Option<Status> {
+        let now = self.env.clock.now();
+        self.with_state(|state| state.space_shortage(now))
     }
 
     /// Reports that the state machine has applied all entries before `term`, in which this node is

@@ -334,7 +334,7 @@ async fn check_storage(
     let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
     snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
     let newest = snapshots.and_then(SnapshotThread::newest);
-    check_start_method(id, machine.start_method(), opened, newest.as_deref())?;
+    check_start_method(id, &*machine, opened, newest.as_deref())?;
     let machine = open_machine(env, machine, newest).await?;
     let stored = Stored {
         meta: opened.meta.as_ref(),

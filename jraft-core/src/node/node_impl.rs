@@ -64,7 +64,7 @@ pub(crate) struct NodeImpl {
     pub(crate) id: NodeId,
     pub(crate) options: Arc<NodeOptions>,
     /// Strips the envelope (the header that proposal forwarding adds) from an entry's payload.
-    /// `None` unless the group was started with `start_app` or `start_forwarding`.
+    /// `None` unless the group was started with `start_app` or `start_stored`.
     pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) env: Env,
     pub(crate) event_loop: Arc<EventLoop>,
@@ -202,7 +202,7 @@ impl NodeImpl {
         if self.extract_command.is_none() {
             return Ok(());
         }
-        let text = "a group started with `start_app` or `start_forwarding` does not accept raw \
+        let text = "a group started with `start_app` or `start_stored` does not accept raw \
                     proposals: use `service.handle().propose(..)`";
         Err(Rejection::Invalid(Status::new(RaftError::EINVAL, text)))
     }

@@ -46,6 +46,7 @@ impl NodeState {
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
             Event::LogShare(share) => self.snapshots.log_share = share,
+            Event::LowSpace(is_low) => self.on_low_space(is_low, step),
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {
@@ -122,10 +123,9 @@ impl NodeState {
         }
     }
 
-    /// Ends an event loop iteration: persists new entries, sends them to every peer whose window of
-    /// in-flight requests has room, and advances membership changes, reads, transfers and
-    /// compaction.
-    pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
+    /// Ends a step: persists new entries, sends them to every peer whose window of in-flight
+    /// requests has room, and advances membership changes, reads, transfers and compaction.
+    pub(crate) fn after_events(&mut self, applied: LogIndex, step: &mut Step) {
         self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
         self.persist_new_entries(step);

@@ -62,6 +62,9 @@ pub(crate) enum Event {
     DiskFull(WriteId, String),
     /// The log that this group shares with others has exceeded its budget, or is within it again.
     LogShare(Option<LogShare>),
+    /// Whether the disk of the database is almost full.
+    #[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
+    LowSpace(bool),
     /// The log engine has found this entry to be corrupt.
     LogCorrupt(LogIndex),
     /// Entries were read from disk for a lagging peer. `version` is the generation of the

@@ -165,8 +165,8 @@ pub(crate) enum Reason {
     #[error("cluster ID mismatch: {0} {1}")]
     ClusterIdMismatch(NodeId, HistoryMismatch),
     #[error(
-        "{node} was started with `{own}`, but according to its leader the group was started with \
-         `{leader}`: start all members with the same method"
+        "{node} was started with {own}, but according to its leader the group was started with \
+         {leader}: start all members with the same method"
     )]
     StartMethodMismatch { node: NodeId, own: StartMethod, leader: StartMethod },
     /// Holds the voter's initial configuration, then the candidate's.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::engine::SharedLogEngine;
 use super::error::StartError;
 use super::group_service::RaftGroupService;
-use super::plan::{MakeProcessor, StartPlan, UnclaimedMember};
+use super::plan::{Hooks, MakeProcessor, StartPlan, UnclaimedMember};
 use super::runtime::Runtime;
 use super::storages::Storages;
 use crate::node::{ExtractCommand, Node};
@@ -52,25 +52,23 @@ impl RaftGroupService {
 ///
 /// # Choosing a start method
 ///
-/// All members of a group must use the same method, because it determines the log format.
-///
-/// | | [`start_app`](Self::start_app) | [`start_forwarding`](Self::start_forwarding) | [`start`](Self::start) |
+/// | | [`start_app`](Self::start_app) | [`start_stored`](Self::start_stored) | [`start`](Self::start) |
 /// | - | - | - | - |
-/// | you implement | [`App`](crate::App) | [`ForwardingStateMachine`](crate::ForwardingStateMachine) | [`StateMachine`] |
-/// | handle | [`AppHandle`](crate::AppHandle) | [`RawHandle`](crate::task::RawHandle) | [`Node`] |
-/// | commands and replies | serde types | bytes | bytes; replies of any type |
-/// | snapshots | automatic | written by you | written by you |
+/// | you implement | [`App`](crate::App) | [`StoredApp`](crate::StoredApp) | [`StateMachine`] |
+/// | state | in memory | in a database | up to you |
+/// | handle | [`AppHandle`](crate::AppHandle) | [`StoredHandle`](crate::StoredHandle) | [`Node`] |
+/// | commands and replies | serde types | serde types | bytes; replies of any type |
+/// | snapshots | automatic | automatic | written by you |
 /// | proposals are accepted by | any member | any member | the leader |
 /// | retry after a leader change | automatic | automatic | up to you |
 /// | idempotent requests (`propose_once`) | yes | yes | no |
-/// | linearizable reads | [`read`](crate::AppHandle::read) | [`read_index`](crate::task::RawHandle::read_index) | [`read_index`](Node::read_index) |
-/// | [group time](crate::GroupTime) | yes | yes | no |
-/// | state hash check | periodic | on request | no |
+/// | [group time](crate::GroupTime), versions, state hash check | yes | yes | no |
 /// | log entry | command in an envelope | command in an envelope | your bytes |
 /// | SOFAJRaft nodes can be members | no | no | yes |
 ///
-/// Use `start_app` if the state fits in memory, `start_forwarding` if you manage its storage
-/// yourself, and `start` to share a group with SOFAJRaft or to port code from it.
+/// Use `start_app` if the state fits in memory, `start_stored` if it does not or if you want SQL,
+/// and `start` to share a group with SOFAJRaft or to port code from it. If one member uses `start`,
+/// all must, because it has another log format.
 ///
 /// An *envelope* is a header that this library adds to each command. A *state hash check* verifies
 /// that all members have the same state.
@@ -90,6 +88,9 @@ pub struct RaftGroupBuilder {
     data_dir: Option<std::path::PathBuf>,
     #[cfg(feature = "wal")]
     recover_from: Option<std::path::PathBuf>,
+    #[cfg(feature = "wal")]
+    database_dir: Option<std::path::PathBuf>,
+    hooks: Hooks,
     is_in_memory: bool,
     storages: Storages,
     processors: Vec<MakeProcessor>,
@@ -112,6 +113,9 @@ impl RaftGroupBuilder {
             data_dir: None,
             #[cfg(feature = "wal")]
             recover_from: None,
+            #[cfg(feature = "wal")]
+            database_dir: None,
+            hooks: Hooks::default(),
             is_in_memory: false,
             storages: Storages::default(),
             processors: Vec::new(),
@@ -345,27 +349,28 @@ impl RaftGroupBuilder {
         started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)
     }
 
+    /// Applies the changes to the options, and creates the runtime unless there is one.
+    fn resolve_runtime(&mut self) -> Result<Runtime, StartError> {
+        self.option_changes.drain(..).for_each(|change| change(&mut self.options));
+        let builder = || Runtime::builder().options(self.options.runtime.clone());
+        let runtime = match (self.runtime.take(), &self.logger) {
+            (Some(runtime), _) => runtime,
+            (None, None) => builder().build()?,
+            (None, Some(logger)) => builder().logger(logger.clone()).build()?,
+        };
+        Ok(self.runtime.insert(runtime).clone())
+    }
+
     /// Validates everything that needs no I/O, and resolves the defaults.
-    fn plan(self) -> Result<StartPlan, StartError> {
+    fn plan(mut self) -> Result<StartPlan, StartError> {
+        let runtime = self.resolve_runtime()?;
         let id = NodeId::new(self.group?, self.me?);
         let initial_conf = self.initial_conf?;
         if let Err(reason) = check_identity(&id.peer, &initial_conf) {
             return Err(StartError::Identity { node: id, reason });
         }
         let listen = self.listen.transpose()?;
-        let mut options = self.options;
-        for change in self.option_changes {
-            change(&mut options);
-        }
-        let runtime = match (self.runtime, &self.logger) {
-            (Some(runtime), _) => runtime,
-            (None, None) => Runtime::builder().options(options.runtime.clone()).build()?,
-            (None, Some(logger)) => Runtime::builder()
-                .options(options.runtime.clone())
-                .logger(logger.clone())
-                .build()?,
-        };
-        let options = with_runtime_options(options, &runtime.inner().options)?;
+        let options = with_runtime_options(self.options, &runtime.inner().options)?;
         let event_loop = Arc::clone(&runtime.next_loop().shared);
         let mut env = event_loop.env.clone();
         env.log = match self.logger {
@@ -393,12 +398,49 @@ impl RaftGroupBuilder {
             env,
             event_loop,
             processors: self.processors,
+            hooks: self.hooks,
             #[cfg(feature = "wal")]
             data_dir: self.data_dir.map(|path| super::storages::DataDirPlan {
                 path: super::runtime::directories::DirPath::new(path),
                 recover_from: self.recover_from,
             }),
         })
+    }
+}
+
+#[cfg(feature = "wal")]
+impl RaftGroupBuilder {
+    /// Keeps the database of a [`StoredApp`](crate::StoredApp) in this directory, for example on
+    /// another disk. Default: `database` in the [data directory](Self::data_dir).
+    ///
+    /// Groups that share a data directory can share this one too. To wipe a member, remove both.
+    /// [`RaftGroupService::destroy`] deletes the group from both, but
+    /// [`Runtime::destroy_stored_group`] only from the data directory.
+    pub fn database_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
+        self.database_dir = Some(path.into());
+        self
+    }
+
+    pub(crate) fn database_location(&mut self) -> Result<super::Location, StartError> {
+        let (group, runtime) = (self.group.clone()?, self.resolve_runtime()?);
+        runtime.database_location(self.database_dir.take(), self.data_dir.as_deref(), group).ok_or(
+            StartError::Missing { missing: "a directory for the database", call: "data_dir" },
+        )
+    }
+
+    /// Sets a function that receives the node before it applies any entry.
+    pub(crate) fn on_open(mut self, hook: impl FnOnce(&Node) + Send + 'static) -> Self {
+        self.hooks.on_open = Some(Box::new(hook));
+        self
+    }
+
+    /// Sets a blocking function that deletes the database when the node is destroyed.
+    pub(crate) fn on_destroy(
+        mut self,
+        hook: impl Fn() -> std::io::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.hooks.on_destroy = Some(Arc::new(hook));
+        self
     }
 }
 

@@ -118,7 +118,6 @@ impl SharedLogEngine {
 }
 
 /// Runs slow file I/O on a worker thread. The work continues if the future is dropped.
-#[cfg(feature = "wal")]
 pub(super) async fn run_blocking<T: Send + 'static>(
     env: &Env,
     name: &'static str,

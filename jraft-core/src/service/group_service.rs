@@ -8,7 +8,7 @@ use jraft_spi::rpc::{UserMessage, UserProcessor, UserRequest};
 use jraft_spi::storage::StorageError;
 use tokio::sync::oneshot;
 
-use super::engine::SharedLogEngine;
+use super::engine::{SharedLogEngine, run_blocking};
 use super::error::StartError;
 use super::processors::FnProcessor;
 use super::runtime::Runtime;
@@ -41,6 +41,9 @@ pub struct RaftGroupService<H = Node> {
 /// Stops the member on drop.
 struct StopOnDrop(Arc<Member>);
 
+/// Deletes the database of a node that has stopped. It blocks.
+pub(super) type OnDestroy = Arc<dyn Fn() -> std::io::Result<()> + Send + Sync>;
+
 /// A node and the resources to release when it stops.
 pub(super) struct Member {
     pub(super) node: Node,
@@ -48,6 +51,7 @@ pub(super) struct Member {
     /// The workers that write and read the log. This reference keeps them running until the node
     /// has stopped.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
+    pub(super) on_destroy: Option<OnDestroy>,
     pub(super) listener: Mutex<Option<ListenerRegistration>>,
     /// Released last, so that the node cannot be started again while it holds anything else.
     pub(super) claim: Mutex<Option<Arc<Claim>>>,
@@ -64,7 +68,7 @@ impl<H> RaftGroupService<H> {
     }
 
     /// Returns the handle for proposing and reading: a [`Node`] after `start`, an `AppHandle` after
-    /// `start_app`, and a `RawHandle` after `start_forwarding`.
+    /// `start_app`, and a `StoredHandle` after `start_stored`.
     pub const fn handle(&self) -> &H {
         &self.handle
     }
@@ -135,8 +139,8 @@ impl<H> RaftGroupService<H> {
         self.member.0.stop().await
     }
 
-    /// Shuts the node down, and permanently deletes its log, Raft metadata and snapshots. Other
-    /// groups in the data directory keep running. For a group that is not running, use
+    /// Shuts the node down, and permanently deletes its log, Raft metadata and snapshots, and the
+    /// database of a `StoredApp`. Other groups in the data directory keep running. For a group that is not running, use
     /// [`Runtime::destroy_stored_group`].
     ///
     /// This affects only the local member. If the group is to continue, remove the member from its
@@ -146,7 +150,8 @@ impl<H> RaftGroupService<H> {
     ///
     /// After a crash during this call, the group is either intact or completely removed.
     /// [`Runtime::stored_groups`] shows which. With a custom log engine or snapshot storage, the
-    /// caller must delete the snapshots before it starts the group again.
+    /// caller must delete the snapshots before it starts the group again. A `StoredApp` that is
+    /// still listed may have lost its database: destroy it again.
     ///
     /// # Errors
     /// The node is shut down in any case.
@@ -261,10 +266,21 @@ impl Member {
             |reason: &str| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
         self.stop().await.map_err(|status| error(status.message()))?;
         let engine = engine.ok_or_else(|| error("its runtime has been shut down"))?;
-        let result = engine.remove(group.clone(), &node.env).await;
+        // The log goes last, because only it lets a restarted process find the group.
+        let result = match self.delete_database().await {
+            Ok(()) => engine.remove(group.clone(), &node.env).await,
+            error => error,
+        };
         // The result does not depend on whether the engine closes in time.
         drop(node.await_shutdown(engine.release()).await);
         result
+    }
+
+    async fn delete_database(&self) -> Result<(), StorageError> {
+        let Some(delete) = self.on_destroy.clone() else { return Ok(()) };
+        let error = |error| StorageError::Other(format!("cannot delete the database: {error}"));
+        run_blocking(&self.node.inner().env, "delete database", move || delete().map_err(error))
+            .await
     }
 
     async fn release(&self) {

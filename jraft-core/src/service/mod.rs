@@ -14,6 +14,8 @@ mod processors;
 mod runtime;
 mod storages;
 
+#[cfg(feature = "wal")]
+pub use self::runtime::databases::{DiskSpace, Location};
 pub use block_on::block_on;
 pub use builder::RaftGroupBuilder;
 pub use engine::SharedLogEngine;

@@ -9,7 +9,7 @@ use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
 use super::engine::{SharedLogEngine, Workers};
 use super::error::StartError;
-use super::group_service::Member;
+use super::group_service::{Member, OnDestroy};
 use super::runtime::Runtime;
 use super::storages::Storages;
 use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
@@ -18,6 +18,15 @@ use crate::sync::Mutex;
 
 /// The application's factory for one request processor.
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
+
+type OnOpen = Box<dyn FnOnce(&Node) + Send>;
+
+/// The functions through which a store follows the life of its node.
+#[derive(Default)]
+pub(super) struct Hooks {
+    pub(super) on_open: Option<OnOpen>,
+    pub(super) on_destroy: Option<OnDestroy>,
+}
 
 /// A started member that the caller of `start` has not received yet. Dropping this value stops the
 /// member, which would otherwise keep running without an owner if the caller cancelled `start`. The
@@ -54,6 +63,7 @@ pub(super) struct StartPlan {
     pub(super) event_loop: Arc<EventLoop>,
     pub(super) storages: Storages,
     pub(super) processors: Vec<MakeProcessor>,
+    pub(super) hooks: Hooks,
     /// Provides the storage that `storages` lacks.
     #[cfg(feature = "wal")]
     pub(super) data_dir: Option<super::storages::DataDirPlan>,
@@ -135,6 +145,7 @@ impl StartPlan {
             node: node.clone(),
             runtime: self.runtime,
             engine: Mutex::new(Some(engine)),
+            on_destroy: self.hooks.on_destroy,
             listener: Mutex::new(None),
             claim: Mutex::new(Some(Arc::new(claim))),
             released: tokio::sync::Mutex::new(false),
@@ -148,6 +159,7 @@ impl StartPlan {
                 return Err(error);
             }
         }
+        self.hooks.on_open.into_iter().for_each(|hook| hook(&node));
         member.set_running();
         node.inner().start().await;
         Ok(member)

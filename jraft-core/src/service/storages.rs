@@ -125,7 +125,7 @@ impl Runtime {
         self.inner().directories.groups(&DirPath::new(dir.into()), &self.env()).await
     }
 
-    /// Permanently deletes the log, Raft metadata and snapshots of a group that is not running from
+    /// Permanently deletes the log, metadata, snapshots and database of a group that is not running from
     /// the data directory `dir`. Other groups in the directory keep their data, and may be running.
     /// Does nothing if the group is not stored.
     ///
@@ -142,7 +142,8 @@ impl Runtime {
     ///   be deleted.
     ///
     /// # Cancel safety
-    /// If the future is dropped or the process crashes, the group is either intact or removed.
+    /// If the future is dropped or the process crashes, the group is either intact or removed,
+    /// except that a `StoredApp` may have lost only its database.
     pub async fn destroy_stored_group(
         &self,
         dir: impl Into<PathBuf>,

@@ -54,7 +54,7 @@ impl std::fmt::Debug for Entries<'_> {
 }
 
 /// Describes a run of consecutive commands in a forwarding group. All of them have the same
-/// [group time](Entry::time) and application version.
+/// group time and application version.
 #[derive(Clone, Copy)]
 pub(crate) struct Commands<'a> {
     pub(crate) infos: &'a [CommandInfo],
@@ -67,8 +67,8 @@ pub(crate) struct Commands<'a> {
 pub(crate) struct CommandInfo {
     /// The offset of the command in the payload.
     pub(crate) start: usize,
-    /// Whether a local caller or a deduplication table needs the reply.
-    pub(crate) needs_reply: bool,
+    /// Whether it has a request ID or a session, so that a deduplication table needs the reply.
+    pub(crate) can_be_retried: bool,
     /// Whether the command was proposed on this member since it started.
     pub(crate) is_local: bool,
 }
@@ -111,7 +111,6 @@ impl<'a> Entries<'a> {
     /// [on disk](crate::guide::on_disk) stores together with its changes.
     ///
     /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
-    /// In an empty batch, this is the position of the entry that advanced the group time.
     ///
     /// A state machine halts if it calls this although `on_open` has returned `None`.
     // With `&self`, a call on `&mut Entries` would resolve to `Iterator::position` instead.
@@ -261,15 +260,8 @@ impl Entry<'_> {
         self.command.as_ref().unwrap_or(&self.entry.data)
     }
 
-    /// Returns the group time at this entry. It is the same on every member.
-    ///
-    /// Only a forwarding group, which accepts proposals on any member, has a group time. In a
-    /// group from [`RaftGroupBuilder::start`](crate::RaftGroupBuilder::start), it is always zero.
-    pub const fn time(&self) -> GroupTime {
-        self.apply_context.time
-    }
-
-    /// Returns the log position, the group time and the application version of this entry.
+    /// Returns the group time and the application version, which only a forwarding group has.
+    #[doc(hidden)]
     pub const fn apply_context(&self) -> ApplyContext {
         self.apply_context
     }
@@ -282,11 +274,17 @@ impl Entry<'_> {
     /// Returns `true` if the reply is needed: by a completion callback, by the member that
     /// forwarded the command, or by the deduplication table.
     pub(crate) fn needs_reply(&self) -> bool {
-        self.info.needs_reply || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
+        let has_caller =
+            self.slot.task.as_ref().map_or(self.info.is_local, |task| task.done.is_some());
+        has_caller || self.can_be_retried()
+    }
+
+    pub(crate) const fn can_be_retried(&self) -> bool {
+        self.info.can_be_retried
     }
 
     /// Sets the reply of a command in a forwarding group, without an allocation.
-    pub(crate) fn set_encoded_reply(self, reply: Bytes) {
+    pub(crate) fn set_encoded_reply(&mut self, reply: Bytes) {
         self.slot.encoded_reply = Some(reply);
     }
 
@@ -298,9 +296,7 @@ impl Entry<'_> {
 
     /// Sets the reply that the proposer receives after the batch is applied.
     ///
-    /// In a group started with [`start`](crate::RaftGroupBuilder::start), the reply can have any
-    /// type, and is discarded unless the entry was proposed on this node. In a forwarding group it
-    /// must be [`Bytes`], and it reaches the proposer on any member.
+    /// It can have any type, and is discarded unless the entry was proposed on this node.
     pub fn reply<T: Send + 'static>(self, value: T) {
         if self.needs_reply() {
             self.slot.reply = Some(Box::new(value));

@@ -7,14 +7,8 @@ use super::error::ApplyError;
 use super::machine::StateMachine;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 
-/// Returns the name of the snapshot file with the library state. The name shows which start method
-/// wrote a snapshot, even if it is a backup. A node started with `start` writes no such file.
-pub(crate) const fn library_state_file(method: StartMethod) -> &'static str {
-    match method {
-        StartMethod::StartApp => "jraft.app",
-        StartMethod::Start | StartMethod::StartForwarding => "jraft.state",
-    }
-}
+/// The snapshot file with the library state. A node started with `start` writes none.
+pub(crate) const LIBRARY_STATE_FILE: &str = "jraft.app";
 
 /// The application's state machine together with the *library state*: the part of the replicated
 /// state that the library keeps, such as request IDs and the group time.
@@ -24,6 +18,11 @@ pub(crate) const fn library_state_file(method: StartMethod) -> &'static str {
 pub(crate) trait HostedMachine: StateMachine {
     fn start_method(&self) -> StartMethod {
         StartMethod::Start
+    }
+
+    /// Returns whether it may be able to load a backup of a group that was started with `start`.
+    fn converts_snapshots(&self) -> bool {
+        false
     }
 
     /// Updates the library state from entries that the database already holds.

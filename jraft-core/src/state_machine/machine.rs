@@ -79,8 +79,9 @@ pub trait StateMachine: Send + 'static {
     /// once at startup, and before each checkpoint. The log is compacted only after the closure has
     /// succeeded. If the closure fails, the node stops.
     ///
-    /// `checkpoint` is the last index of the previous checkpoint. The replies that are stored for
-    /// [`ForwardingStateMachine::stored_reply`] are no longer needed up to that index.
+    /// `checkpoint` is the last index of the previous checkpoint.
+    ///
+    /// The closure runs on another thread, concurrently with [`Self::on_apply`].
     fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
         let text = "`on_open` returns a position, so `on_sync` must be implemented too";
         SyncState::new(move || Err(ApplyError::new(text)))
@@ -267,46 +268,9 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
     }
 }
 
-/// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
-/// for the [group time](GroupTime).
-///
-/// The log contains timestamps only if the group forwards proposals to its leader. A node started
-/// with [`start`](crate::RaftGroupBuilder::start) does not forward them, and therefore never calls
-/// these hooks. If the state does not depend on time, an empty `impl` is enough.
-///
-/// The state machine must [reply](crate::Entry::reply) with [`Bytes`], or not at all.
-///
-/// # Examples
-/// A lock that expires 30 seconds after the last command:
-///
-/// ```
-/// use std::time::Duration;
-/// use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime};
-/// use jraft_core::{ForwardingStateMachine, StateMachine};
-///
-/// struct Lock {
-///     expires: Option<GroupTime>,
-/// }
-///
-/// impl StateMachine for Lock {
-///     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-///         for entry in entries {
-///             self.expires = Some(entry.time() + Duration::from_secs(30));
-///         }
-///         Ok(())
-///     }
-/// }
-///
-/// impl ForwardingStateMachine for Lock {
-///     fn on_time(&mut self, now: &ApplyContext) {
-///         self.expires = self.expires.filter(|expires| *expires > now.time);
-///     }
-///
-///     fn wake_at(&self) -> Option<GroupTime> {
-///         self.expires
-///     }
-/// }
-/// ```
+/// The state machine of a forwarding group, with hooks for the [group time](GroupTime) and the
+/// application version. It must [reply](crate::Entry::reply) with [`Bytes`], or not at all.
+#[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub trait ForwardingStateMachine: StateMachine {
     /// Called for each log entry that advances the group time, before the entry's command is
     /// applied.
@@ -318,6 +282,10 @@ pub trait ForwardingStateMachine: StateMachine {
     /// of the next [`on_apply`](StateMachine::on_apply), which follows immediately. That batch is
     /// empty if the entry has no command to apply.
     fn on_time(&mut self, _now: &ApplyContext) {}
+
+    /// Called before a snapshot is loaded, and for each entry that raises the application version.
+    /// If the state is on disk, an empty batch follows that entry.
+    fn on_version(&mut self, _context: &ApplyContext) {}
 
     /// Returns the next time at which the state changes without a command, such as a lock expiry.
     ///
@@ -340,16 +308,6 @@ pub trait ForwardingStateMachine: StateMachine {
     }
 }
 
-impl<S: ForwardingStateMachine + ?Sized> ForwardingStateMachine for Box<S> {
-    fn on_time(&mut self, now: &ApplyContext) {
-        (**self).on_time(now);
-    }
-
-    fn wake_at(&self) -> Option<GroupTime> {
-        (**self).wake_at()
-    }
-
-    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
-        (**self).stored_reply(index)
-    }
-}
+/// Lets the simulator run a classic state machine in a forwarding group.
+#[cfg(feature = "sim")]
+impl<S: StateMachine> ForwardingStateMachine for Box<S> {}

@@ -13,8 +13,10 @@ mod time;
 pub(crate) use self::entries::{CommandInfo, Commands, Slot};
 pub use self::entries::{Entries, Entry};
 pub use self::error::ApplyError;
-pub(crate) use self::hosted::{HostedMachine, hosted, library_state_file};
-pub use self::machine::{ForwardingStateMachine, StateMachine};
+pub(crate) use self::hosted::{HostedMachine, LIBRARY_STATE_FILE, hosted};
+#[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
+pub use self::machine::ForwardingStateMachine;
+pub use self::machine::StateMachine;
 pub(crate) use self::position::Positions;
 pub use self::position::{Position, SyncState};
 pub use self::snapshot::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};

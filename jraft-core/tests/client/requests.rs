@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, Request};
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
+use jraft_core::sim::ForwardingStateMachine;
+use jraft_core::{ApplyError, Entries, StateMachine};
 use jraft_core::{Error, RaftError, RaftGroupService, Rejection, StartError, Status};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use tokio::time::Instant;
@@ -238,7 +239,7 @@ fn forwarding_state_machine_serves_clients() {
         let (group, mut services) = (Group::with_members("").await, Vec::new());
         for address in ["a:1", "b:1", "c:1"] {
             let (sum, builder) = (Arc::default(), group.builder_with_conf(address, "a:1,b:1,c:1"));
-            let service = builder.start_forwarding(Sum(Arc::clone(&sum))).await.unwrap();
+            let service = builder.start_raw(Sum(Arc::clone(&sum))).await.unwrap();
             let query = move |factor: u8| ready(Ok(factor * sum.load(Ordering::Relaxed)));
             service.serve::<Numbers, _>(|_, _| true, query).unwrap();
             services.push(service);

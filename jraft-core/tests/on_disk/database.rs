@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use jraft_core::sim::ForwardingStateMachine;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{
-    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, LogIndex, Position,
-    StateMachine, SyncState,
+    ApplyContext, ApplyError, Entries, GroupTime, LogIndex, Position, StateMachine, SyncState,
 };
 use tokio::sync::oneshot;
 

@@ -12,7 +12,7 @@ mod transfers;
 use std::fs;
 use std::path::PathBuf;
 
-use jraft_core::task::RawHandle;
+use jraft_core::sim::RawHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, RequestId};
 
 use self::database::{Database, Rows};
@@ -33,7 +33,7 @@ impl Machine for Database {
     type Handle = RawHandle;
 
     async fn start(&mut self, builder: RaftGroupBuilder) -> Started<RawHandle> {
-        builder.start_forwarding(self.machine()).await
+        builder.start_raw(self.machine()).await
     }
 }
 

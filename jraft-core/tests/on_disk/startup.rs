@@ -318,7 +318,7 @@ impl StateMachine for WithoutSync {
     }
 }
 
-impl jraft_core::ForwardingStateMachine for WithoutSync {}
+impl jraft_core::sim::ForwardingStateMachine for WithoutSync {}
 
 struct InMemory;
 
@@ -328,16 +328,16 @@ impl StateMachine for InMemory {
     }
 }
 
-impl jraft_core::ForwardingStateMachine for InMemory {}
+impl jraft_core::sim::ForwardingStateMachine for InMemory {}
 
 #[test]
 fn refuses_unsafe_setups() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(1).await;
         cluster.stop(&[B]).await;
-        let error = cluster.builder(B).start_forwarding(InMemory).await.unwrap_err().to_string();
-        assert!(error.contains("`on_open` returned `None`"), "{error}");
-        let error = cluster.builder(B).start_forwarding(WithoutSync).await.unwrap_err().to_string();
+        let error = cluster.builder(B).start_raw(InMemory).await.unwrap_err().to_string();
+        assert!(error.contains("no copy of the state"), "{error}");
+        let error = cluster.builder(B).start_raw(WithoutSync).await.unwrap_err().to_string();
         assert!(error.contains("`on_sync` must be implemented"), "{error}");
         let without_sync = cluster.builder(B).configure(|options| options.raft.sync = false);
         let error = cluster.try_start(B, without_sync).await.unwrap_err();

@@ -3,10 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{
-    ApplyError, Configuration, Entries, ForwardingStateMachine, LogId, NodeOptions, StateMachine,
-    Status,
-};
+use jraft_core::{ApplyError, Configuration, Entries, LogId, NodeOptions, StateMachine, Status};
 
 use super::cluster::{ALL, Cluster};
 use super::{blocking_runtime, test_options, wait_until};
@@ -63,8 +60,6 @@ impl StateMachine for Recorder {
         self.record(format!("error {}", reason.error()));
     }
 }
-
-impl ForwardingStateMachine for Recorder {}
 
 impl Cluster<Recorder> {
     /// Starts three nodes, and waits until node 0 is the leader. Log retention is disabled, so a

@@ -1,6 +1,6 @@
 //! The limits on what a client can send. The README of this package lists them for users.
 
-/// The maximum length of a key. fjall allows 65,535 bytes, including our prefix.
+/// The maximum length of a key.
 pub const MAX_KEY_BYTES: usize = 64_000;
 /// The maximum length of a value, and of any other argument.
 pub const MAX_VALUE_BYTES: usize = 4 << 20;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jraft_core::client::GroupClient;
-use jraft_core::{Error, Runtime};
+use jraft_core::{Error, Rejection, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::memory::Charge;
@@ -167,12 +167,36 @@ trait Operation: Clone + Send + Sync + 'static {
 
 impl Operation for Write {
     async fn send(client: &GroupClient<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
-        client.propose(batch).await.map_err(|error| match error {
+        let deletions = batch.iter().enumerate().filter(|(_, write)| write.frees_space());
+        let deletions: Vec<_> = deletions.map(|(position, it)| (position, it.clone())).collect();
+        let len = batch.len();
+        let result = match client.propose(batch).await {
+            Err(Error::Rejected(Rejection::NoSpace(reason))) => {
+                let error = Reply::Error(format!("OOM the command was not executed: {reason}"));
+                send_deletions(client, deletions, vec![error; len]).await
+            }
+            result => result,
+        };
+        result.map_err(|error| match error {
             Error::Rejected(rejection) => not_executed(rejection),
             // Even an evicted reply leaves it open how much of the batch was executed.
             other => Reply::Error(format!("UNKNOWN the write may or may not take effect: {other}")),
         })
     }
+}
+
+/// Sends the deletions of a batch that was rejected for lack of space, each with its position in
+/// `replies`. Returns the replies up to the first deletion that was not executed.
+async fn send_deletions(
+    client: &GroupClient<ShardApi>,
+    deletions: Vec<(usize, Write)>,
+    mut replies: Vec<Reply>,
+) -> Result<Vec<Reply>, Error> {
+    let (positions, batch): (Vec<_>, Vec<_>) = deletions.into_iter().unzip();
+    let executed = if batch.is_empty() { Vec::new() } else { client.propose(batch).await? };
+    replies.truncate(positions.get(executed.len()).copied().unwrap_or(usize::MAX));
+    positions.into_iter().zip(executed).for_each(|(position, reply)| replies[position] = reply);
+    Ok(replies)
 }
 
 impl Operation for Read {

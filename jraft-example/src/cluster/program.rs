@@ -27,7 +27,7 @@ pub struct ClusterArgs {
     data: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
-    /// Keep the counter of each server in a redb database
+    /// Keep the counter of each server in a database
     #[arg(long)]
     on_disk: bool,
     /// Print plain lines instead of a live display, even on a terminal

@@ -48,6 +48,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 group_time_us: report.group_time_us,
                 group_time_term: report.group_time_term,
                 applied: append.report.applied.map_or_else(Vec::new, encode_applied_hash),
+                low_on_space: append.report.is_low_on_space.then_some(true),
                 unready: append.report.is_unready.then_some(true),
                 lost_checkpoint: append.report.lost_checkpoint.map(|index| index.0),
                 applied_index,
@@ -301,6 +302,7 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
         lease: append.lease_number.unwrap_or_default(),
         report: MemberReport {
             applied: decode_applied_hash(&append.applied),
+            is_low_on_space: append.low_on_space.unwrap_or_default(),
             is_unready: append.unready.unwrap_or_default(),
             lost_checkpoint: append.lost_checkpoint.map(|index| LogIndex(index.min(MAX_INDEX))),
             ..fields.into_report()
@@ -370,6 +372,7 @@ impl ReportFields {
             halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
             applied: None,
             is_unready: false,
+            is_low_on_space: false,
             lost_checkpoint: None,
         }
     }

@@ -12,6 +12,7 @@ use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use parking_lot::Mutex;
 use slog::Logger;
 
+use crate::database_dir::DatabaseDir;
 use crate::disk::{
     Context, Disk, DiskLock, check_exists, create_dir_durable, read_small_file, removed_error,
 };
@@ -49,6 +50,8 @@ pub(super) struct OpenDir {
     pub(super) snapshots: SnapshotDirs,
     /// The snapshot directories of the groups that have been removed from the log.
     pub(super) removed_snapshots: Mutex<Vec<PathBuf>>,
+    /// `None` on a simulated disk.
+    databases: Option<DatabaseDir>,
     /// Dropped after `wal`, so that no other process can open files that are still in use.
     lock: Box<dyn DiskLock>,
 }
@@ -71,7 +74,8 @@ impl OpenDir {
             wal.preallocate_on(env.clone());
         }
         let snapshots = SnapshotDirs::new(Arc::clone(disk), path);
-        Ok(Self { wal, snapshots, removed_snapshots: Mutex::default(), lock })
+        let databases = disk.is_real().then(|| DatabaseDir::in_data_dir(path));
+        Ok(Self { wal, snapshots, databases, removed_snapshots: Mutex::default(), lock })
     }
 
     /// Fails if a file was deleted while in use, for example by a temporary-file cleaner. Writes to
@@ -84,15 +88,20 @@ impl OpenDir {
         self.wal.check_files()
     }
 
-    /// Removes a closed group from the log, if it exists, and queues its snapshots for deletion.
+    /// Removes a closed group from the log, if it exists, and queues its files for deletion.
     pub(super) fn remove_group(&self, group: &GroupId) -> Result<(), StorageError> {
+        if let Some(databases) = &self.databases {
+            // The log goes last, because only it lets a restarted process find the group.
+            self.wal.closed_group(group)?;
+            databases.mark_destroyed(group).context("remove a group from", &databases.0)?;
+        }
         if let Some(number) = self.wal.remove_group(group)? {
             self.removed_snapshots.lock().push(self.snapshots.path(number, group));
         }
         Ok(())
     }
 
-    /// Deletes the snapshots of the removed groups, after `persist` has made the removals durable.
+    /// Deletes the files of the removed groups, after `persist` has made the removals durable.
     pub(super) fn delete_removed_snapshots(
         &self,
         persist: fn(&Wal) -> Result<(), StorageError>,
@@ -104,7 +113,9 @@ impl OpenDir {
             // The next call tries again.
             self.removed_snapshots.lock().extend(dirs);
         }
-        result
+        result?;
+        let mut databases = self.databases.iter();
+        databases.try_for_each(|dir| dir.delete_destroyed().context("clean", &dir.0))
     }
 }
 

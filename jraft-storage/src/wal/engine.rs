@@ -280,7 +280,7 @@ impl Wal {
     }
 
     /// Returns the number of the group `name`, if it exists. Fails if the group is open.
-    fn closed_group(&self, name: &GroupId) -> Result<Option<u32>, StorageError> {
+    pub(crate) fn closed_group(&self, name: &GroupId) -> Result<Option<u32>, StorageError> {
         let state = self.shared.lock();
         state.check_not_failed()?;
         let number = state.groups.numbers.get(name).copied();

@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use jraft_core::sim::RawHandle;
 use jraft_core::status::{NodeReport, NodeStatus};
-use jraft_core::task::RawHandle;
 use jraft_core::{GroupId, Node};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::storage::StorageError;

@@ -2,9 +2,7 @@
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{
-    ApplyError, Entries, ForwardingStateMachine, LogIndex, Position, StateMachine, SyncState,
-};
+use jraft_core::{ApplyError, Entries, LogIndex, Position, StateMachine, SyncState};
 use jraft_sim::SimFile;
 
 /// The sum of all commands. The file holds the position, followed by the sum.
@@ -59,5 +57,3 @@ impl StateMachine for Total {
         self.store(snapshot.position())
     }
 }
-
-impl ForwardingStateMachine for Total {}

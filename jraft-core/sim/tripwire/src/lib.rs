@@ -36,6 +36,14 @@ pub fn arm(is_armed: bool) {
     ARMED.set(is_armed);
 }
 
+/// Runs `f` without detection. For code whose result does not depend on what it accesses.
+pub fn exempt<T>(f: impl FnOnce() -> T) -> T {
+    let was_armed = ARMED.replace(false);
+    let result = f();
+    ARMED.set(was_armed);
+    result
+}
+
 /// Returns and clears the last resource that this thread accessed while detection was enabled.
 pub fn take_nondeterministic_access() -> Option<&'static str> {
     LAST_ACCESS.take()

@@ -43,16 +43,14 @@ pub enum StartMethod {
     /// `start`, or a SOFAJRaft node.
     #[default]
     Start = 0,
-    /// `start_forwarding`.
-    StartForwarding = 1,
-    /// `start_app`.
-    StartApp = 2,
+    /// `start_app` or `start_stored`.
+    Typed = 2,
 }
 
 impl StartMethod {
     /// Returns the method whose discriminant is `number`, if there is one.
     pub fn from_number(number: u64) -> Option<Self> {
-        let methods = [Self::Start, Self::StartForwarding, Self::StartApp];
+        let methods = [Self::Start, Self::Typed];
         methods.into_iter().find(|method| *method as u64 == number)
     }
 }
@@ -60,9 +58,8 @@ impl StartMethod {
 impl std::fmt::Display for StartMethod {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Start => "start",
-            Self::StartForwarding => "start_forwarding",
-            Self::StartApp => "start_app",
+            Self::Start => "`start`",
+            Self::Typed => "`start_app` or `start_stored`",
         })
     }
 }
@@ -83,6 +80,8 @@ pub struct MemberReport {
     pub applied: Option<AppliedHash>,
     /// Whether the member fails one of its readiness checks. Only set in heartbeat responses.
     pub is_unready: bool,
+    /// Whether the disk of its database is almost full. Only set in heartbeat responses.
+    pub is_low_on_space: bool,
     /// The index of its latest checkpoint, if it has lost its database and needs a snapshot that
     /// ends after that index. Only set in heartbeat responses.
     pub lost_checkpoint: Option<LogIndex>,

@@ -35,6 +35,13 @@ options! {
         /// least 4 MiB. A group that falls far behind with that rejects entries (bytes; not in
         /// SOFAJRaft).
         log_dir_bytes: u64 = 4 * 1024 * 1024 * 1024, 1..=i64::MAX;
+        /// The free space on the disk of a `StoredApp` below which its group accepts only commands
+        /// that free space. -1 means a quarter of the disk, but at most 1 GiB (bytes; not in
+        /// SOFAJRaft).
+        min_free_disk_bytes: i64 = -1, -1..=i64::MAX;
+        /// The size of the cache of a database that the `StoredApp`s of a directory share (bytes;
+        /// not in SOFAJRaft).
+        database_cache_bytes: u64 = 128 * 1024 * 1024, 1 << 20..=i64::MAX;
     }
 }
 

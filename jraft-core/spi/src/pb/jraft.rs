@@ -435,6 +435,8 @@ pub struct AppendEntriesResponse {
     pub unready: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "131")]
     pub lost_checkpoint: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "132")]
+    pub low_on_space: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "140")]
     pub applied_index: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "141")]

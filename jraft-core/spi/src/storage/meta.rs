@@ -187,7 +187,7 @@ mod tests {
             }),
             incarnation: 7,
             lost_data: true,
-            start_method: Some(StartMethod::StartApp),
+            start_method: Some(StartMethod::Typed),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }

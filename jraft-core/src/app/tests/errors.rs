@@ -270,7 +270,7 @@ impl ForwardingStateMachine for PartialBatches {}
 async fn assert_halts_after(limit: usize) {
     let (host, count) = (Host::new(), Arc::default());
     let machine = PartialBatches { limit, count: Arc::clone(&count) };
-    let service = host.builder("a:1", "a:1").start_forwarding(machine).await.unwrap();
+    let service = host.builder("a:1", "a:1").start_raw(machine).await.unwrap();
     let handle = service.handle();
     sleep_ms(1000).await;
     let proposals: Vec<_> =

@@ -16,6 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
 use smol_str::ToSmolStr;
 
+use crate::command::member::Requirements;
 use crate::command::wire::{
     MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status,
 };
@@ -46,8 +47,8 @@ pub(crate) struct BatchCommand<'a> {
     pub(crate) number: u64,
     /// The command, in an envelope without a timestamp or forward ID.
     pub(crate) envelope: &'a [u8],
-    /// The application version that the command requires, if this process has validated it.
-    pub(crate) app_version: Option<u32>,
+    /// What the command requires, if this process has validated it.
+    pub(crate) requirements: Option<Requirements>,
 }
 
 pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]) -> Vec<u8> {
@@ -84,7 +85,7 @@ pub(crate) fn decode_request(
             return Err(MalformedMessage::TooManyItems(MAX_COMMANDS));
         }
         let (number, envelope) = (bytes.try_get_u64()?, get_bytes(&mut bytes)?);
-        commands.push(BatchCommand { number, envelope, app_version: None });
+        commands.push(BatchCommand { number, envelope, requirements: None });
     }
     Ok((header, commands))
 }
@@ -166,7 +167,7 @@ mod tests {
     }
 
     const COMMAND: BatchCommand<'_> =
-        BatchCommand { number: 6, envelope: b"\x01\x00body", app_version: None };
+        BatchCommand { number: 6, envelope: b"\x01\x00body", requirements: None };
 
     #[test]
     fn request_encoding_is_stable() {

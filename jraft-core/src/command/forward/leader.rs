@@ -99,9 +99,11 @@ fn validate_all(
     time: GroupTime,
 ) -> Result<(), BatchResponse> {
     let max_frame_bytes = leader.node.options().runtime.max_frame_bytes as usize;
+    let has_store = leader.forwarding.app_info.has_store;
+    let space_shortage = has_store.then(|| leader.node.inner().space_shortage()).flatten();
     let mut invalid = Vec::new();
     for command in commands {
-        match validate(leader, command, time) {
+        match validate(leader, command, time, space_shortage.as_ref()) {
             Ok(()) => {}
             Err(Refusal::Final(status)) => invalid.push((command.number, status)),
             Err(Refusal::Temporary(status)) => return Err(BatchResponse::rejected(status)),
@@ -112,7 +114,12 @@ fn validate_all(
 }
 
 /// Checks that every member can apply a command.
-fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Result<(), Refusal> {
+fn validate(
+    leader: &Member,
+    command: &BatchCommand<'_>,
+    time: GroupTime,
+    space_shortage: Option<&Status>,
+) -> Result<(), Refusal> {
     let Member { node, forwarding } = leader;
     let invalid = |error: &dyn std::fmt::Display| {
         let message = format!("{} cannot decode the command: {error}", node.id());
@@ -124,10 +131,10 @@ fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Res
     else {
         return Err(invalid(&"only the leader may write timestamps and control entries"));
     };
-    let app_version = match command.app_version {
-        Some(version) => version,
+    let requirements = match command.requirements {
+        Some(requirements) => requirements,
         None => {
-            (forwarding.app_info.required_version)(&command.envelope[start..]).map_err(|error| {
+            (forwarding.app_info.requirements)(&command.envelope[start..]).map_err(|error| {
                 invalid(&format!(
                     "{error}; if a newer version sent it, upgrade {} first",
                     node.id()
@@ -139,7 +146,10 @@ fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Res
     if let Some(key) = key {
         versions::check_key(key, time).map_err(Refusal::Final)?;
     }
-    versions::check_app_version(leader, app_version)
+    if let Some(status) = space_shortage.filter(|_| requirements.space) {
+        return Err(Refusal::Final(status.clone()));
+    }
+    versions::check_app_version(leader, requirements.version)
 }
 
 /// Adds the timestamp and the forward ID to each command. The payloads share one allocation.

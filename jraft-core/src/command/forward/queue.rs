@@ -11,6 +11,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use tokio::sync::oneshot;
 
+use crate::command::member::Requirements;
 use crate::command::result::AppliedReply;
 use crate::error::Error;
 use crate::node::{Charge, NodeImpl};
@@ -32,7 +33,7 @@ pub(crate) struct Command {
     pub(crate) number: u64,
     /// The command, in an envelope without a timestamp or forward ID.
     pub(crate) envelope: Vec<u8>,
-    pub(crate) app_version: u32,
+    pub(crate) requirements: Requirements,
     pub(crate) queued_at: MonoTime,
     /// When retries end for the command of a remote client, which then retries by itself.
     pub(crate) retry_until: Option<MonoTime>,
@@ -45,7 +46,7 @@ pub(crate) struct Command {
 impl Command {
     pub(crate) const fn new(
         envelope: Vec<u8>,
-        app_version: u32,
+        requirements: Requirements,
         queued_at: MonoTime,
         result: oneshot::Sender<ProposeResult>,
     ) -> Self {
@@ -53,7 +54,7 @@ impl Command {
         Self {
             number: 0,
             envelope,
-            app_version,
+            requirements,
             queued_at,
             retry_until,
             was_sent,

@@ -83,7 +83,7 @@ impl Stream {
             .map(|command| BatchCommand {
                 number: command.number,
                 envelope: &command.envelope,
-                app_version: Some(command.app_version),
+                requirements: Some(command.requirements),
             })
             .collect();
         let bytes = commands.iter().map(|command| command.envelope.len()).sum();

@@ -35,7 +35,12 @@ impl LocalHashes {
 /// Hashes the application's state by saving a snapshot whose contents are discarded. The result is
 /// a string with the name, size and CRC of each snapshot file. `metadata`, which is the library's
 /// part of the replicated state, is hashed as one more file.
-pub(crate) fn compute_hash(save: SaveSnapshot, app_version: u32, metadata: &[u8]) -> StateHash {
+pub(crate) fn compute_hash(
+    save: SaveSnapshot,
+    app_version: u32,
+    has_store: bool,
+    metadata: &[u8],
+) -> StateHash {
     let mut draft = NullDraft;
     let on_write = |_: usize| Ok(());
     let mut writer = SnapshotWriter::for_hash_check(&mut draft, &on_write);
@@ -48,7 +53,11 @@ pub(crate) fn compute_hash(save: SaveSnapshot, app_version: u32, metadata: &[u8]
                 Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
                 None => file.name.clone(),
             });
-            StateHash::Computed { app_version, hash: file_hashes.collect::<Vec<_>>().join(",") }
+            StateHash::Computed {
+                app_version,
+                has_store,
+                hash: file_hashes.collect::<Vec<_>>().join(","),
+            }
         }
         Err(error) => StateHash::Unavailable(error),
     }

@@ -157,7 +157,7 @@ fn queue_is_bounded_in_bytes() {
     in_virtual_time(async {
         let host = TestHost::new();
         let builder = host.builder("a:1", "a:1,missing:1");
-        let member = builder.start_forwarding(Journal::default()).await.unwrap();
+        let member = builder.start_raw(Journal::default()).await.unwrap();
         let command = vec![0; 16 << 20];
         let result = || member.handle().propose(&command).now_or_never();
         assert!((0..4).all(|_| result().is_none()));
@@ -301,7 +301,7 @@ fn leader_rejects_batches_of_non_members_and_other_terms_and_malformed_commands(
         let encode = |header: &BatchHeader, envelope| {
             batch::encode_request(
                 header,
-                &[BatchCommand { number: 1, envelope, app_version: None }],
+                &[BatchCommand { number: 1, envelope, requirements: None }],
             )
         };
         for header in [

@@ -38,7 +38,7 @@ pub(crate) async fn send_forward_request(
     let (term, cluster_id) = (node.status().term, node.status().cluster_id);
     let sender = node.id().clone();
     let header = BatchHeader { term, cluster_id, sender, origin: 2, epoch: 1, sequence: 0 };
-    let command = BatchCommand { number: 1, envelope: &envelope, app_version: None };
+    let command = BatchCommand { number: 1, envelope: &envelope, requirements: None };
     let name = batch::request_name(node.group(), node.id());
     let request = UserMessage::new(name, batch::encode_request(&header, &[command]));
     let response = client.invoke(node.id().endpoint(), request, Duration::from_secs(30));
@@ -82,7 +82,7 @@ async fn start_three(host: &TestHost) -> Vec<RaftGroupService<RawHandle>> {
     let mut members = Vec::new();
     for address in ["a:1", "b:1", "c:1"] {
         let builder = host.builder(address, "a:1,b:1,c:1");
-        members.push(builder.start_forwarding(Journal::default()).await.unwrap());
+        members.push(builder.start_raw(Journal::default()).await.unwrap());
     }
     members
 }
@@ -126,7 +126,7 @@ fn snapshot_restores_dedup_table() {
         let host = TestHost::new();
         let builder = host.builder("a:1", "a:1");
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let leader = builder.start_forwarding(Journal::default()).await.unwrap();
+        let leader = builder.start_raw(Journal::default()).await.unwrap();
         let id = leader.handle().new_request_id();
         assert_eq!(leader.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
         leader.node().snapshot().await.unwrap();
@@ -134,7 +134,7 @@ fn snapshot_restores_dedup_table() {
         host.runtime.env().sleep(Duration::from_millis(300)).await;
         assert_eq!(leader.handle().propose("sell").await.unwrap(), "2 sell");
         // A joining node has an empty initial configuration.
-        let joiner = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
+        let joiner = host.builder("b:1", "").start_raw(Journal::default()).await.unwrap();
         leader.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         leader.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
         joiner.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
@@ -147,7 +147,7 @@ fn snapshot_restores_dedup_table() {
 fn rejects_request_id_with_future_timestamp() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let member = host.builder("a:1", "a:1").start_forwarding(Journal::default()).await.unwrap();
+        let member = host.builder("a:1", "a:1").start_raw(Journal::default()).await.unwrap();
         // The leading 48 bits of a request ID are its timestamp.
         let future_id: RequestId = "7fffffff-ffff-7000-8000-000000000000".parse().unwrap();
         let error = member.handle().propose_once(future_id, "buy").await.unwrap_err();
@@ -169,7 +169,7 @@ async fn start_three_members_with_third_running(
         [("a:1", Journal::default()), ("b:1", Journal::default()), ("c:1", third_machine)]
     {
         let builder = host.builder(address, "a:1,b:1,c:1");
-        members.push(builder.start_forwarding(machine).await.unwrap());
+        members.push(builder.start_raw(machine).await.unwrap());
     }
     members
 }
@@ -256,7 +256,7 @@ fn empty_member_receives_snapshot_after_divergence() {
         let check = cli.check_hash(&group, &conf).await.unwrap();
         assert!(check.has_diverged(), "{check}");
         members.pop().unwrap().shutdown().await.unwrap();
-        let empty_member = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
+        let empty_member = host.builder("c:1", "a:1,b:1,c:1").start_raw(Journal::default());
         let empty_member = empty_member.await.unwrap();
         // `log.snapshot` is the last index that the member's snapshot includes.
         while empty_member.node().status().snapshot.index.0 < check.index.0 {
@@ -278,7 +278,7 @@ fn raw_state_machine_has_no_periodic_hash_check() {
     in_virtual_time(async {
         let host = TestHost::new();
         let raw_member = with_frequent_hash_check(host.builder("b:1", "b:1"));
-        let raw_member = raw_member.start_forwarding(Journal::default()).await.unwrap();
+        let raw_member = raw_member.start_raw(Journal::default()).await.unwrap();
         raw_member.handle().propose("one").await.unwrap();
         let last_index = raw_member.node().status().last_log.index;
         // Wait until an `App` group has run a check. That group starts later than the raw group, so
@@ -363,12 +363,12 @@ fn request_id_does_not_depend_on_wall_clock() {
     in_virtual_time(async {
         let host = TestHost::new();
         let conf = "a:1,b:1/learner";
-        let leader = host.builder("a:1", conf).start_forwarding(Journal::default()).await.unwrap();
+        let leader = host.builder("a:1", conf).start_raw(Journal::default()).await.unwrap();
         let mut env = host.runtime.env();
         env.clock = Arc::new(SkewedClock(env.clock));
         let skewed_runtime = runtime_builder().env(env).build().unwrap();
         let learner = host.builder("b:1", conf).runtime(&skewed_runtime);
-        let learner = learner.start_forwarding(Journal::default()).await.unwrap();
+        let learner = learner.start_raw(Journal::default()).await.unwrap();
         let valid_id = leader.handle().new_request_id();
         assert_eq!(learner.handle().propose_once(valid_id, "buy").await.unwrap(), "1 buy");
         let id = learner.handle().new_request_id();

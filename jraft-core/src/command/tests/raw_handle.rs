@@ -49,7 +49,7 @@ fn non_bytes_reply_is_invalid_on_every_member() {
         let mut members = Vec::new();
         for address in ["a:1", "b:1"] {
             let builder = host.builder(address, "a:1,b:1");
-            members.push(builder.start_forwarding(RepliesWithNumber).await.unwrap());
+            members.push(builder.start_raw(RepliesWithNumber).await.unwrap());
         }
         for member in &members {
             let error = member.handle().propose("x").await.unwrap_err();

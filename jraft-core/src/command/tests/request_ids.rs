@@ -21,13 +21,13 @@ const MINUTE_MS: i64 = 60_000;
 
 async fn start(faulty: &Faulty, address: &str, conf: &str) -> Service {
     let builder = faulty.builder_without_storage("g", address, conf).in_memory();
-    builder.start_forwarding(Journal::default()).await.unwrap()
+    builder.start_raw(Journal::default()).await.unwrap()
 }
 
 /// Starts a group with a single member that keeps its data in `dir`, and waits until it serves.
 async fn start_durable(faulty: &Faulty, dir: &Path) -> Service {
     let builder = faulty.builder_without_storage("g", "a:1", "a:1").data_dir(dir);
-    let service = builder.start_forwarding(Journal::default()).await.unwrap();
+    let service = builder.start_raw(Journal::default()).await.unwrap();
     sleep_ms(500).await;
     service
 }

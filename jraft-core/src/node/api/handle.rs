@@ -74,12 +74,12 @@ impl Node {
     /// - [`Rejection::Busy`] if the queue is full (backpressure).
     /// - [`Rejection::TooLarge`] if the payload does not fit into an RPC frame.
     /// - [`Rejection::ShuttingDown`] if the node is shutting down.
-    /// - [`Rejection::Invalid`] if the group was started with `start_app` or `start_forwarding`.
+    /// - [`Rejection::Invalid`] if the group was started with `start_app` or `start_stored`.
     ///   Propose through the group's handle instead.
     ///
     /// Other rejections, such as [`Rejection::NotLeader`], are passed to the callback.
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
-        // In a group started with `start_app` or `start_forwarding`, every command must have a
+        // In a group started with `start_app` or `start_stored`, every command must have a
         // header. A task passed to this method is "raw": it has no such header.
         if let Err(reason) = self.inner.check_raw_proposal_allowed() {
             return Err(RejectedTask::new(task, reason));
@@ -108,7 +108,7 @@ impl Node {
     ///
     /// # Errors
     /// - [`Error::Rejected`] if the command did not commit, for example on a follower. In a
-    ///   group started with `start_app` or `start_forwarding`, this method always fails with
+    ///   group started with `start_app` or `start_stored`, this method always fails with
     ///   [`Rejection::Invalid`]; propose through `RaftGroupService::handle` instead.
     /// - [`Error::Unknown`] if the command may have committed.
     /// - [`Error::ReplyUnavailable`] if it was applied, but the reply is missing or not an `R`.
@@ -126,7 +126,7 @@ impl Node {
     }
 
     /// Proposes `data`, and returns a future for its `Outcome`. Unlike `propose`, it also works in
-    /// a group that was started with `start_app` or `start_forwarding`.
+    /// a group that was started with `start_app` or `start_stored`.
     pub(crate) fn submit(&self, data: Bytes) -> OutcomeFuture {
         let (sender, receiver) = oneshot::channel();
         let task = Task::new(data).with_done(Done::from_sender(sender));

@@ -109,8 +109,9 @@ impl NodeManager {
     fn local_groups_hint(&self) -> String {
         const MAX_LISTED: usize = 3;
         let nodes = self.nodes.read();
-        let groups: BTreeSet<_> = nodes.keys().collect();
-        let mut names: Vec<_> = groups.iter().take(MAX_LISTED).map(ToString::to_string).collect();
+        // Any client can cause this error, so its cost must not grow with the number of groups.
+        let groups: BTreeSet<_> = nodes.keys().take(MAX_LISTED).collect();
+        let mut names: Vec<_> = groups.iter().map(ToString::to_string).collect();
         if nodes.len() > MAX_LISTED {
             names.push(format!("{} more", nodes.len() - MAX_LISTED));
         }

@@ -54,7 +54,7 @@ impl Node {
     /// include everything that the group has committed. Entries that are no longer in memory are
     /// read on a background thread. The future therefore never blocks, and any executor can run it.
     ///
-    /// In a group started with `start_app` or [`start_forwarding`], the header that the library
+    /// In a group started with `start_app` or [`start_stored`], the header that the library
     /// adds to each command is removed, and the library's own control entries are skipped. The
     /// command of an `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A
     /// request that was retried with `propose_once` is applied once, but each attempt that reached
@@ -68,7 +68,7 @@ impl Node {
     /// # Cancel safety
     /// Cancel safe: a read has no side effects.
     ///
-    /// [`start_forwarding`]: crate::RaftGroupBuilder::start_forwarding
+    /// [`start_stored`]: crate::RaftGroupBuilder::start_stored
     pub async fn read_committed_user_logs(
         &self,
         from: LogIndex,

@@ -90,7 +90,7 @@ impl OpenedMachine {
                 None => Ok(None),
                 Some(_) => refuse(
                     "its data directory was written by a state machine on disk, and has no copy \
-                     of the state, but `on_open` returned `None`",
+                     of the state for one in memory",
                 ),
             };
         };

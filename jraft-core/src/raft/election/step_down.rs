@@ -38,6 +38,7 @@ impl NodeState {
         }
         self.transfer_if_halted(step);
         self.transfer_if_over_share(step);
+        self.transfer_if_low_on_space(step);
         self.maybe_transfer_to_higher_priority(step);
         // A member's *incarnation* is the random ID of its data directory. A voter whose
         // incarnation has changed has lost its data, and counts toward the quorum again only after

@@ -16,8 +16,8 @@ impl NodeState {
     /// group's hash, so that a process that shuts down spreads its leaderships over its peers.
     ///
     /// Skips voters that are unresponsive, whose last request failed, or whose state machine has
-    /// halted. Also skips those with priority 0, unless all voters have priority 0. A voter that
-    /// must wait for an earlier leader lease to expire before it can campaign ranks last.
+    /// halted. Also skips those with priority 0, unless all voters have priority 0. A voter ranks
+    /// last if its disk is almost full, or if it cannot campaign until an earlier lease expires.
     pub(in crate::raft) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
@@ -34,7 +34,8 @@ impl NodeState {
             !leadership.is_requesting_lease() || successor.contact.can_campaign()
         };
         let rank = |(successor, priority): &(&Replicator, i32)| {
-            (can_campaign_at_once(successor), successor.matched(), *priority)
+            let has_space = !self.is_low_on_space(&successor.peer);
+            (has_space, can_campaign_at_once(successor), successor.matched(), *priority)
         };
         let best_rank = candidates.clone().map(|candidate| rank(&candidate)).max()?;
         let mut best = candidates.filter(|candidate| rank(candidate) == best_rank);
@@ -73,6 +74,7 @@ impl NodeState {
             replicator.is_some_and(|replicator| {
                 replicator.has_been_sent_up_to(last) && !self.cannot_apply(replicator)
             }) && self.is_alive(peer, step.now)
+                && !self.is_low_on_space(peer)
         };
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
         let best_peer = ready_peers.max_by_key(|peer| priority_sort_key(peer.priority()));

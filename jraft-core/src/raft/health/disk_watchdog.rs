@@ -22,6 +22,8 @@ pub(crate) struct DiskWatchdog {
     pub(crate) full: Option<FullDisk>,
     /// Set while this node rejects entries because it cannot compact its log to its share.
     pub(crate) over_share: Option<OverShare>,
+    /// Whether the disk of the database is almost full (`low_space`).
+    pub(crate) is_low_on_space: bool,
     /// The write that is being timed. There is at most one.
     timed_write: Option<TimedWrite>,
 }

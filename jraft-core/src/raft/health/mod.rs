@@ -39,6 +39,7 @@ pub(crate) mod disk_watchdog;
 pub(crate) mod full_disk;
 pub(crate) mod halt;
 pub(crate) mod log_hash_check;
+mod low_space;
 pub(crate) mod progress;
 pub(crate) mod readiness;
 pub(crate) mod report;

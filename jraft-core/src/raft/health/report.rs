@@ -17,6 +17,7 @@ impl NodeState {
             [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
+        report.warnings.extend(self.low_space_warning().map(|it| it.message().to_owned()));
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.removed = self.is_removed(now);
@@ -48,6 +49,7 @@ impl NodeState {
                 Some(elapsed_ms(now, self.election.last_leader_contact));
         }
         let log = &mut metrics.log;
+        log.is_low_on_space = self.health.disk.is_low_on_space;
         log.first = self.log.first();
         log.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
         log.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);

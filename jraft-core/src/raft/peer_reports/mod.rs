@@ -77,6 +77,10 @@ impl PeerReports {
         self.halted_at(peer).is_some() || self.has_lost_database(peer)
     }
 
+    pub(crate) fn is_low_on_space(&self, peer: &PeerId) -> bool {
+        self.0.get(peer).is_some_and(|entry| entry.report.is_low_on_space)
+    }
+
     pub(crate) fn has_lost_database(&self, peer: &PeerId) -> bool {
         self.0.get(peer).is_some_and(|entry| entry.report.lost_checkpoint.is_some())
     }

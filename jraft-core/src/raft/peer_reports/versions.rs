@@ -84,6 +84,7 @@ impl NodeState {
             halted_at: self.halted().map(|halted| halted.index),
             applied: None,
             is_unready: false,
+            is_low_on_space: false,
             lost_checkpoint: None,
         }
     }

@@ -314,6 +314,7 @@ impl NodeState {
         response.report = MemberReport {
             applied: applied_hash,
             is_unready,
+            is_low_on_space: self.health.disk.is_low_on_space,
             lost_checkpoint: self.lost_checkpoint(),
             ..self.member_report(step)
         };

@@ -67,9 +67,16 @@ impl NodeState {
         }
     }
 
+    /// Returns the limit for both the retention and the growth between two checkpoints. It lets the
+    /// log release its space while the disk is almost full.
+    const fn max_log_bytes_for_space(&self) -> u64 {
+        if self.health.disk.is_low_on_space { LOW_SPACE_LOG_BYTES } else { u64::MAX }
+    }
+
     fn retention_limit(&self) -> RetentionLimit {
         let raft = &self.setup.options.raft;
         let max_bytes = self.snapshots.log_share.map_or(u64::MAX, LogShare::retention_bytes);
+        let max_bytes = max_bytes.min(self.max_log_bytes_for_space());
         RetentionLimit { bytes: raft.log_retention_bytes.min(max_bytes), age: MAX_RETENTION_AGE }
     }
 
@@ -119,7 +126,8 @@ impl NodeState {
         let is_due_by_time =
             interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
         let max_bytes = if self.is_state_on_disk() { CHECKPOINT_LOG_BYTES } else { u64::MAX };
-        let log_bytes = options.raft.snapshot_log_bytes.min(max_bytes);
+        let log_bytes =
+            options.raft.snapshot_log_bytes.min(max_bytes).min(self.max_log_bytes_for_space());
         let configured_bytes = match (log_bytes, snapshots.log_share) {
             (bytes, None) => bytes,
             (0, Some(share)) => share.snapshot_log_bytes(),
@@ -212,6 +220,7 @@ impl NodeState {
 /// The log growth after which a checkpoint is due, unless `snapshot_log_bytes` is lower. It bounds
 /// what a restart must replay, which is twice as much on a leader.
 const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
+const LOW_SPACE_LOG_BYTES: u64 = 128 << 10;
 
 /// Minimum time between two checks for a due snapshot or compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);

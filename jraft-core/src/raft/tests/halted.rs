@@ -163,7 +163,7 @@ impl Group {
         self.step(0, |state, step| {
             let bytes = 5;
             state.snapshots.push(at(last_index, /* term */ 1), bytes);
-            state.on_iteration_end(/* applied */ LogIndex::ZERO, step);
+            state.after_events(/* applied */ LogIndex::ZERO, step);
         });
         self.members[0].outbox.drain(..).find_map(|effect| match effect {
             Effect::SendSnapshot { sent, .. } => Some(sent),

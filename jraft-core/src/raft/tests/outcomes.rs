@@ -186,7 +186,7 @@ fn node_can_shut_down_after_invariant_violation() {
     state.term = Term(0);
     state.on_invariant_violation("test", &mut step);
     state.finish_step(&mut step);
-    state.on_iteration_end(LogIndex::ZERO, &mut step);
+    state.after_events(LogIndex::ZERO, &mut step);
     let reaches_disk = |effect: &Effect| matches!(effect, Effect::Write { .. });
     assert!(!step.effects.iter().any(reaches_disk), "{step:?}");
     state.on_shutdown(&mut step);

@@ -265,7 +265,7 @@ impl CompactedLeader {
     ) -> Vec<SentRequest> {
         let mut step = Step { now: self.now, wall_ms: 0, effects: Vec::new() };
         handler(&mut self.state, &mut step);
-        self.state.on_iteration_end(/* applied */ LogIndex(11), &mut step);
+        self.state.after_events(/* applied */ LogIndex(11), &mut step);
         self.state.finish_step(&mut step);
         let mut requests = Vec::new();
         for effect in step.effects {

@@ -207,7 +207,7 @@ fn heartbeats_and_probes_have_own_timeouts() {
     group.step(0, |state, step| state.on_response(&vote.sent, Ok(response), step));
     // Unlike `act` and `run_iteration`, `step` leaves the effects in the outbox.
     let applied = group.members[0].applied;
-    group.step(0, |state, step| state.on_iteration_end(applied, step));
+    group.step(0, |state, step| state.after_events(applied, step));
     assert_eq!(outbox_timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);
     group.run_iteration(0);
     group.finish_disk_operations(0);
@@ -217,7 +217,7 @@ fn heartbeats_and_probes_have_own_timeouts() {
         panic!("expected a probe response")
     };
     group.step(0, |state, step| state.on_response(&probe.sent, Ok(response), step));
-    group.step(0, |state, step| state.on_iteration_end(applied, step));
+    group.step(0, |state, step| state.after_events(applied, step));
     assert_eq!(outbox_timeouts(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
     group.run_iteration(0);
     group.step(0, |state, step| state.on_heartbeat_tick(step));

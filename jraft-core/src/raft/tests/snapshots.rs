@@ -234,12 +234,12 @@ fn log_is_compacted_only_up_to_snapshot() {
     node.on_event(job_id(&save), SnapshotEvent::Written(LogIndex(2)));
     node.on_event(job_id(&save), SnapshotEvent::Published { last: snapshot_meta(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
-    // The argument of `on_iteration_end` is the applied index.
-    let effects = node.step(|state, step| state.on_iteration_end(LogIndex(3), step));
+    // The argument of `after_events` is the applied index.
+    let effects = node.step(|state, step| state.after_events(LogIndex(3), step));
     assert_eq!(snapshot_actions(&effects), ["compact 3"]);
     node.now = node.now + Duration::from_secs(1);
     assert_eq!(
-        snapshot_actions(&node.step(|state, step| state.on_iteration_end(LogIndex(3), step))),
+        snapshot_actions(&node.step(|state, step| state.after_events(LogIndex(3), step))),
         [""; 0]
     );
 }
@@ -400,7 +400,7 @@ fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Op
     node.step(NodeState::on_start);
     (1..=100).find(|_| {
         node.now = node.now + Duration::from_secs(1);
-        let effects = node.step(|state, step| state.on_iteration_end(LogIndex(applied), step));
+        let effects = node.step(|state, step| state.after_events(LogIndex(applied), step));
         snapshot_actions(&effects) == ["save"]
     })
 }
@@ -539,7 +539,7 @@ fn idle_leader_replaces_corrupt_snapshot() {
         (0..3).any(|_| {
             node.now = node.now + Duration::from_millis(100);
             node.step(|state, step| state.on_durable(state.persist.writes.last_write_id(), step));
-            let effects = node.step(|state, step| state.on_iteration_end(state.committed(), step));
+            let effects = node.step(|state, step| state.after_events(state.committed(), step));
             snapshot_actions(&effects).contains(&"save".to_owned())
         })
     };

@@ -287,7 +287,7 @@ impl Group {
     pub(super) fn run_iteration(&mut self, i: usize) {
         let last_before_halt = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = last_before_halt.unwrap_or(self.members[i].applied);
-        self.step(i, |state, step| state.on_iteration_end(applied, step));
+        self.step(i, |state, step| state.after_events(applied, step));
         for effect in std::mem::take(&mut self.members[i].outbox) {
             self.execute(i, effect);
         }

@@ -26,7 +26,7 @@ pub(in crate::service) struct DirPath {
     /// The path as the application wrote it.
     pub(in crate::service) given: PathBuf,
     /// Equal for all paths to one directory, before and after it is created.
-    resolved: PathBuf,
+    pub(super) resolved: PathBuf,
 }
 
 impl DirPath {
@@ -53,6 +53,8 @@ pub(in crate::service) struct Directories {
     engines: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<DirEngine>>>>>,
     /// The log workers of `engines`, for callers that must not wait for their locks.
     workers: Mutex<BTreeMap<PathBuf, Arc<LogThread>>>,
+    /// The directories of the stores.
+    pub(super) databases: Mutex<BTreeMap<PathBuf, Arc<super::databases::Directory>>>,
 }
 
 /// The engine of a directory, and the address of its groups.
@@ -69,6 +71,7 @@ impl Default for Directories {
             disk: Arc::new(RealDisk::new()),
             engines: Mutex::default(),
             workers: Mutex::default(),
+            databases: Mutex::default(),
         }
     }
 }

@@ -455,6 +455,8 @@ impl std::fmt::Debug for UserClient {
 }
 
 #[cfg(feature = "wal")]
+pub(super) mod databases;
+#[cfg(feature = "wal")]
 pub(super) mod directories;
 mod hosting;
 pub(crate) mod listeners;

@@ -29,6 +29,9 @@ pub(crate) struct LogCounters {
     syncing_since: Gauge,
     /// The data directory of the log, if it has one. Labels these metrics.
     pub(crate) directory: OnceLock<String>,
+    /// The size of the databases of its groups, and the free space on their disk.
+    pub(crate) database_bytes: Gauge,
+    pub(crate) disk_free_bytes: Gauge,
     /// When a group last requested a dump of its flight recorder.
     last_dump: Mutex<Option<MonoTime>>,
 }
@@ -89,6 +92,8 @@ impl LogCounters {
         metrics.meta_fsync = self.meta_fsync.snapshot();
         metrics.written_entries = self.entries.get();
         metrics.written_bytes = self.bytes.get();
+        metrics.database_bytes = self.database_bytes.get();
+        metrics.disk_free_bytes = self.disk_free_bytes.get();
     }
 }
 

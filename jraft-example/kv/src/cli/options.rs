@@ -12,7 +12,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::common::{TlsArgs, parse_address};
 use crate::placement::REPLICAS;
-use crate::shard::MAX_OPEN_FILES;
 use crate::{Result, frontend};
 
 const EXAMPLES: &str = "\
@@ -77,7 +76,7 @@ pub(super) struct ServeArgs {
     /// Listen on other than loopback addresses without a password or TLS
     #[arg(long, help_heading = "Security")]
     insecure: bool,
-    /// Size of the database's block cache
+    /// Size of the database's cache
     #[arg(long, value_name = "MIB", default_value_t = 128, help_heading = "Limits", value_parser = value_parser!(u32).range(1..))]
     pub(super) cache_mib: u32,
     /// Memory for the requests and replies of all clients
@@ -157,6 +156,7 @@ impl ServeArgs {
         options.raft.snapshot_log_bytes = 8 << 20;
         options.raft.log_retention_bytes = 8 << 20;
         options.runtime.log_dir_bytes = 1 << 30;
+        options.runtime.database_cache_bytes = u64::from(self.cache_mib) << 20;
         // A call holds at least one command, whose encoding adds a few bytes to each argument.
         options.max_call_bytes = 2 * crate::limits::MAX_MESSAGE_BYTES as u32;
         for pair in &self.set {
@@ -174,7 +174,7 @@ impl ServeArgs {
             return Err("the password must have 1 to 512 bytes".into());
         }
         // Clients must not take the descriptors that the storage needs.
-        let reserved = MAX_OPEN_FILES as u64 + RESERVED_FILES;
+        let reserved = RESERVED_FILES;
         let available = raise_file_limit(reserved + u64::from(self.max_clients));
         let max_clients = available.saturating_sub(reserved).min(self.max_clients.into());
         if max_clients == 0 {

@@ -20,10 +20,8 @@ use crate::Result;
 use crate::frontend::{self, Server};
 use crate::placement::{Directory, Host};
 use crate::router::Router;
-use crate::shard::Database;
 
-/// The subdirectories of the data directory.
-const DATABASE_DIR: &str = "database";
+/// The library's directory within the data directory.
 const RAFT_DIR: &str = "raft";
 /// The memory for log entries that are not yet applied, or that a follower still needs.
 const LOG_MEMORY_BYTES: usize = 96 << 20;
@@ -39,7 +37,7 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let listener = TcpListener::bind(args.listen.to_string()).await;
     let listener =
         listener.map_err(|error| format!("cannot listen on {}: {error}", args.listen))?;
-    let database = block_in_place(|| open_database(&args))?;
+    let _lock = block_in_place(|| lock_data_dir(&args.data))?;
     // Each group logs its elections, which would flood a terminal.
     let raft_level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
     let runtime =
@@ -55,7 +53,7 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let stopped = async { drop(stopped.await) };
     let clients = tokio::spawn(frontend::serve(Arc::clone(&server), listener, stopped));
     let (raft_dir, raft_listen) = (args.data.join(RAFT_DIR), args.raft_listen().clone());
-    let mut host = Host::new(&runtime, &directory, database, raft_dir, raft_listen, options, &log);
+    let mut host = Host::new(&runtime, &directory, raft_dir, raft_listen, options, &log);
     let enrollment =
         Enrollment { args: &args, runtime: &runtime, directory: &directory, log: &log };
     let is_drained = tokio::select! {
@@ -81,16 +79,14 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
 
 /// Deletes the database and the log, whose files still contain the values of deleted replicas.
 fn delete_storage(data: &Path) -> io::Result<()> {
-    // Each is renamed first, because a crash must not leave a part of one for the next start.
+    // The directory is renamed first, because a crash must not leave a part of it for the next start.
     let deleted = data.join("deleted");
-    for name in [DATABASE_DIR, RAFT_DIR] {
-        if deleted.exists() {
-            fs_err::remove_dir_all(&deleted)?;
-        }
-        fs_err::create_dir_all(data.join(name))?;
-        fs_err::rename(data.join(name), &deleted)?;
-        fs_err::File::open(data)?.sync_all()?;
+    if deleted.exists() {
+        fs_err::remove_dir_all(&deleted)?;
     }
+    fs_err::create_dir_all(data.join(RAFT_DIR))?;
+    fs_err::rename(data.join(RAFT_DIR), &deleted)?;
+    fs_err::File::open(data)?.sync_all()?;
     fs_err::remove_dir_all(deleted)
 }
 
@@ -118,29 +114,11 @@ async fn serve(enrollment: &Enrollment<'_>, host: &mut Host, server: &Server) ->
     }
 }
 
-fn open_database(args: &ServeArgs) -> Result<Database> {
-    fs_err::create_dir_all(&args.data)?;
-    let path = args.data.join(DATABASE_DIR);
-    if !path.try_exists()? {
-        create_database(&args.data)
-            .map_err(|error| format!("cannot create the database {}: {error}", path.display()))?;
-    }
-    Database::open(&path, u64::from(args.cache_mib) << 20).map_err(|error| match error {
-        fjall::Error::Locked => format!("another process uses {}", args.data.display()).into(),
-        error => format!("cannot open the database {}: {error}", path.display()).into(),
-    })
-}
-
-/// Creates an empty database atomically. fjall can neither open nor replace one whose creation was
-/// interrupted.
-fn create_database(data: &Path) -> fjall::Result<()> {
-    let new = data.join(DATABASE_DIR).with_extension("tmp");
-    if new.exists() {
-        fs_err::remove_dir_all(&new)?;
-    }
-    drop(fjall::Database::builder(&new).open()?);
-    fs_err::rename(new, data.join(DATABASE_DIR))?;
-    Ok(fs_err::File::open(data)?.sync_all()?)
+fn lock_data_dir(data: &Path) -> Result<std::fs::File> {
+    fs_err::create_dir_all(data)?;
+    let dir = fs_err::File::open(data)?.into_file();
+    dir.try_lock().map_err(|error| format!("another process uses {}: {error}", data.display()))?;
+    Ok(dir)
 }
 
 async fn serve_status(args: &ServeArgs, runtime: &Runtime) -> Result<Option<StatusPort>> {

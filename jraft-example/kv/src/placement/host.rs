@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jraft_core::members::Endpoint;
-use jraft_core::task::RawHandle;
 use jraft_core::{AppHandle, Node, NodeOptions, PeerId, Runtime, StartError, Status};
-use jraft_core::{RaftGroupBuilder, RaftGroupService};
+use jraft_core::{RaftGroupBuilder, RaftGroupService, StoredHandle};
 use slog::{Logger, info};
 use tokio::task::JoinSet;
 
@@ -18,7 +17,7 @@ use super::directory::Directory;
 use super::state::{Assignment, Group, Placement};
 use super::{controller, membership};
 use crate::Result;
-use crate::shard::{self, Database, is_trusted};
+use crate::shard::{self, Shard, is_trusted};
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -26,7 +25,6 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Host {
     runtime: Runtime,
     directory: Arc<Directory>,
-    database: Database,
     raft_dir: PathBuf,
     listen: Endpoint,
     options: NodeOptions,
@@ -42,7 +40,7 @@ struct Replica {
 
 enum Service {
     Placement(RaftGroupService<AppHandle<Placement>>),
-    Shard(RaftGroupService<RawHandle>),
+    Shard(RaftGroupService<StoredHandle<Shard>>),
 }
 
 impl Service {
@@ -62,12 +60,11 @@ impl Service {
 }
 
 impl Host {
-    /// Creates a host without running replicas. `raft_dir` holds their logs and snapshots, and
+    /// Creates a host without running replicas. `raft_dir` holds their logs and rows, and
     /// `listen` is the address to which the Raft port is bound.
     pub fn new(
         runtime: &Runtime,
         directory: &Arc<Directory>,
-        database: Database,
         raft_dir: PathBuf,
         listen: Endpoint,
         options: NodeOptions,
@@ -75,7 +72,7 @@ impl Host {
     ) -> Self {
         let (runtime, directory, log) = (runtime.clone(), Arc::clone(directory), log.clone());
         let running = BTreeMap::new();
-        Self { runtime, directory, database, raft_dir, listen, options, log, running }
+        Self { runtime, directory, raft_dir, listen, options, log, running }
     }
 
     /// Checks that the data directory has no shards of another cluster than `placement`'s.
@@ -104,7 +101,7 @@ impl Host {
     /// Follows the placement. Returns once this machine is drained and has deleted its replicas.
     ///
     /// # Errors
-    /// Fails if a replica cannot start, or stops after an error such as a full disk.
+    /// Fails if a replica cannot start, or stops after an error.
     pub async fn run(&mut self) -> Result<()> {
         let mut versions = self.directory.subscribe();
         // A bootstrap may have found an existing cluster that had other initial machines.
@@ -142,13 +139,12 @@ impl Host {
         }
     }
 
-    /// Returns the groups that have a log or rows on this machine.
+    /// Returns the groups that have data on this machine.
     async fn stored_groups(&self) -> Result<BTreeSet<Group>> {
         let names = self.runtime.stored_groups(&self.raft_dir).await?;
         let placement = self.directory.current();
         let groups = placement.groups().map(|(group, _)| group);
-        let with_log = groups.filter(|group| names.contains(&placement.name(*group)));
-        Ok(with_log.chain(self.database.shards()?.into_iter().map(Group::Shard)).collect())
+        Ok(groups.filter(|group| names.contains(&placement.name(*group))).collect())
     }
 
     async fn start_missing(
@@ -176,7 +172,7 @@ impl Host {
             .initial_conf(join(new.into_iter().flat_map(|assignment| &assignment.replicas)));
         let service = match group {
             Group::Placement => start_placement(builder).await,
-            Group::Shard(it) => shard::start(builder, &self.database, it).await.map(Service::Shard),
+            Group::Shard(_) => shard::start(builder).await.map(Service::Shard),
         };
         let service = service.map_err(|error| format!("cannot start {name}: {error}"))?;
         let (node, directory) = (service.node().clone(), Arc::clone(&self.directory));
@@ -192,34 +188,21 @@ impl Host {
     async fn delete(&mut self, placement: &Placement, group: Group) -> Result<()> {
         let name = placement.name(group);
         if let Some(replica) = self.running.remove(&group) {
-            // A replica that has not stopped could write rows after their deletion.
             replica.service.shutdown().await?;
-        }
-        // The rows go first. A log without rows can be repaired if the shard is assigned to this
-        // machine again, but rows without a log prevent the start.
-        if let Group::Shard(shard) = group {
-            let database = self.database.clone();
-            tokio::task::spawn_blocking(move || database.remove_shard(shard)).await??;
         }
         self.runtime.destroy_stored_group(&self.raft_dir, &name).await?;
         info!(self.log, "Deleted a replica that has moved"; "group" => %name);
         Ok(())
     }
 
-    /// Fails if the database has failed, or a replica has stopped or halted.
+    /// Fails if a replica has stopped or halted.
     fn check_health(&self) -> Result<()> {
-        if let Some(error) = self.database.failure() {
-            return Err(format!(
-                "the database has failed: {error}. If the disk is full, free some space and start \
-                 again. If the data is corrupt, start with an empty data directory, and the other \
-                 machines repair it"
-            )
-            .into());
-        }
         for node in self.running.values().map(|replica| replica.service.node()) {
             let status = node.status();
             if let Some(error) = status.error.or_else(|| status.halted.map(|it| it.reason)) {
-                return Err(format!("{} has failed: {error}", node.group()).into());
+                let advice = "If the data is corrupt, start with an empty data directory, and the \
+                              other machines repair it";
+                return Err(format!("{} has failed: {error}. {advice}", node.group()).into());
             }
         }
         Ok(())

@@ -56,6 +56,13 @@ pub enum Write {
     Flush,
 }
 
+impl Write {
+    /// Returns whether it only deletes, and is therefore accepted while the disks are full.
+    pub const fn frees_space(&self) -> bool {
+        matches!(self, Self::Delete(_) | Self::GetDelete(_) | Self::DeleteIfEqual(..) | Self::Flush)
+    }
+}
+
 /// When `SET` takes effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
@@ -159,7 +166,7 @@ pub enum Answer {
     ViewLost,
 }
 
-/// A key with its value and expiry, as stored in snapshots and backups.
+/// A key with its value and expiry, as stored in backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record(pub Bytes, pub Bytes, pub Option<Expiry>);
 

@@ -1,9 +1,7 @@
-//! A shard: one Raft group, whose state machine keeps a range of hash slots in the database.
+//! A shard: one Raft group, which keeps a range of hash slots in the database.
 
 pub mod api;
-mod database;
 mod layout;
-mod machine;
 mod pattern;
 mod replica;
 #[cfg(test)]
@@ -12,6 +10,5 @@ mod transaction;
 mod view;
 mod write;
 
-pub use self::database::{Database, MAX_OPEN_FILES};
 pub use self::layout::HASH_BITS;
-pub use self::replica::{is_trusted, start};
+pub use self::replica::{Shard, is_trusted, start};

@@ -1,59 +1,85 @@
 //! Starts the local replica of a shard, and answers its queries.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jraft_core::rpc::{Access, Identity};
-use jraft_core::task::RawHandle;
+use jraft_core::{ApplyContext, ApplyError, GroupTime, StoredApp, StoredHandle};
 use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Rejection, StartError, Status};
+use jraft_db::rows::{self, Rows};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::api::{Answer, Query, Read, Record, ShardApi};
-use super::database::Database;
-use super::machine::ShardMachine;
+use super::api::{Answer, Query, Read, Record, ShardApi, Write};
+use super::layout::Header;
+use super::transaction::Transaction;
 use super::view::{Records, View};
 use crate::resp::Reply;
 
-/// The maximum number of concurrent backups of a replica. Each keeps old files on disk.
+/// The maximum number of concurrent backups of a replica. Each keeps old rows on disk.
 const MAX_EXPORTS: usize = 4;
 /// How long the view of a backup is kept after its last use.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// An empty batch of writes in MessagePack.
-const EMPTY_BATCH: [u8; 1] = [0x90];
+
+/// The application that the Raft group of a shard replicates.
+pub struct Shard;
+
+impl StoredApp for Shard {
+    type Store = Rows;
+    type Command = Vec<Write>;
+    type Reply = Vec<Reply>;
+
+    fn apply(
+        db: &rows::Transaction,
+        _: &ApplyContext,
+        batch: Vec<Write>,
+    ) -> Result<Vec<Reply>, ApplyError> {
+        Ok(Transaction::run(db, |it| it.execute_batch(batch))?)
+    }
+
+    fn frees_space(batch: &Vec<Write>) -> bool {
+        batch.iter().all(Write::frees_space)
+    }
+
+    fn on_time(db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
+        Ok(Transaction::run(db, |it| it.advance_time(context.time.0))?)
+    }
+
+    fn wake_at(db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+        // The library wakes less often if the time stays the same, as it would while many keys with
+        // one deadline are deleted.
+        let Header { time, next_deadline, .. } = Header::read(db)?;
+        Ok(next_deadline.map(|next| GroupTime(next.max(time.saturating_add(1)))))
+    }
+}
 
 /// Returns whether a peer may use the cluster. Without TLS there is no identity, and anyone may.
 pub fn is_trusted(identity: Option<&Identity>) -> bool {
     identity.is_none_or(|identity| identity.has_access(Access::MemberOrAdmin))
 }
 
-/// Starts the local replica of `shard`, and serves [`ShardApi`] on the Raft port.
+/// Starts the local replica of a shard, and serves [`ShardApi`] on the Raft port.
 ///
 /// # Errors
 /// Fails if the node cannot start, for example because the database does not match its log.
 pub async fn start(
     builder: RaftGroupBuilder,
-    database: &Database,
-    shard: u16,
-) -> Result<RaftGroupService<RawHandle>, StartError> {
-    let service = builder.start_forwarding(ShardMachine::new(database.clone(), shard)).await?;
+) -> Result<RaftGroupService<StoredHandle<Shard>>, StartError> {
+    let service = builder.start_stored::<Shard>().await?;
     let reader = Arc::new(Reader {
         handle: service.handle().clone(),
-        database: database.clone(),
-        shard,
         tokio: Handle::current(),
         exports: Mutex::default(),
     });
     let answer = move |query| Arc::clone(&reader).answer(query);
-    service.serve::<ShardApi, _>(|identity, _| is_trusted(identity), answer)?;
+    service.serve_async::<ShardApi, _>(|identity, _| is_trusted(identity), answer)?;
     Ok(service)
 }
 
 struct Reader {
-    handle: RawHandle,
-    database: Database,
-    shard: u16,
+    handle: StoredHandle<Shard>,
     tokio: Handle,
     /// The running backups by their ID, each with the time of its last use.
     exports: Mutex<BTreeMap<u64, (SharedExport, Instant)>>,
@@ -78,13 +104,13 @@ impl Reader {
             return Ok(replies);
         }
         // This entry gets a timestamp from after the start of the query, so one is enough.
-        self.handle.propose(EMPTY_BATCH).await.map_err(failed)?;
+        self.handle.propose(Vec::new()).await.map_err(failed)?;
         Ok(self.with_view(move |view| view.execute_batch(&batch, view.header.time)).await?.0)
     }
 
     async fn export(self: Arc<Self>, id: u64, page: u64) -> Result<Answer, Rejection> {
         if page == 0 {
-            self.begin_export(id, self.with_view(|view| Ok(view.into_records())).await?)?;
+            self.begin_export(id, self.with_view(|view| Ok(view.records())).await?)?;
         }
         let touch = |(export, used_at): &mut (SharedExport, Instant)| {
             *used_at = Instant::now();
@@ -122,13 +148,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Runs `f` on the state machine's thread, between two batches of writes.
+    /// Runs `f` on a worker thread.
     async fn with_view<T: Send + 'static>(
         &self,
-        f: impl FnOnce(View) -> fjall::Result<T> + Send + 'static,
+        f: impl FnOnce(View<'_>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Rejection> {
-        let (database, shard) = (self.database.clone(), self.shard);
-        self.handle.read_local(move || f(View::new(&database, shard)?)).await?.map_err(failed)
+        self.handle.read_local(|db| f(View::new(db)?)).await?.map_err(failed)
     }
 }
 
@@ -144,7 +169,7 @@ struct Export {
 }
 
 impl Export {
-    fn page(&mut self, number: u64) -> fjall::Result<Answer> {
+    fn page(&mut self, number: u64) -> io::Result<Answer> {
         if let Some(mut records) = self.records.take_if(|_| number == self.pages_read) {
             self.last_page = records.next_page()?;
             (self.records, self.pages_read) = (Some(records), number + 1);

@@ -1,13 +1,13 @@
 //! A consistent view of a shard, and the reads on it.
 
 use std::cell::Cell;
+use std::io::Result;
 
 use bytes::Bytes;
-use fjall::{AnyTree, KvPair, LsmError, Readable, Result, Snapshot};
+use jraft_db::rows;
 
 use super::api::{Read, Record};
-use super::database::Database;
-use super::layout::{Header, Item, header_key, split_row_key};
+use super::layout::{Header, Item, item_key, items_from, split_row_key};
 use super::pattern;
 use crate::limits::{MAX_EXISTS_BYTES, MAX_MESSAGE_BYTES};
 use crate::resp::Reply;
@@ -17,33 +17,20 @@ const PAGE_BYTES: usize = 1 << 20;
 /// A page of `SCAN` also ends once matching may have taken this many steps.
 const MAX_MATCH_STEPS: usize = 16 << 20;
 
-/// The state of a shard after one log entry. Later writes do not affect it, but stay in memory
-/// until it is dropped. All methods block.
-pub(super) struct View {
-    snapshot: Snapshot,
-    database: Database,
+/// The state of a shard after one log entry. Later writes do not affect it. All methods block.
+pub(super) struct View<'db> {
+    db: &'db rows::View,
     pub(super) header: Header,
 }
 
-impl View {
-    pub(super) fn new(database: &Database, shard: u16) -> Result<Self> {
-        let snapshot = database.snapshot();
-        let header = database.check(snapshot.get(&database.rows, header_key(shard)))?;
-        let header = header.map_or_else(|| Ok(Header::empty()), |row| Header::decode(&row))?;
-        Ok(Self { snapshot, database: database.clone(), header })
+impl<'db> View<'db> {
+    pub(super) fn new(db: &'db rows::View) -> Result<Self> {
+        Ok(Self { db, header: Header::read(db)? })
     }
 
-    /// Returns all records, including expired ones. Unlike a view, they may be kept for long.
-    ///
-    /// An open snapshot of fjall keeps every later memtable in memory. An iterator of the tree
-    /// underneath keeps only the memtables and files that it reads.
-    pub(super) fn into_records(self) -> Records {
-        let AnyTree::Standard(tree) = &self.database.rows.tree else {
-            unreachable!("the keyspace does not separate keys from values");
-        };
-        let range = self.header.table.items_from(0)..self.header.table.items_end();
-        let rows = Box::new(tree.create_range(&range, self.snapshot.seqno(), None));
-        Records { rows, database: self.database }
+    /// Returns all records, including expired ones.
+    pub(super) fn records(&self) -> Records {
+        Records(self.db.range(items_from(0)))
     }
 
     /// Executes a prefix of `batch`. `now` is this replica's estimate of the group time.
@@ -55,7 +42,7 @@ impl View {
         let reads = Reads { view: self, now, bytes: Cell::new(0), is_outdated: Cell::new(false) };
         let mut replies = Vec::with_capacity(batch.len());
         for read in batch {
-            replies.push(self.database.check(reads.execute(read))?);
+            replies.push(reads.execute(read)?);
             if reads.bytes.get() >= PAGE_BYTES {
                 break;
             }
@@ -65,19 +52,16 @@ impl View {
 }
 
 /// The records of a [`View`], in the same order on every replica.
-pub(super) struct Records {
-    rows: Box<dyn Iterator<Item = std::result::Result<KvPair, LsmError>> + Send>,
-    database: Database,
-}
+pub(super) struct Records(rows::Scan);
 
 impl Records {
     /// Reads the next page, which is empty only at the end. This blocks.
     pub(super) fn next_page(&mut self) -> Result<Vec<Record>> {
         let (mut records, mut bytes) = (Vec::new(), 0);
         while bytes < PAGE_BYTES
-            && let Some(row) = self.rows.next()
+            && let Some(row) = self.0.next()
         {
-            let (row_key, row) = self.database.check(row.map_err(Into::into))?;
+            let (row_key, row) = row?;
             bytes += size_of::<Record>() + row_key.len() + row.len();
             let Item { value, expiry } = Item::decode(row)?;
             records.push(Record(Bytes::copy_from_slice(split_row_key(&row_key)?.1), value, expiry));
@@ -88,7 +72,7 @@ impl Records {
 
 /// The execution of one batch of reads.
 struct Reads<'a> {
-    view: &'a View,
+    view: &'a View<'a>,
     now: u64,
     /// The bytes read so far.
     bytes: Cell<usize>,
@@ -113,9 +97,8 @@ impl Reads<'_> {
     }
 
     fn item(&self, key: &[u8]) -> Result<Option<Item>> {
-        let View { snapshot, database: Database { rows, .. }, header } = self.view;
         self.bytes.update(|bytes| bytes + key.len() + size_of::<Reply>());
-        snapshot.get(rows, header.table.item_key(key))?.map_or(Ok(None), |row| self.decode(row))
+        self.view.db.get(item_key(key))?.map_or(Ok(None), |row| self.decode(row))
     }
 
     fn value(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -123,7 +106,7 @@ impl Reads<'_> {
     }
 
     /// Returns the item in `row`, unless it has expired.
-    fn decode(&self, row: fjall::Slice) -> Result<Option<Item>> {
+    fn decode(&self, row: Bytes) -> Result<Option<Item>> {
         self.bytes.update(|bytes| bytes + row.len());
         let item = Some(Item::decode(row)?).filter(|item| !item.is_expired(self.view.header.time));
         if item.as_ref().is_some_and(|item| item.is_expired(self.now)) {
@@ -135,7 +118,7 @@ impl Reads<'_> {
     fn count_existing(&self, keys: &[Bytes]) -> Result<Reply> {
         let mut count = 0;
         for key in keys {
-            // A lookup reads the value too, and no writes are applied meanwhile.
+            // A lookup reads the value too.
             if self.bytes.get() > MAX_EXISTS_BYTES {
                 return Ok(Reply::error(
                     "the values are too large to check at once: use fewer keys",
@@ -149,8 +132,7 @@ impl Reads<'_> {
     fn get_many(&self, keys: &[Bytes]) -> Result<Reply> {
         let (mut values, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for key in keys {
-            // A value can share its allocation with a whole block of the database.
-            let value = self.value(key)?.map(|value| Bytes::copy_from_slice(&value));
+            let value = self.value(key)?;
             bytes += value.as_ref().map_or(0, Bytes::len);
             if bytes > MAX_MESSAGE_BYTES {
                 let message = format!("the reply exceeds the limit of {MAX_MESSAGE_BYTES} bytes");
@@ -170,13 +152,10 @@ impl Reads<'_> {
     }
 
     fn scan(&self, from: u64, count: u64, pattern: Option<&[u8]>) -> Result<Reply> {
-        let View { snapshot, database: Database { rows, .. }, header: Header { table, .. } } =
-            self.view;
         let mut reply = vec![Reply::Integer(0)];
         let (mut steps, mut previous_hash) = (0, None);
-        let range = table.items_from(from)..table.items_end();
-        for (examined, row) in (0..).zip(snapshot.range(rows, range)) {
-            let (row_key, row) = row.into_inner()?;
+        for (examined, row) in (0..).zip(self.view.db.range(items_from(from))) {
+            let (row_key, row) = row?;
             let (hash, key) = split_row_key(&row_key)?;
             let is_full =
                 examined >= count || self.bytes.get() >= PAGE_BYTES || steps >= MAX_MATCH_STEPS;

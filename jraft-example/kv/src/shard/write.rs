@@ -1,9 +1,9 @@
 //! Executes writes, with the semantics of Redis.
 
 use std::cmp::Ordering;
+use std::io::Result;
 
 use bytes::Bytes;
-use fjall::Result;
 
 use super::api::{Condition, ExpireCondition, Expiry, SetReply, Ttl, TtlChange, Write};
 use super::layout::Item;
@@ -20,7 +20,7 @@ const MAX_WORK_BYTES: usize = 2 << 20;
 /// The new value of a key and the reply, or the reply alone if the key stays as it is.
 type Update = std::result::Result<(Bytes, Reply), Reply>;
 
-impl Transaction {
+impl Transaction<'_> {
     /// Executes a prefix of `batch`. Its length is the same on every replica.
     pub(super) fn execute_batch(&mut self, batch: Vec<Write>) -> Result<Vec<Reply>> {
         let (max_work, mut reply_bytes) = (self.work + MAX_WORK_BYTES, 0);

@@ -17,9 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jraft_core::env::BoxFuture;
-use jraft_core::sim::apply_standalone;
-use jraft_core::task::RawHandle;
-use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime, LogIndex, Position};
+use jraft_core::sim::{ForwardingStateMachine, RawHandle, apply_standalone};
+use jraft_core::{ApplyContext, GroupTime, LogIndex, Position};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
@@ -134,7 +133,7 @@ pub enum Step {
     Time(ApplyContext),
     /// A batch with one command, and the position that a state machine on disk stores with it.
     Command(ApplyContext, Bytes, Position),
-    /// An empty batch, with which a state machine on disk stores the changes of a time update.
+    /// An empty batch, with which a state machine on disk stores a time or version update.
     EmptyBatch(ApplyContext, Position),
 }
 
@@ -273,6 +272,7 @@ impl AppChecker {
         let outcome = execute(app, step, &self.spec).map_err(add_context)?;
         let expected = self.reference_outcome(step).map_err(add_context)?;
         let expected_reply = match step {
+            Step::Command(..) if self.spec.previous.is_none() => expected.reply.clone(),
             Step::Command(..) => app.convert_reply(&expected.reply).map_err(add_context)?,
             Step::Time(_) | Step::EmptyBatch(..) => Bytes::new(),
         };
@@ -399,7 +399,7 @@ impl AppChecker {
     pub fn describe(&self, step: &Step) -> String {
         match step {
             Step::Time(context) | Step::EmptyBatch(context, _) => {
-                format!("after the time update in entry {}", context.id.index)
+                format!("after the time or version update in entry {}", context.id.index)
             }
             Step::Command(context, command, _) => {
                 let command = (self.spec.display)(command);

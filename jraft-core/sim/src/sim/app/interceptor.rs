@@ -4,8 +4,7 @@
 
 use std::sync::Arc;
 
-use jraft_core::sim::{ClientInterceptor, ProposalCallback};
-use jraft_core::task::{RawHandle, RawProposal};
+use jraft_core::sim::{ClientInterceptor, ProposalCallback, RawHandle, RawProposal};
 use jraft_core::{Error, RaftError, Rejection, RequestId};
 use parking_lot::Mutex;
 

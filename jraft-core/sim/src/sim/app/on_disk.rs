@@ -2,12 +2,11 @@
 //! with each batch. Scenarios that define their own `App` can thus cover both kinds.
 
 use bytes::Bytes;
-use jraft_core::sim::{StandaloneApp, required_version};
+use jraft_core::sim::{ForwardingStateMachine, RawHandle, StandaloneApp, required_version};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::task::RawHandle;
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, LogIndex,
-    Node, Position, RaftGroupBuilder, RaftGroupService, StateMachine, SyncState,
+    App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, LogIndex, Node, Position,
+    RaftGroupBuilder, RaftGroupService, StateMachine, SyncState,
 };
 
 use crate::sim::storage::database::{Connection, Contents};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use jraft_core::env::BoxFuture;
-use jraft_core::task::RawHandle;
+use jraft_core::sim::RawHandle;
 use tokio::runtime::{Builder, Runtime};
 
 use super::checker::ClientFn;

@@ -67,11 +67,11 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Generates the plan for `seed`, for a state machine on disk. Most crashes are power failures with
-/// torn writes, because only those can split a transaction.
-pub fn on_disk_plan(seed: u64) -> Plan {
-    let mut plan = Plan { on_disk: true, ..app_plan(seed) };
-    let mut rng = SimRng::new(seed, "power failures");
+/// Adapts `plan` to a state machine on disk. Most crashes become power failures with torn
+/// writes, because only those can split a transaction.
+pub fn on_disk_plan(mut plan: Plan) -> Plan {
+    plan.on_disk = true;
+    let mut rng = SimRng::new(plan.seed, "power failures");
     for Event { at, action } in &mut plan.events {
         if let Action::Crash(_, mode) | Action::CrashAt(_, mode, ..) | Action::Blackout(mode) =
             action

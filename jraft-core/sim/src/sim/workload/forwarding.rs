@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_core::sim::RawHandle;
 use jraft_core::status::Role;
-use jraft_core::task::RawHandle;
 use jraft_core::{Error, LogIndex, RaftError, Rejection, RequestId};
 use tokio::sync::oneshot;
 

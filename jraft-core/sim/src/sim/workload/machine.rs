@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use jraft_core::sim::ForwardingStateMachine;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::LogEntry;
 use jraft_core::{
-    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, LogId, LogIndex,
-    Position, StateMachine, SyncState,
+    ApplyContext, ApplyError, Entries, Entry, GroupTime, LogId, LogIndex, Position, StateMachine,
+    SyncState,
 };
 use parking_lot::Mutex;
 
@@ -40,6 +41,8 @@ pub struct SimStateMachine {
     database: Option<Connection<MachineState>>,
     /// The argument of the last `on_time`, until a transaction has stored its changes.
     unstored_time: Option<ApplyContext>,
+    /// The argument of the last `on_time` or `on_version`, which an empty batch refers to.
+    last_update: Option<ApplyContext>,
     /// Whether a sync of the database has failed in this process.
     has_sync_failed: Arc<AtomicBool>,
     /// The index of the last loaded snapshot.
@@ -66,6 +69,7 @@ impl SimStateMachine {
             app,
             database,
             unstored_time: None,
+            last_update: None,
             has_sync_failed: Arc::default(),
             loaded_snapshot_index: None,
             writer: Arc::default(),
@@ -218,9 +222,9 @@ impl SimStateMachine {
             return Ok(());
         }
         self.record_applied(command.number, entry.id(), output);
-        self.advance_time(entry.id(), entry.time(), Some(command.number));
+        self.advance_time(entry.id(), context.time, Some(command.number));
         if matches!(command.call, Call::Add(1..)) {
-            self.machine_state.alarm.set(entry.time());
+            self.machine_state.alarm.set(context.time);
         }
         let reply = match Command::is_remote(entry.data()) {
             true => output.encode_remote(command.number),
@@ -257,7 +261,7 @@ impl StateMachine for SimStateMachine {
         let position = |entries: &mut Entries<'_>| {
             if is_on_disk { entries.position() } else { Position::NONE }
         };
-        if let Some(context) = self.unstored_time.filter(|_| entries.len() == 0) {
+        if let Some(context) = self.last_update.filter(|_| entries.len() == 0) {
             self.step_app(&Step::EmptyBatch(context, position(entries)))?;
         }
         while let Some(entry) = entries.next() {
@@ -333,10 +337,15 @@ impl ForwardingStateMachine for SimStateMachine {
         let _ = self.step_app(&Step::Time(*context));
         if self.database.is_some() {
             self.machine_state.time_updates += 1;
-            self.unstored_time = Some(*context);
+            (self.unstored_time, self.last_update) = (Some(*context), Some(*context));
         } else {
             self.publish(&self.machine_state);
         }
+    }
+
+    fn on_version(&mut self, context: &ApplyContext) {
+        self.last_update = Some(*context);
+        self.app.iter_mut().for_each(|app| app.machine().on_version(context));
     }
 
     fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, GroupClient, Request};
-use jraft_core::task::RawHandle;
+use jraft_core::sim::RawHandle;
 use jraft_core::{Error, RaftError, RaftGroupService, Rejection, RequestId, Runtime, Status};
 
 use super::command::{Call, Command, Output};

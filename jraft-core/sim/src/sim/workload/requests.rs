@@ -252,7 +252,7 @@ impl RequestTracker {
     /// Before it gives up, the member must try to determine the outcome for `min_wait` nanoseconds.
     ///
     /// # Errors
-    /// Returns a violation if none of the reasons documented on `RawHandle::propose`
+    /// Returns a violation if none of the reasons documented on `AppHandle::propose`
     /// applies (`definite_outcome`).
     pub fn check_unknown_outcome(
         &self,

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jraft_core::sim::RawHandle;
 use jraft_core::status::Role;
-use jraft_core::task::RawHandle;
 
 use crate::sim::executor::ProcessId;
 use crate::sim::group::SimGroup;

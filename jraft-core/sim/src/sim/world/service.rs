@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
+use jraft_core::sim::RawHandle;
 use jraft_core::storage::{SharedLogEngine, StorageError};
-use jraft_core::task::RawHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
 
 use crate::sim::app::checker::ClientFn;

@@ -27,7 +27,7 @@ fn saved_kind(effects: &[Effect]) -> Option<SnapshotKind> {
 impl SingleNode {
     fn iterate_after(&mut self, secs: u64, applied: u64) -> Vec<Effect> {
         self.now = self.now + Duration::from_secs(secs);
-        self.step(|state, step| state.on_iteration_end(LogIndex(applied), step))
+        self.step(|state, step| state.after_events(LogIndex(applied), step))
     }
 
     fn request_backup(&mut self, applied: u64) -> Vec<Effect> {

@@ -32,7 +32,7 @@ impl SingleNode {
         self.now = self.now + Duration::from_secs(1);
         self.step(|state, step| {
             state.handle_event(event, step);
-            state.on_iteration_end(LogIndex(applied), step);
+            state.after_events(LogIndex(applied), step);
         })
     }
 

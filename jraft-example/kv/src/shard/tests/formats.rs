@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::shard::api::Expiry;
-use crate::shard::layout::Table;
 
 /// Each variant of `Write` and of its fields, as the library's client encodes it.
 #[rustfmt::skip]
@@ -47,21 +46,19 @@ fn encoding_of_records_is_stable() {
 
 #[test]
 fn layout_of_rows_is_stable() {
-    let (_dir, database) = create();
-    let mut transaction = begin(&database, 0x0102);
-    (transaction.header.table, transaction.header.time) = (Table(0xab), 0x10);
-    run(&mut transaction, ["set  v", "set a w px 5"]);
+    let database = Database::new();
+    database.set_time(0x10);
+    database.run(["set  v", "set a w px 5"]);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let rows = database.rows.iter().map(|row| row.into_inner().unwrap());
+    let rows = database.rows().prefix([]).map(Result::unwrap);
     let rows: Vec<_> = rows.map(|(key, value)| format!("{}={}", hex(&key), hex(&value))).collect();
     // The XXH3 hashes of "" and "a", from the reference implementation.
     let [empty, a] = [0x2d06_8005_38d3_94c2_u64, 0xe6c6_32b6_1e96_4e1f].map(|hash| hash >> 21);
     let expected = [
-        format!("00 0102 = 00000000000000ab 0000000000000010 0000000000000002 {:064}", 0),
-        format!("02 00000000000000ab 00 {empty:016x} = 00 76"),
-        format!("02 00000000000000ab 00 {a:016x} 61 = 01 0000000000000015 0000000000000005 77"),
-        "02 00000000000000ab 01 0000000000000015 61 =".into(),
+        "00 = 0000000000000010 0000000000000002 0000000000000015".into(),
+        format!("01 {empty:016x} = 00 76"),
+        format!("01 {a:016x} 61 = 01 0000000000000015 0000000000000005 77"),
+        "02 0000000000000015 61 =".into(),
     ];
     assert_eq!(rows, expected.map(|row| row.replace(' ', "")));
-    assert_eq!(hex(&Table(0xab).unreferenced_key()), "0100000000000000ab");
 }

@@ -4,17 +4,19 @@ mod formats;
 mod model;
 mod replicas;
 
+use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use jraft_core::Position;
+use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_db::rows::{self, Rows};
 use tempfile::TempDir;
 
+use super::HASH_BITS;
 use super::api::{Read, Record, Write};
-use super::layout::{UNREFERENCED_TABLES, split_row_key};
+use super::layout::{expiry_key, items_from, split_row_key};
 use super::transaction::Transaction;
 use super::view::View;
-use super::{Database, HASH_BITS};
 use crate::command::{self, Command};
 use crate::limits::MAX_VALUE_BYTES;
 use crate::resp::Reply;
@@ -45,39 +47,49 @@ fn wait_for<T>(mut condition: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Opens the database, once the background thread of its previous user has ended.
-fn open(dir: &TempDir) -> Database {
-    wait_for(|| match Database::open(dir.path(), 1 << 20) {
-        Err(fjall::Error::Locked) => None,
-        result => Some(result.unwrap()),
-    })
-}
+/// The store of one shard.
+struct Database(Rows, #[expect(dead_code, reason = "deletes the files")] TempDir);
 
-fn create() -> (TempDir, Database) {
-    let dir = tempfile::tempdir().unwrap();
-    let database = open(&dir);
-    (dir, database)
-}
-
-fn begin(database: &Database, shard: u16) -> Transaction {
-    let mut transaction = Transaction::new(database.clone(), shard);
-    transaction.reload().unwrap();
-    transaction
-}
-
-/// Executes and commits all of `lines`.
-fn run(transaction: &mut Transaction, lines: impl IntoIterator<Item = impl AsRef<str>>) {
-    for line in lines {
-        transaction.execute_batch(vec![write(line.as_ref())]).unwrap();
+impl Database {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self(Rows::open(&Location::new(dir.path(), "shard".parse().unwrap())).unwrap(), dir)
     }
-    transaction.commit(Position::NONE).unwrap();
+
+    fn commit<T>(&self, f: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> T {
+        let db = self.0.begin().unwrap();
+        let result = Transaction::run(&db, f).unwrap();
+        self.0.commit(db, &MetadataChange::default()).unwrap();
+        result
+    }
+
+    fn execute(&self, batch: Vec<Write>) -> Vec<Reply> {
+        self.commit(|it| it.execute_batch(batch))
+    }
+
+    fn run(&self, lines: impl IntoIterator<Item = impl AsRef<str>>) {
+        lines.into_iter().for_each(|line| drop(self.execute(vec![write(line.as_ref())])));
+    }
+
+    /// Sets the time, but deletes no expired key.
+    fn set_time(&self, time: u64) {
+        self.commit(|it| Ok(std::mem::replace(&mut it.header.time, time)));
+    }
+
+    fn rows(&self) -> rows::View {
+        self.0.view().unwrap()
+    }
+}
+
+fn view(rows: &rows::View) -> View<'_> {
+    View::new(rows).unwrap()
 }
 
 /// Returns all stored records, including expired ones, after comparing them with the count in the
 /// header and with the expiry index.
-fn checked_records(database: &Database, shard: u16) -> Vec<Record> {
-    let (view, mut records) = (View::new(database, shard).unwrap(), Vec::<Record>::new());
-    let (header, mut pages) = (view.header, view.into_records());
+fn checked_records(rows: &rows::View) -> Vec<Record> {
+    let (header, mut pages) = (view(rows).header, view(rows).records());
+    let mut records = Vec::<Record>::new();
     while let page @ [_, ..] = &pages.next_page().unwrap()[..] {
         records.extend_from_slice(page);
     }
@@ -85,9 +97,8 @@ fn checked_records(database: &Database, shard: u16) -> Vec<Record> {
     let entry = |Record(key, _, expiry): &Record| Some((expiry.as_ref()?.deadline, key.to_vec()));
     let mut expected: Vec<_> = records.iter().filter_map(entry).collect();
     expected.sort();
-    let table = header.table;
-    let index = database.rows.range(table.items_end()..table.end()).map(|row| {
-        let row_key = row.key().unwrap();
+    let index = rows.range(expiry_key(0, &[])..).map(|row| {
+        let row_key = row.unwrap().0;
         split_row_key(&row_key).map(|(deadline, key)| (deadline, key.to_vec())).unwrap()
     });
     assert_eq!(index.collect::<Vec<_>>(), expected);
@@ -95,7 +106,7 @@ fn checked_records(database: &Database, shard: u16) -> Vec<Record> {
 }
 
 /// Returns the sorted keys of a complete scan, and the number of its pages.
-fn scan(view: &View, count: u64, pattern: Option<Bytes>) -> (Vec<Bytes>, usize) {
+fn scan(view: &View<'_>, count: u64, pattern: Option<Bytes>) -> (Vec<Bytes>, usize) {
     let (mut from, mut keys, mut pages) = (0, Vec::new(), 0);
     while pages == 0 || from > 0 {
         let batch = [Read::Scan { from, count, pattern: pattern.clone() }];
@@ -115,150 +126,66 @@ fn scan(view: &View, count: u64, pattern: Option<Bytes>) -> (Vec<Bytes>, usize) 
     (keys, pages)
 }
 
-/// Waits until all tables together have `count` rows, and none is marked as unreferenced.
-fn wait_for_rows(database: &Database, count: usize) {
-    let rows = |prefix| database.rows.prefix(prefix).count();
-    wait_for(|| (rows(UNREFERENCED_TABLES) == 0).then_some(()));
-    assert_eq!(rows([2]), count);
-}
-
 #[test]
 fn expired_keys_are_deleted_in_bounded_batches() {
-    let (_dir, database) = create();
     let small: Vec<_> = (0..2100).map(|i| format!("set k{i} v px 10")).collect();
     let large =
         (0..7).flat_map(|i| [format!("setrange k{i} 1500000 v"), format!("pexpire k{i} 10")]);
-    for (shard, lines, counts) in [(0, small, [1101, 101, 1]), (1, large.collect(), [5, 2, 1])] {
-        let mut transaction = begin(&database, shard);
-        run(&mut transaction, lines);
-        run(&mut transaction, ["set later v px 11"]);
-        transaction.header.time = 10;
-        for count in counts {
-            assert_eq!(transaction.next_deadline(), Some(10));
-            transaction.delete_expired().unwrap();
-            transaction.commit(Position::NONE).unwrap();
-            assert_eq!(checked_records(&database, shard).len(), count);
-            assert_eq!(scan(&View::new(&database, shard).unwrap(), 100, None).0, ["later"]);
+    for (lines, counts) in [(small, [1101, 101, 1]), (large.collect(), [5, 2, 1])] {
+        let database = Database::new();
+        database.run(lines);
+        database.run(["set later v px 20"]);
+        for (now, count) in (10..).zip(counts) {
+            assert_eq!(view(&database.rows()).header.next_deadline, Some(10));
+            database.commit(|it| it.advance_time(now).and_then(|()| it.advance_time(now)));
+            assert_eq!(checked_records(&database.rows()).len(), count);
+            assert_eq!(scan(&view(&database.rows()), 100, None).0, ["later"]);
         }
-        assert_eq!(transaction.next_deadline(), Some(11));
+        assert_eq!(view(&database.rows()).header.next_deadline, Some(20));
     }
 }
 
 #[test]
 fn batch_of_writes_ends_at_reply_or_work_budget() {
-    let (_dir, database) = create();
-    let mut transaction = begin(&database, 0);
-    run(&mut transaction, ["setrange 20k 20000 v"]);
+    let database = Database::new();
+    database.run(["setrange 20k 20000 v"]);
     let largest = format!("setrange large {} v", MAX_VALUE_BYTES - 1);
     // Each command is followed by an increment, which shows how many were really executed.
     for (line, executed) in
         [("getex 20k", 4), ("setrange 600k 600000 v", 5), (&largest, 1), ("set k v", 20)]
     {
         let batch = (0..10).flat_map(|_| [write(line), write("incr n")]).collect();
-        assert_eq!(transaction.execute_batch(batch).unwrap().len(), executed, "{line}");
-        let replies = transaction.execute_batch(vec![write("incr n"), write("del n")]).unwrap();
+        assert_eq!(database.execute(batch).len(), executed, "{line}");
+        let replies = database.execute(vec![write("incr n"), write("del n")]);
         assert_eq!(replies[0], Reply::count(executed / 2 + 1), "{line}");
     }
 }
 
 #[test]
 fn batch_of_reads_and_pages_end_at_their_budgets() {
-    let (_dir, database) = create();
-    run(&mut begin(&database, 0), (0..5).map(|i| format!("setrange k{i} 600000 v")));
-    let view = View::new(&database, 0).unwrap();
-    assert_eq!(view.execute_batch(&vec![read("strlen k0"); 9], 0).unwrap().0.len(), 2);
-    assert_eq!(View::new(&database, 0).unwrap().into_records().next_page().unwrap().len(), 2);
-    assert_eq!(checked_records(&database, 0).len(), 5);
-    let (keys, pages) = scan(&view, u64::MAX, None);
+    let database = Database::new();
+    database.run((0..5).map(|i| format!("setrange k{i} 600000 v")));
+    let rows = database.rows();
+    assert_eq!(view(&rows).execute_batch(&vec![read("strlen k0"); 9], 0).unwrap().0.len(), 2);
+    assert_eq!(view(&rows).records().next_page().unwrap().len(), 2);
+    assert_eq!(checked_records(&rows).len(), 5);
+    let (keys, pages) = scan(&view(&rows), u64::MAX, None);
     assert_eq!((keys.len(), pages), (5, 3));
 
     // Matching one of these keys may take 10 million steps.
-    run(&mut begin(&database, 1), (0..5).map(|i| format!("set {i:010000} v")));
-    let (keys, pages) = scan(&View::new(&database, 1).unwrap(), 10, Some("*".repeat(1000).into()));
+    database.execute(vec![Write::Flush]);
+    database.run((0..5).map(|i| format!("set {i:010000} v")));
+    let (keys, pages) = scan(&view(&database.rows()), 10, Some("*".repeat(1000).into()));
     assert_eq!((keys.len(), pages), (5, 3));
-}
-
-#[test]
-fn records_keep_their_state_but_no_later_memtables() {
-    use fjall::AbstractTree;
-    let (_dir, database) = create();
-    let mut transaction = begin(&database, 0);
-    run(&mut transaction, ["set flushed old"]);
-    database.rows.rotate_memtable_and_wait().unwrap();
-    run(&mut transaction, ["set unflushed old"]);
-    let mut records = View::new(&database, 0).unwrap().into_records();
-    for _ in 0..10 {
-        run(&mut transaction, ["del flushed", "set unflushed new", "set later new"]);
-        database.rows.rotate_memtable_and_wait().unwrap();
-        database.rows.major_compact().unwrap();
-    }
-    // Each retained version of the tree holds its memtables.
-    assert!(database.rows.tree.version_free_list_len() < 10);
-    let page = records.next_page().unwrap();
-    assert_eq!(Vec::from_iter(page.iter().map(|record| &record.1)), ["old", "old"]);
-}
-
-#[test]
-fn read_of_corrupt_file_marks_database_as_failed() {
-    use std::os::unix::fs::FileExt;
-    let (_dir, database) = create();
-    run(&mut begin(&database, 0), ["setrange k 100000 v"]);
-    database.rows.rotate_memtable_and_wait().unwrap();
-    for table in std::fs::read_dir(database.rows.path().join("tables")).unwrap() {
-        let file = std::fs::File::options().write(true).open(table.unwrap().path()).unwrap();
-        file.write_all_at(b"x", 50_000).unwrap();
-    }
-    assert_eq!(database.failure(), None);
-    let get = |view: View| view.execute_batch(&[read("get k")], 0);
-    View::new(&database, 0).and_then(get).unwrap_err();
-    assert!(database.failure().unwrap().contains("Checksum"));
 }
 
 #[test]
 fn only_time_in_log_expires_key() {
-    let (_dir, database) = create();
-    let mut transaction = begin(&database, 0);
-    run(&mut transaction, ["set k v px 10"]);
-    let get = |now| View::new(&database, 0).unwrap().execute_batch(&[read("get k")], now).unwrap();
+    let database = Database::new();
+    database.run(["set k v px 10"]);
+    let get = |now| view(&database.rows()).execute_batch(&[read("get k")], now).unwrap();
     assert_eq!(get(9), (vec![Reply::string("v")], false));
     assert_eq!(get(10), (vec![Reply::string("v")], true));
-    transaction.header.time = 10;
-    transaction.commit(Position::NONE).unwrap();
+    database.set_time(10);
     assert_eq!(get(0), (vec![Reply::Null], false));
-}
-
-#[test]
-fn obsolete_tables_are_deleted_but_stay_visible_to_older_views() {
-    let (_dir, database) = create();
-    let mut transactions = [0, 1, 2].map(|shard| begin(&database, shard));
-    for transaction in &mut transactions {
-        run(transaction, (0..600).map(|i| format!("set k{i} v px 10")));
-    }
-    let view = View::new(&database, 0).unwrap();
-    transactions[0].execute_batch(vec![Write::Flush, write("set new v")]).unwrap();
-    transactions[0].commit(Position::NONE).unwrap();
-    wait_for_rows(&database, 2401);
-    database.remove_shard(1).unwrap();
-    wait_for_rows(&database, 1201);
-    assert_eq!(database.shards().unwrap(), [0, 2]);
-    assert_eq!(checked_records(&database, 2).len(), 600);
-    assert_eq!(scan(&view, 1000, None).0.len(), 600);
-}
-
-#[test]
-fn table_of_snapshot_load_is_deleted_only_after_restart() {
-    let (dir, database) = create();
-    let table = database.create_unreferenced_table().unwrap();
-    database.rows.insert(table.item_key(b"loaded"), [0]).unwrap();
-    // The cleaner visits the tables in order, so it has passed the first when it deletes this one.
-    let last = super::layout::Table(u64::MAX);
-    database.commit(database.batch(), &[last]).unwrap();
-    wait_for(|| (!database.rows.contains_key(last.unreferenced_key()).unwrap()).then_some(()));
-    assert!(database.rows.contains_key(table.item_key(b"loaded")).unwrap());
-    run(&mut begin(&database, 0), ["set k v"]);
-    database.sync().unwrap();
-    drop(database);
-    let database = open(&dir);
-    wait_for_rows(&database, 1);
-    assert_eq!(checked_records(&database, 0).len(), 1);
 }

@@ -58,7 +58,7 @@ impl Model {
         (write(&line), reply)
     }
 
-    fn assert_matches(&self, view: &View, scan_count: u64) {
+    fn assert_matches(&self, view: &View<'_>, scan_count: u64) {
         for key in (0..KEYS).map(|i| format!("{{t}}{i}")) {
             let expected = self.keys.get(&key).map_or((Reply::Null, -2), |(value, deadline)| {
                 (Reply::string(value), deadline.map_or(-1, |it| (it - self.now).cast_signed()))
@@ -71,62 +71,37 @@ impl Model {
     }
 }
 
-/// Two shards apply the same log. One commits and reloads after each entry, and the other commits
-/// only before the time advances.
 #[test]
-fn shard_matches_model_however_entries_are_divided_into_commits() {
-    let (dir, mut model, mut rng) =
-        (tempfile::tempdir().unwrap(), Model::default(), fastrand::Rng::with_seed(1));
-    for _restart in 0..3 {
-        let database = open(&dir);
-        let (mut eager, mut lazy) = (begin(&database, 0), begin(&database, 1));
-        for _ in 0..200 {
-            model.now += rng.u64(1..8);
-            model.keys.retain(|_, (_, deadline)| deadline.is_none_or(|it| it > model.now));
-            // An expired key stays stored for a while if many others expire with it.
-            let deletes_expired = rng.bool();
-            for transaction in [&mut eager, &mut lazy] {
-                transaction.header.time = model.now;
-                if deletes_expired {
-                    transaction.delete_expired().unwrap();
-                }
-            }
-            for _entry in 0..rng.usize(1..4) {
-                let (batch, replies): (Vec<_>, Vec<_>) =
-                    (0..rng.usize(..4)).map(|_| model.step(&mut rng)).unzip();
-                for transaction in [&mut eager, &mut lazy] {
-                    assert_eq!(
-                        transaction.execute_batch(batch.clone()).unwrap(),
-                        replies,
-                        "{batch:?}"
-                    );
-                }
-                eager.commit(Position::NONE).unwrap();
-                eager.reload().unwrap();
-            }
-            lazy.commit(Position::NONE).unwrap();
-            assert_eq!(eager.work, lazy.work, "replicas would end a batch at different commands");
-            let records = checked_records(&database, 1);
-            assert_eq!(records, checked_records(&database, 0));
-            assert!(!deletes_expired || records.len() == model.keys.len());
-            let first_deadline = records.iter().filter_map(|it| Some(it.2?.deadline)).min();
-            assert_eq!(eager.next_deadline(), first_deadline);
-            assert!(lazy.next_deadline().unwrap_or(u64::MAX) <= first_deadline.unwrap_or(u64::MAX));
-            model.assert_matches(&View::new(&database, 1).unwrap(), rng.u64(1..=KEYS as u64 + 1));
+fn shard_matches_model() {
+    let (database, mut model, mut rng) =
+        (Database::new(), Model::default(), fastrand::Rng::with_seed(1));
+    for _ in 0..600 {
+        model.now += rng.u64(1..8);
+        model.keys.retain(|_, (_, deadline)| deadline.is_none_or(|it| it > model.now));
+        // An expired key stays stored for a while if many others expire with it.
+        let deletes_expired = rng.bool();
+        match deletes_expired {
+            true => database.commit(|it| it.advance_time(model.now)),
+            false => database.set_time(model.now),
         }
-        database.sync().unwrap();
+        let (batch, replies): (Vec<_>, Vec<_>) =
+            (0..rng.usize(..8)).map(|_| model.step(&mut rng)).unzip();
+        assert_eq!(database.execute(batch.clone()), replies, "{batch:?}");
+        let rows = database.rows();
+        let (records, view) = (checked_records(&rows), view(&rows));
+        assert!(!deletes_expired || records.len() == model.keys.len());
+        let next_deadline = view.header.next_deadline.unwrap_or(u64::MAX);
+        assert!(records.iter().filter_map(|it| it.2).all(|it| next_deadline <= it.deadline));
+        model.assert_matches(&view, rng.u64(1..=KEYS as u64 + 1));
     }
 }
 
 #[test]
 fn scan_returns_keys_with_equal_hashes_in_one_page() {
-    let (_dir, database) = create();
-    let mut transaction = begin(&database, 0);
-    transaction.commit(Position::NONE).unwrap();
+    let database = Database::new();
+    let db = database.0.begin().unwrap();
     for (hash, key) in [(0, ""), (0, "a"), (1, "b"), (1, "c"), ((1 << HASH_BITS) - 1, "d")] {
-        let row_key = [&transaction.header.table.items_from(hash), key.as_bytes()].concat();
-        database.rows.insert(row_key, [0]).unwrap();
+        db.put([&items_from(hash).start, key.as_bytes()].concat(), [0]);
     }
-    let (keys, pages) = scan(&View::new(&database, 0).unwrap(), 1, None);
-    assert_eq!((keys, pages), (["", "a", "b", "c", "d"].map(Bytes::from).into(), 3));
+    assert_eq!(scan(&view(&db), 1, None), (["", "a", "b", "c", "d"].map(Bytes::from).into(), 3));
 }

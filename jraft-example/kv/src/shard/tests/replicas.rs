@@ -3,30 +3,28 @@
 use jraft_core::admin::CliService;
 use jraft_core::client::{Client, GroupClient};
 use jraft_core::memory::Network;
-use jraft_core::task::RawHandle;
-use jraft_core::{RaftGroupService, Runtime};
+use jraft_core::{RaftGroupService, Runtime, StoredHandle, block_on};
 use tokio::task::block_in_place;
 
 use super::*;
 use crate::shard::api::{Answer, Query, ShardApi};
 
 struct Replica {
-    service: RaftGroupService<RawHandle>,
+    service: RaftGroupService<StoredHandle<crate::shard::Shard>>,
     /// Contacts only this replica.
     client: GroupClient<ShardApi>,
-    database: Database,
     _dir: TempDir,
 }
 
 impl Replica {
     async fn start(runtime: &Runtime, address: &str, members: &str) -> Self {
-        let (dir, database) = create();
+        let dir = tempfile::tempdir().unwrap();
         let builder = RaftGroupService::builder("shard", address).initial_conf(members);
-        let builder = builder.runtime(runtime).in_memory();
+        let builder = builder.runtime(runtime).in_memory().database_dir(dir.path());
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let service = crate::shard::start(builder, &database, 0).await.unwrap();
+        let service = crate::shard::start(builder).await.unwrap();
         let client = Client::new(runtime, address).unwrap().discovery(false);
-        Self { service, client: client.group("shard").unwrap(), database, _dir: dir }
+        Self { service, client: client.group("shard").unwrap(), _dir: dir }
     }
 
     async fn write(&self, lines: impl IntoIterator<Item = String>) {
@@ -38,6 +36,10 @@ impl Replica {
         let answer = self.client.query(Query::Read(vec![read])).await.unwrap();
         let Answer::Replies(mut replies) = answer else { panic!("unexpected answer") };
         replies.remove(0)
+    }
+
+    fn rows(&self) -> rows::View {
+        block_in_place(|| block_on(self.service.handle().read_local(Clone::clone))).unwrap()
     }
 
     async fn add(&self, other: &Self) {
@@ -57,8 +59,7 @@ async fn snapshot_gives_new_replica_equal_state() {
     let b = Replica::start(&runtime, "b:1", "").await;
     a.add(&b).await;
     assert_eq!(b.read(Read::Count).await, Reply::Integer(103));
-    assert_eq!(checked_records(&b.database, 0), checked_records(&a.database, 0));
-    block_in_place(|| wait_for_rows(&b.database, 203));
+    assert_eq!(checked_records(&b.rows()), checked_records(&a.rows()));
 
     // Expiry continues on both, in several batches, and without any further command.
     for part in 0..3 {
@@ -67,7 +68,7 @@ async fn snapshot_gives_new_replica_equal_state() {
     a.write(["pexpire k0 1".into()]).await;
     b.read(Read::Count).await;
     for replica in [&a, &b] {
-        let count = || replica.database.header(0).unwrap().unwrap().count;
+        let count = || view(&replica.rows()).header.count;
         block_in_place(|| wait_for(|| (count() == 102).then_some(())));
     }
     let (cli, status) = (CliService::new(&runtime), a.service.node().status());
@@ -86,7 +87,7 @@ async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
     a.add(&b).await;
     for round in 0..40 {
         a.write(["set k v px 10".into()]).await;
-        let page = View::new(&a.database, 0).unwrap().into_records().next_page().unwrap();
+        let page = view(&a.rows()).records().next_page().unwrap();
         let Some(expiry) = page.iter().find_map(|it| it.2) else { continue };
         let (replica, other) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
         loop {
@@ -97,7 +98,7 @@ async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
             }
             assert!(now[0].min(now[1]) <= expiry.deadline, "read a key that had expired");
         }
-        assert!(replica.database.header(0).unwrap().unwrap().time >= expiry.deadline);
+        assert!(view(&replica.rows()).header.time >= expiry.deadline);
         assert_eq!(other.read(read("get k")).await, Reply::Null);
     }
     runtime.shutdown().await.unwrap();

@@ -3,44 +3,37 @@
 use std::error::Error;
 use std::fmt::Write;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jraft_core::task::RawHandle;
 use jraft_core::{RaftGroupService, Runtime};
-use redb::Database;
+use jraft_example::ledger::Table;
 
-use crate::store::{Calls, Store};
-use crate::{Arguments, write};
+use crate::Arguments;
+use crate::store::{Handle, Values, write};
 
 /// The number of rows in each group.
 const ROWS: u64 = 256;
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
-struct Group {
-    service: RaftGroupService<RawHandle>,
-    calls: Arc<Calls>,
+struct Group<S: Table> {
+    service: RaftGroupService<Handle<S>>,
     acknowledged: AtomicU64,
 }
 
-/// Runs `count` groups until the process is killed, each with its own database.
-pub(crate) async fn run(
+/// Runs `count` groups until the process is killed.
+pub(crate) async fn run<S: Table>(
     args: &Arguments,
     count: u32,
     runtime: &Runtime,
 ) -> Result<(), Box<dyn Error>> {
     let mut groups = Vec::new();
     for number in 0..count {
-        let path = args.dir.join(format!("redb-{number}"));
-        let database = Database::builder().set_cache_size(1 << 20).create(path)?;
-        let calls = Arc::new(Calls::default());
-        let store = Store::new(Arc::new(database), Arc::clone(&calls));
         let builder = args.builder(&format!("store-{number}"), runtime)?;
-        let service = builder.start_forwarding(store).await?;
-        groups.push(Group { service, calls, acknowledged: AtomicU64::new(0) });
+        let service = builder.start_stored::<Values<S>>().await?;
+        groups.push(Group { service, acknowledged: AtomicU64::new(0) });
     }
     tokio::select! {
         biased;
@@ -49,7 +42,7 @@ pub(crate) async fn run(
     }
 }
 
-async fn write_while_leader(group: &Group, runtime: &Runtime) {
+async fn write_while_leader<S: Table>(group: &Group<S>, runtime: &Runtime) {
     let store = group.service.handle();
     loop {
         let next_write = runtime.env().sleep(WRITE_INTERVAL);
@@ -62,20 +55,18 @@ async fn write_while_leader(group: &Group, runtime: &Runtime) {
 }
 
 /// Keeps the file `status` current. It has one line for each group: the first and last index of the
-/// log, and the numbers of acknowledged writes, full snapshots saved, and snapshots loaded.
-async fn report_status(
+/// log, and the number of acknowledged writes.
+async fn report_status<S: Table>(
     dir: &Path,
-    groups: &[Group],
+    groups: &[Group<S>],
     runtime: &Runtime,
 ) -> Result<(), Box<dyn Error>> {
     loop {
         let mut text = String::new();
-        for Group { service, calls, acknowledged } in groups {
+        for Group { service, acknowledged } in groups {
             let node = service.node();
             let (first, last) = (node.metrics().log.first, node.status().last_log.index);
-            let [writes, saves, loads] =
-                [acknowledged, &calls.saves, &calls.loads].map(|count| count.load(Relaxed));
-            writeln!(text, "{first} {last} {writes} {saves} {loads}")?;
+            writeln!(text, "{first} {last} {}", acknowledged.load(Relaxed))?;
         }
         fs_err::write(dir.join("status.new"), text)?;
         fs_err::rename(dir.join("status.new"), dir.join("status"))?;

@@ -1,0 +1,72 @@
+//! What both stores need for their files: a lock, and the fields of an export.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, BufRead, Read, Write};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// An import commits after this many bytes, because a transaction is held in memory.
+pub(crate) const IMPORT_BATCH_BYTES: usize = 1 << 20;
+/// How long to wait for a database that is being closed.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An exclusive lock on the directory of a database.
+#[derive(Debug)]
+pub(crate) struct DirLock(File);
+
+impl DirLock {
+    pub(crate) fn acquire(path: &Path) -> io::Result<Self> {
+        let (dir, deadline) = (File::open(path)?, Instant::now() + LOCK_TIMEOUT);
+        loop {
+            match dir.try_lock() {
+                Ok(()) => return Ok(Self(dir)),
+                Err(TryLockError::Error(error)) => return Err(error),
+                Err(_) if Instant::now() < deadline => std::thread::sleep(LOCK_TIMEOUT / 1000),
+                Err(_) => return Err(io::Error::other("another member is using it")),
+            }
+        }
+    }
+
+    /// Persists the names of the directory's files.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.0.sync_all()
+    }
+}
+
+pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+/// Writes a length of four bytes, and then `bytes`.
+pub(crate) fn write_field(output: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
+    output.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_be_bytes())?;
+    output.write_all(bytes)
+}
+
+pub(crate) fn read_field(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+    let len = u32::from_be_bytes(read_array(input)?) as usize;
+    // A corrupt length must not cause a large allocation.
+    let mut bytes = Vec::with_capacity(len.min(1 << 16));
+    input.take(len as u64).read_to_end(&mut bytes)?;
+    if bytes.len() == len { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
+
+pub(crate) fn read_array<const N: usize>(input: &mut dyn BufRead) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes).map(|()| bytes)
+}
+
+/// Reads the first line of an export, which names its format.
+pub(crate) fn check_format(input: &mut dyn BufRead, expected: &str) -> io::Result<()> {
+    let mut line = Vec::new();
+    input.take(64).read_until(b'\n', &mut line)?;
+    match String::from_utf8_lossy(&line) {
+        found if found == expected => Ok(()),
+        found => {
+            Err(io::Error::other(format!("expected the format {expected:?}, found {found:?}")))
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Changes that are not in the file yet.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Range;
+
+use bytes::Bytes;
+use rpds::RedBlackTreeMapSync as Map;
+
+/// The memory that a change takes besides its key and value.
+const CHANGE_OVERHEAD_BYTES: usize = 192;
+
+/// A set of changes. A clone shares their memory, and is not affected by later ones.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Buffer {
+    /// The end of each cleared range, by its start. The ranges neither overlap nor touch.
+    pub(super) cleared: Map<Bytes, Bytes>,
+    /// The rows that were written after those ranges were cleared. `None` is a deletion.
+    pub(super) rows: Map<Bytes, Option<Bytes>>,
+    /// Includes overwritten changes, so that it also bounds what a restart must apply again.
+    pub(super) written_bytes: usize,
+}
+
+impl Buffer {
+    pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.written_bytes +=
+            CHANGE_OVERHEAD_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.rows.insert_mut(key, value);
+    }
+
+    pub(super) fn clear(&mut self, mut range: Range<Bytes>) {
+        if range.is_empty() {
+            return;
+        }
+        self.written_bytes += CHANGE_OVERHEAD_BYTES + range.start.len() + range.end.len();
+        while let Some(key) = self.next_key(&range, /* is_reverse */ false).cloned() {
+            self.rows.remove_mut(&key);
+        }
+        while let Some(other) = self.last_cleared(&range.end).filter(|it| it.end >= range.start) {
+            self.cleared.remove_mut(&other.start);
+            range = range.start.min(other.start)..range.end.max(other.end);
+        }
+        self.cleared.insert_mut(range.start, range.end);
+    }
+
+    pub(super) fn append(&mut self, later: &Self) {
+        later.cleared.iter().for_each(|(start, end)| self.clear(start.clone()..end.clone()));
+        later.rows.iter().for_each(|(key, value)| self.set(key.clone(), value.clone()));
+    }
+
+    /// Returns the cleared range that contains `key`.
+    pub(super) fn cleared_around(&self, key: &[u8]) -> Option<Range<Bytes>> {
+        self.last_cleared(key).filter(|range| range.end > key)
+    }
+
+    fn last_cleared(&self, max_start: &[u8]) -> Option<Range<Bytes>> {
+        let last = self.cleared.range::<[u8], _>((Unbounded, Included(max_start))).next_back();
+        last.map(|(start, end)| start.clone()..end.clone())
+    }
+
+    /// Returns the first or the last key of `rows` in `range`, which must not be empty.
+    pub(super) fn next_key(&self, range: &Range<Bytes>, is_reverse: bool) -> Option<&Bytes> {
+        let bounds = (Included(&range.start[..]), Excluded(&range.end[..]));
+        let mut rows = self.rows.range::<[u8], _>(bounds);
+        if is_reverse { rows.next_back() } else { rows.next() }.map(|(key, _)| key)
+    }
+}

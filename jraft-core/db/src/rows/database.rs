@@ -1,0 +1,117 @@
+//! The state that the groups of a database share with its writer thread.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::buffer::Buffer;
+use super::file::{FileAccess, FileView};
+
+/// The size at which the buffer is flushed. Commits wait at twice this size.
+const FLUSH_BYTES: usize = 16 << 20;
+/// How often a waiting call checks whether the disk is full.
+const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct Database {
+    /// Never held during I/O.
+    pub(super) state: Mutex<State>,
+    /// Wakes the writer.
+    pub(super) work: Condvar,
+    /// Wakes the calls that wait for the writer.
+    pub(super) progress: Condvar,
+    pub(super) access: Arc<FileAccess>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// Receives the commits.
+    pub(super) active: Buffer,
+    /// The previous buffer, while it is being written.
+    pub(super) flushing: Buffer,
+    /// `None` while the file is compacted in place.
+    pub(super) file: Option<Arc<FileView>>,
+    /// The number of rows at which the buffer is flushed. It shrinks with the free disk space.
+    pub(super) flush_rows: usize,
+    pub(super) commits: u64,
+    pub(super) durable_commits: u64,
+    /// A call of `sync` waits for this many commits.
+    requested_commits: u64,
+    failure: Option<String>,
+}
+
+impl State {
+    pub(super) fn is_flush_due(&self) -> bool {
+        self.active.written_bytes >= FLUSH_BYTES
+            || self.active.rows.size() >= self.flush_rows
+            || self.requested_commits > self.durable_commits
+    }
+}
+
+impl Database {
+    /// Returns the buffers, newest first, and the file beneath them.
+    pub(super) fn contents(&self) -> io::Result<([Buffer; 2], Arc<FileView>)> {
+        let state = self.wait_until(|state| state.file.is_some())?;
+        let file = state.file.clone().expect("the wait has ensured this");
+        Ok(([state.active.clone(), state.flushing.clone()], file))
+    }
+
+    pub(super) fn commit(&self, changes: &Buffer) -> io::Result<()> {
+        let mut state = self.wait_until(|state| {
+            // The limit on rows only prevents a full disk, so it must not block deletions on one.
+            state.active.written_bytes < 2 * FLUSH_BYTES
+                && (state.active.rows.size() < 2 * state.flush_rows || self.access.is_disk_full())
+        })?;
+        state.active.append(changes);
+        state.commits += 1;
+        if state.is_flush_due() {
+            self.work.notify_one();
+        }
+        Ok(())
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let commits = state.commits;
+        state.requested_commits = commits;
+        drop(state);
+        self.work.notify_one();
+        self.wait_until(|state| state.durable_commits >= commits).map(drop)
+    }
+
+    /// Returns the first error of any read or write.
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.wait_until(|_| true).map(drop)
+    }
+
+    /// Accesses the file. After an error all commits fail, so an application that ignores the error
+    /// cannot make this member diverge.
+    pub(super) fn fail_on_error<T>(&self, access: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let on_panic = |_| Err(io::Error::other("redb has panicked: the file is probably corrupt"));
+        catch_unwind(AssertUnwindSafe(access)).unwrap_or_else(on_panic).inspect_err(|error| {
+            self.state.lock().failure.get_or_insert_with(|| error.to_string());
+            self.progress.notify_all();
+        })
+    }
+
+    fn wait_until(&self, is_ready: impl Fn(&State) -> bool) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.state.lock();
+        loop {
+            match &state.failure {
+                Some(failure) => return Err(io::Error::other(failure.clone())),
+                None if is_ready(&state) => return Ok(state),
+                None if self.access.is_disk_full() => return Err(io::ErrorKind::StorageFull.into()),
+                None => _ = self.progress.wait_for(&mut state, FULL_DISK_CHECK_INTERVAL),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Database")
+    }
+}

@@ -1,0 +1,197 @@
+//! A store of ordered rows, in pure Rust, with one database for all groups of a data directory.
+//!
+//! ```
+//! use jraft_core::{ApplyContext, ApplyError, StoredApp};
+//! use jraft_db::rows::{Rows, Transaction};
+//!
+//! struct Names;
+//!
+//! impl StoredApp for Names {
+//!     type Store = Rows;
+//!     type Command = (String, String);
+//!     type Reply = bool;
+//!
+//!     fn apply(db: &Transaction, _: &ApplyContext, it: Self::Command) -> Result<bool, ApplyError> {
+//!         let (name, owner) = it;
+//!         let is_free = db.get(&name)?.is_none();
+//!         if is_free {
+//!             db.put(name, owner);
+//!         }
+//!         Ok(is_free)
+//!     }
+//! }
+//! ```
+//!
+//! # How it works
+//!
+//! A commit only adds its changes to a *buffer* in memory, which takes at most about 64 MiB. A
+//! background thread writes the buffer to a B-tree in a [redb](https://www.redb.org) file, after
+//! 16 MiB or five seconds. A commit therefore waits for the disk only if that falls behind. Each row
+//! has a checksum, and a failed read or write stops all groups of the database.
+//!
+//! New rows reuse the space of deleted ones. Once an eighth of the data and at least 16 MiB has been
+//! deleted, the thread copies the rest to a new file, while commands and reads continue. If the disk
+//! has no room for that copy, the file keeps its size until the disk is almost full. It is then
+//! compacted in place, and commands and reads wait meanwhile.
+//!
+//! No space is reused or released while an older [`View`] exists, in any group.
+
+mod buffer;
+mod database;
+mod file;
+mod view;
+mod writer;
+
+use std::io::{self, BufRead, Write};
+use std::sync::Arc;
+
+pub use bytes::Bytes;
+use jraft_core::GroupId;
+use jraft_core::store::{Location, MetadataChange, Store};
+use parking_lot::Mutex;
+
+use self::buffer::Buffer;
+use self::database::Database;
+pub use self::view::{Scan, Transaction, View};
+use self::writer::WriterThread;
+use crate::files::{IMPORT_BATCH_BYTES, check_format, read_field, write_field};
+
+/// The first line of an export. The key and the value of each row follow, as fields.
+const FORMAT: &str = "jraft rows 1\n";
+
+// A key in the file is the name of the group, one of these bytes, and the key within that part. No
+// name contains these bytes.
+const METADATA: u8 = 0;
+const DATA: u8 = 1;
+
+/// The [`Store`] of ordered rows.
+#[derive(Debug)]
+pub struct Rows {
+    shared: Arc<Shared>,
+    location: Location,
+    data_prefix: Bytes,
+    metadata_prefix: Bytes,
+}
+
+/// The database, which is closed when the last group drops this.
+#[derive(Debug)]
+struct Shared {
+    writer: WriterThread,
+    /// Held while the rows of destroyed groups are deleted.
+    collecting: Mutex<()>,
+}
+
+impl Rows {
+    fn database(&self) -> &Arc<Database> {
+        &self.shared.writer.database
+    }
+
+    fn delete_group(&self, group: &GroupId) -> io::Result<()> {
+        let mut changes = Buffer::default();
+        changes.clear(prefix(group, METADATA)..prefix(group, DATA + 1));
+        self.database().commit(&changes)
+    }
+
+    fn delete_destroyed_groups(&self) -> io::Result<()> {
+        self.location.collect_destroyed(|group| self.delete_group(group).and_then(|()| self.sync()))
+    }
+
+    fn metadata_key(&self, key: u64) -> Bytes {
+        [&self.metadata_prefix[..], &key.to_be_bytes()].concat().into()
+    }
+}
+
+fn prefix(group: &GroupId, part: u8) -> Bytes {
+    [group.as_str().as_bytes(), &[part]].concat().into()
+}
+
+impl Store for Rows {
+    type Transaction = Transaction;
+    type View = View;
+
+    fn open(location: &Location) -> io::Result<Self> {
+        // Only a group with a directory is marked when it is destroyed.
+        location.dir()?;
+        open_shared(location)
+    }
+
+    fn begin(&self) -> io::Result<Transaction> {
+        self.view().map(Transaction)
+    }
+
+    fn commit(&self, transaction: Transaction, metadata: &MetadataChange) -> io::Result<()> {
+        let (mut changes, MetadataChange { delete, put }) = (transaction.into_changes(), metadata);
+        if !delete.is_empty() {
+            changes.clear(self.metadata_key(delete.start)..self.metadata_key(delete.end));
+        }
+        for (key, value) in put {
+            changes.set(self.metadata_key(*key), Some(Bytes::copy_from_slice(value)));
+        }
+        self.database().commit(&changes)
+    }
+
+    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let view = View::new(self.database(), self.metadata_prefix.clone())?;
+        let Some((key, value)) = view.range(min_key.to_be_bytes()..).next().transpose()? else {
+            return Ok(None);
+        };
+        Ok(Some((u64::from_be_bytes(key[..].try_into().map_err(io::Error::other)?), value.into())))
+    }
+
+    fn view(&self) -> io::Result<View> {
+        View::new(self.database(), self.data_prefix.clone())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.database().sync()
+    }
+
+    fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
+        output.write_all(FORMAT.as_bytes())?;
+        view.prefix([]).try_for_each(|row| {
+            let (key, value) = row?;
+            write_field(output, &key).and_then(|()| write_field(output, &value))
+        })
+    }
+
+    fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        check_format(input, FORMAT)?;
+        let mut changes = Buffer::default();
+        while !input.fill_buf()?.is_empty() {
+            let key = [&self.data_prefix[..], &read_field(input)?].concat();
+            changes.set(key.into(), Some(read_field(input)?.into()));
+            if changes.written_bytes >= IMPORT_BATCH_BYTES {
+                self.database().commit(&std::mem::take(&mut changes))?;
+            }
+        }
+        self.database().commit(&changes)
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.delete_group(self.location.group())
+    }
+
+    fn maintain(&self) -> io::Result<()> {
+        self.database().check()?;
+        self.shared.collecting.try_lock().map_or(Ok(()), |_guard| self.delete_destroyed_groups())
+    }
+
+    fn on_destroyed(location: &Location) -> io::Result<()> {
+        open_shared(location).map(drop)
+    }
+}
+
+fn open_shared(location: &Location) -> io::Result<Rows> {
+    let shared = location.shared(|dir| {
+        Ok(Shared { writer: WriterThread::start(dir, location)?, collecting: Mutex::new(()) })
+    })?;
+    let rows = Rows {
+        shared: Arc::clone(&shared),
+        location: location.clone(),
+        data_prefix: prefix(location.group(), DATA),
+        metadata_prefix: prefix(location.group(), METADATA),
+    };
+    // This group may be one of them.
+    let _guard = shared.collecting.lock();
+    rows.delete_destroyed_groups().map(|()| rows)
+}

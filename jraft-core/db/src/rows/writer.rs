@@ -1,0 +1,214 @@
+//! The thread that writes the buffer to the file, and returns unused space to the file system.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+use std::{fs, io, mem};
+
+use bytes::Bytes;
+use jraft_core::store::Location;
+
+use super::buffer::Buffer;
+use super::database::Database;
+use super::file::RowFile;
+use super::view::successor;
+use crate::files::{DirLock, remove_if_exists};
+
+const FILE: &str = "rows.redb";
+/// A file that is not complete yet.
+const NEW_FILE: &str = "rows.redb.new";
+
+const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the thread checks the free space while it is idle.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The free space that one buffered row requires. Each may cause a page of 4 KiB to be copied, and
+/// the old pages are reused only two flushes later.
+const SPACE_PER_ROW: u64 = 32 << 10;
+const MIN_FLUSH_ROWS: u64 = 256;
+/// A copy of the file proceeds in steps of this size, between which the buffer is flushed.
+const COPY_STEP_BYTES: usize = 16 << 20;
+/// How long new reads are delayed so that the running ones can end before a compaction.
+const MAX_WAIT_FOR_VIEWS: Duration = Duration::from_millis(200);
+
+/// Owns the thread. Dropping it flushes the buffer and closes the file.
+#[derive(Debug)]
+pub(super) struct WriterThread {
+    pub(super) database: Arc<Database>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl WriterThread {
+    pub(super) fn start(dir: PathBuf, location: &Location) -> io::Result<Self> {
+        let mut writer = Writer::open(dir, location.clone())?;
+        let database = Arc::clone(&writer.database);
+        let thread = thread::Builder::new().name("jraft-rows".to_owned()).spawn(move || {
+            // The groups receive the error from their next call.
+            drop(Arc::clone(&writer.database).fail_on_error(|| writer.run()));
+            writer.close();
+        })?;
+        Ok(Self { database, thread: Some(thread) })
+    }
+}
+
+impl Drop for WriterThread {
+    fn drop(&mut self) {
+        let state = self.database.state.lock();
+        self.database.access.is_running.store(false, Ordering::Relaxed);
+        drop(state);
+        self.database.work.notify_one();
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+struct Writer {
+    database: Arc<Database>,
+    file: RowFile,
+    dir: PathBuf,
+    location: Location,
+    flushed_at: Instant,
+    no_shrink_before: Instant,
+    lock: DirLock,
+}
+
+impl Writer {
+    fn open(dir: PathBuf, location: Location) -> io::Result<Self> {
+        let (lock, database) = (DirLock::acquire(&dir)?, Arc::<Database>::default());
+        remove_if_exists(&dir.join(NEW_FILE))?;
+        if !dir.join(FILE).try_exists()? {
+            RowFile::open(&dir.join(NEW_FILE), 0, Arc::default())?.write(&Buffer::default())?;
+            fs::rename(dir.join(NEW_FILE), dir.join(FILE))?;
+        }
+        lock.sync()?;
+        let file = RowFile::open(&dir.join(FILE), location.cache_bytes(), database.access.clone())?;
+        database.access.is_running.store(true, Ordering::Relaxed);
+        let (flushed_at, no_shrink_before) = (Instant::now(), Instant::now());
+        let writer = Self { database, file, dir, location, flushed_at, no_shrink_before, lock };
+        writer.publish().map(|()| writer)
+    }
+
+    fn run(&mut self) -> io::Result<()> {
+        loop {
+            let is_closing = self.is_closing();
+            self.flush_if_due()?;
+            self.shrink_if_due()?;
+            if is_closing {
+                return Ok(());
+            }
+            let mut state = self.database.state.lock();
+            if !state.is_flush_due() && !self.is_closing() {
+                self.database.work.wait_for(&mut state, IDLE_INTERVAL);
+            }
+        }
+    }
+
+    fn is_closing(&self) -> bool {
+        !self.database.access.is_running.load(Ordering::Relaxed)
+    }
+
+    fn close(self) {
+        let view = self.database.state.lock().file.take();
+        drop((view, self.file));
+        *self.database.access.is_closed.write() = true;
+    }
+
+    /// Returns the changes that were written, if any.
+    fn flush_if_due(&mut self) -> io::Result<Option<Buffer>> {
+        let flush_rows =
+            (self.location.disk_space()?.free_bytes / SPACE_PER_ROW).max(MIN_FLUSH_ROWS);
+        let is_time = self.flushed_at.elapsed() >= FLUSH_INTERVAL || self.is_closing();
+        let mut state = self.database.state.lock();
+        state.flush_rows = u32::try_from(flush_rows).unwrap_or(u32::MAX) as usize;
+        self.database.progress.notify_all();
+        if state.commits == state.durable_commits || !(is_time || state.is_flush_due()) {
+            return Ok(None);
+        }
+        let (changes, commits) = (mem::take(&mut state.active), state.commits);
+        state.flushing = changes.clone();
+        drop(state);
+        self.file.write(&changes)?;
+        self.database.state.lock().durable_commits = commits;
+        self.flushed_at = Instant::now();
+        self.publish().map(|()| Some(changes))
+    }
+
+    /// Shows the current contents of the file to new views.
+    fn publish(&self) -> io::Result<()> {
+        let view = self.file.view()?;
+        let mut state = self.database.state.lock();
+        let _old = (state.file.replace(view), mem::take(&mut state.flushing));
+        drop(state);
+        self.database.progress.notify_all();
+        Ok(())
+    }
+
+    fn shrink_if_due(&mut self) -> io::Result<()> {
+        let (started_at, space) = (Instant::now(), self.location.disk_space()?);
+        let RowFile { live_bytes, peak_bytes, .. } = self.file;
+        let file_bytes = self.dir.join(FILE).metadata()?.blocks() * 512;
+        let (min_deleted, max_file_bytes) = match space.is_low {
+            true => ((peak_bytes / 128).max(1 << 20), 3 * live_bytes + (16 << 20)),
+            false => ((peak_bytes / 8).max(16 << 20), 6 * live_bytes + (128 << 20)),
+        };
+        // The file also grows without deletions while an old view exists.
+        let is_due = peak_bytes - live_bytes >= min_deleted || file_bytes > max_file_bytes;
+        if !is_due || started_at < self.no_shrink_before {
+            return Ok(());
+        }
+        if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
+            self.replace_with_copy()?;
+        } else if space.is_low && !self.is_closing() {
+            self.compact_in_place()?;
+        }
+        self.no_shrink_before = Instant::now() + 4 * started_at.elapsed();
+        Ok(())
+    }
+
+    fn compact_in_place(&mut self) -> io::Result<()> {
+        let view = self.database.state.lock().file.take();
+        drop(view);
+        let deadline = Instant::now() + MAX_WAIT_FOR_VIEWS;
+        while !self.file.try_compact()? && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(1));
+        }
+        self.publish()
+    }
+
+    fn replace_with_copy(&mut self) -> io::Result<()> {
+        let (path, new_path) = (self.dir.join(FILE), self.dir.join(NEW_FILE));
+        let copy = RowFile::open(&new_path, COPY_STEP_BYTES as u64, Arc::default());
+        if !copy.map_or(Ok(false), |copy| self.copy_to(copy))? {
+            return remove_if_exists(&new_path);
+        }
+        fs::rename(new_path, &path)?;
+        self.lock.sync()?;
+        self.file =
+            RowFile::open(&path, self.location.cache_bytes(), self.database.access.clone())?;
+        self.publish()
+    }
+
+    /// Copies the rows in key order, and writes the changes of the meantime to both files. Returns
+    /// `false` if it gives up. An error of the copy is no failure of the database.
+    fn copy_to(&mut self, mut copy: RowFile) -> io::Result<bool> {
+        // Every key starts with an ASCII character.
+        let mut remaining = Bytes::new()..Bytes::from_static(&[u8::MAX]);
+        loop {
+            let mut step = self.flush_if_due()?.unwrap_or_default();
+            let max_bytes = step.written_bytes + COPY_STEP_BYTES;
+            let mut cursor = self.file.view()?.cursor(&remaining, /* is_reverse */ false)?;
+            while step.written_bytes < max_bytes {
+                let Some((key, value)) = cursor.peek_in(&remaining)? else {
+                    return Ok(copy.write(&step).is_ok());
+                };
+                remaining.start = successor(&key);
+                step.set(key, Some(value));
+            }
+            if self.is_closing() || self.location.disk_space()?.is_low || copy.write(&step).is_err()
+            {
+                return Ok(false);
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! A store on SQLite, with one database per group.
+//!
+//! # Statements that are refused
+//!
+//! Every member must compute the same result, so these fail in a [`Transaction`]:
+//!
+//! - `random()`, `randomblob()`, `total_changes()`, and the functions that describe the build of
+//!   SQLite. Put random values into the command.
+//! - The current time and the local time zone, in any date function or column default. Use
+//!   [`ApplyContext::time`](jraft_core::ApplyContext::time).
+//! - `BEGIN`, `COMMIT`, `ROLLBACK` and `SAVEPOINT`. Use [`Connection::attempt`].
+//! - `ATTACH`, `ANALYZE`, `VACUUM`, temporary and virtual tables, and every `PRAGMA` that does not
+//!   merely describe the schema.
+//!
+//! A [`View`] cannot write, but may use all functions.
+//!
+//! # Rules that are not enforced
+//!
+//! - Use `ORDER BY` wherever order matters. Another version of SQLite may choose another plan.
+//! - Use `last_insert_rowid` and `changes` only for a statement of the same command.
+//! - Never insert the row ID 2⁶³ − 1, after which SQLite chooses IDs at random.
+//! - Satisfy deferred foreign keys by the end of each command, and do not use `OR ROLLBACK`.
+//!
+//! # Resources
+//!
+//! A transaction's changes stay in memory until it commits, and then need as much free disk space.
+//! Change or delete a large table in several commands. SQLite's write-ahead log grows for as long as
+//! some read is running. A group holds five open files, and two for each concurrent read.
+
+mod connection;
+mod dump;
+mod rules;
+
+use std::fs::File;
+use std::io::{self, BufRead, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jraft_core::store::{Location, MetadataChange, Store};
+use parking_lot::Mutex;
+pub use rusqlite;
+use rusqlite::OptionalExtension;
+
+pub use self::connection::{Connection, reject};
+use self::connection::{Pool, io_error};
+use crate::files::{DirLock, remove_if_exists};
+
+/// The connection that `apply` and `migrate` receive.
+pub type Transaction = Connection;
+/// The read-only connection that a read receives.
+pub type View = Connection;
+
+/// The database, its write-ahead log, and the index of that log.
+const FILES: [&str; 3] = ["state.sqlite", "state.sqlite-wal", "state.sqlite-shm"];
+/// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
+const MAX_WAL_BYTES: u64 = 8 << 20;
+/// This many unused pages of 4 KiB are kept for new rows.
+const MAX_FREE_PAGES: i64 = 256;
+/// How long one round of maintenance may move pages.
+const MAX_VACUUM_TIME: Duration = Duration::from_millis(200);
+
+/// The [`Store`] on SQLite.
+#[derive(Debug)]
+pub struct Sqlite {
+    dir: PathBuf,
+    /// Replaced by `clear`.
+    database: Mutex<Arc<Database>>,
+    lock: DirLock,
+}
+
+#[derive(Debug)]
+struct Database {
+    readers: Arc<Pool>,
+    writer: Arc<Pool>,
+    /// An fsync of this file persists all commits, without blocking the next one. SQLite fsyncs the
+    /// database before it overwrites a part of the log.
+    wal: File,
+}
+
+impl Database {
+    fn open(dir: &Path, lock: &DirLock) -> io::Result<Arc<Self>> {
+        let [path, wal, _] = FILES.map(|name| dir.join(name));
+        let (readers, writer) = (Pool::read_only(&path), Pool::writable(&path));
+        let create =
+            "CREATE TABLE IF NOT EXISTS jraft_metadata(key INTEGER PRIMARY KEY, value BLOB)";
+        writer.connect()?.unrestricted(|db| db.execute_batch(create)).map_err(io_error)?;
+        lock.sync()?;
+        Ok(Arc::new(Self { readers, writer, wal: File::open(wal)? }))
+    }
+}
+
+impl Sqlite {
+    fn database(&self) -> Arc<Database> {
+        Arc::clone(&self.database.lock())
+    }
+
+    fn with_writer<T>(&self, f: impl FnOnce(&Connection) -> rusqlite::Result<T>) -> io::Result<T> {
+        self.database().writer.connect()?.unrestricted(f).map_err(io_error)
+    }
+}
+
+impl Store for Sqlite {
+    type Transaction = Transaction;
+    type View = View;
+
+    fn open(location: &Location) -> io::Result<Self> {
+        let dir = location.dir()?;
+        let lock = DirLock::acquire(&dir)?;
+        Ok(Self { database: Mutex::new(Database::open(&dir, &lock)?), dir, lock })
+    }
+
+    fn begin(&self) -> io::Result<Transaction> {
+        let db = self.database().writer.connect()?;
+        db.control("BEGIN IMMEDIATE").map_err(io_error)?;
+        Ok(db)
+    }
+
+    fn commit(&self, db: Transaction, metadata: &MetadataChange) -> io::Result<()> {
+        if db.is_autocommit() {
+            return Err(io::Error::other("a statement has rolled the transaction back"));
+        }
+        let result = db.unrestricted(|db| write_metadata(db, metadata));
+        let result = result.and_then(|()| db.control("COMMIT")).map_err(io_error);
+        drop(db);
+        // After a checkpoint, the retry can overwrite the log instead of extending it.
+        result.inspect_err(|_| drop(self.with_writer(|db| pragma(db, "wal_checkpoint"))))
+    }
+
+    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let sql = "SELECT key, value FROM jraft_metadata WHERE key >= ?1 ORDER BY key LIMIT 1";
+        let entry = |row: &rusqlite::Row<'_>| Ok((i64::cast_unsigned(row.get(0)?), row.get(1)?));
+        self.with_writer(|db| db.query_row(sql, [min_key.cast_signed()], entry).optional())
+    }
+
+    fn view(&self) -> io::Result<View> {
+        let db = self.database().readers.connect()?;
+        // SQLite chooses the state at the first read, not at `BEGIN`.
+        let read = |()| db.query_row("SELECT 1 FROM sqlite_schema", [], |_| Ok(()));
+        db.control("BEGIN").and_then(read).map_err(io_error)?;
+        Ok(db)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.database().wal.sync_data().map_err(io::Error::other)
+    }
+
+    fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
+        dump::export(view, output)
+    }
+
+    fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        // The import changes settings, so it does not use the application's connection.
+        let db = Pool::writable(&self.dir.join(FILES[0])).connect()?;
+        db.unrestricted(|db| dump::import(db, input))
+    }
+
+    /// Deletes the files, which open views can continue to read.
+    fn clear(&self) -> io::Result<()> {
+        // SQLite discards a log without its database, but the reverse could be a corrupt state.
+        remove_if_exists(&self.dir.join(FILES[0]))?;
+        self.lock.sync()?;
+        FILES.iter().try_for_each(|name| remove_if_exists(&self.dir.join(name)))?;
+        self.lock.sync()?;
+        // The new files may need the space of the old ones.
+        let old = self.database();
+        old.readers.close_idle();
+        old.writer.close_idle();
+        let new = Database::open(&self.dir, &self.lock)?;
+        *self.database.lock() = new;
+        Ok(())
+    }
+
+    fn maintain(&self) -> io::Result<()> {
+        let is_wal_large = self.database().wal.metadata()?.len() > MAX_WAL_BYTES;
+        let deadline = Instant::now() + MAX_VACUUM_TIME;
+        let file_bytes = self.dir.join(FILES[0]).metadata()?.len().cast_signed();
+        self.with_writer(|db| {
+            // Overlapping reads keep SQLite from ever restarting its log. No view is opened during
+            // this call, so the checkpoint succeeds unless a read outlasts the busy timeout.
+            if is_wal_large && pragma(db, "wal_checkpoint(TRUNCATE)")? != 0 {
+                return Ok(());
+            }
+            while pragma(db, "freelist_count")? > MAX_FREE_PAGES && Instant::now() < deadline {
+                db.pragma(None, "incremental_vacuum", MAX_FREE_PAGES, |_| Ok(()))?;
+            }
+            // Only a checkpoint truncates the file.
+            if pragma(db, "page_count")? * pragma(db, "page_size")? < file_bytes {
+                pragma(db, "wal_checkpoint")?;
+            }
+            Ok(())
+        })
+    }
+
+    fn check_conversion(&self, db: &Transaction) -> io::Result<()> {
+        let Some(table) = dump::table_with_implicit_row_ids(db).map_err(io_error)? else {
+            return Ok(());
+        };
+        Err(io::Error::other(format!(
+            "the rows of table {table} would get other row IDs on each member: declare it WITHOUT \
+             ROWID, or give it an INTEGER PRIMARY KEY whose values come from the state"
+        )))
+    }
+}
+
+fn write_metadata(db: &Connection, change: &MetadataChange) -> rusqlite::Result<()> {
+    if !change.delete.is_empty() {
+        let keys = [change.delete.start, change.delete.end - 1].map(u64::cast_signed);
+        db.execute("DELETE FROM jraft_metadata WHERE key BETWEEN ?1 AND ?2", keys)?;
+    }
+    for (key, value) in &change.put {
+        db.execute("REPLACE INTO jraft_metadata VALUES(?1, ?2)", (key.cast_signed(), value))?;
+    }
+    Ok(())
+}
+
+/// Returns the first column of a pragma. Bypasses the statement cache, in which the application
+/// would find the statement already authorized.
+fn pragma(db: &rusqlite::Connection, name: &str) -> rusqlite::Result<i64> {
+    db.query_row(&format!("PRAGMA {name}"), [], |row| row.get(0))
+}

@@ -1,0 +1,172 @@
+//! Runs a `StoredApp` on its real store.
+//!
+//! Each instance has a new database in a temporary directory. After each commit, an *image* of its
+//! contents is appended to a [`SimFile`], which only `sync` makes durable. The next instance of the
+//! member imports the last intact image, so a crash loses a suffix of the unsynced transactions.
+
+use std::io::{self, BufRead, Write};
+use std::sync::Arc;
+
+use jraft_core::sim::{ForwardingStateMachine, StandaloneApp};
+use jraft_core::store::{Location, MetadataChange, Store, Stored, ViewOf};
+use jraft_core::{GroupTime, StoredApp};
+use jraft_tripwire::exempt;
+use tempfile::TempDir;
+
+use crate::adapters::{AppClientFn, Clients, Invariant, check_invariants, client_fn, typed_spec};
+use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, ClientFn, hash_bytes};
+use crate::sim::storage::file::SimFile;
+
+/// Builds the simulator's description of a `StoredApp`.
+pub(crate) fn stored_spec<A: StoredApp>(
+    clients: Clients<Stored<A>>,
+    invariants: Vec<Invariant<ViewOf<A>>>,
+) -> AppSpec {
+    let invariants = Arc::new(invariants);
+    let spec = typed_spec(clients, move |open_file, client| {
+        // An fsync in `/dev/shm` costs nothing.
+        let dir = exempt(|| TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()));
+        let (dir, file) = (dir.expect("cannot create a temporary directory"), open_file());
+        let location = Location::new(dir.path(), "sim".parse().expect("the name is valid"));
+        let app = StandaloneApp::<Stored<A>>::stored(
+            location,
+            Box::new(move |it| Ok(Arc::new(exempt(|| SimStore::<A::Store>::restore(it, &file))?))),
+        );
+        Box::new(StoredAdapter { app, invariants: Arc::clone(&invariants), client, _dir: dir })
+    });
+    AppSpec { is_on_disk: true, ..spec }
+}
+
+struct StoredAdapter<A: StoredApp> {
+    app: StandaloneApp<Stored<A>>,
+    invariants: Arc<Vec<Invariant<ViewOf<A>>>>,
+    client: Option<Arc<AppClientFn<Stored<A>>>>,
+    _dir: TempDir,
+}
+
+impl<A: StoredApp> AppUnderTest for StoredAdapter<A> {
+    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
+        self.app.machine()
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.app.wake_at()
+    }
+
+    fn client_fn(&self) -> Option<ClientFn> {
+        Some(client_fn(&self.app, self.client.clone()?))
+    }
+
+    fn check_state(&mut self) -> Result<AppHash, String> {
+        let check = |view: &ViewOf<A>| {
+            check_invariants(&self.invariants, view)?;
+            export::<A::Store>(view).map_err(|error| format!("the export must succeed ({error})"))
+        };
+        let hash = hash_bytes(&self.app.read(check).map_err(|error| error.to_string())??);
+        Ok(AppHash { exact: hash, without_order: hash })
+    }
+
+    fn convert_reply(&self, reply: &bytes::Bytes) -> Result<bytes::Bytes, String> {
+        crate::adapters::convert_reply::<Stored<A>>(reply)
+    }
+}
+
+fn export<S: Store>(view: &S::View) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    exempt(|| S::export(view, &mut bytes)).map(|()| bytes)
+}
+
+/// A store whose durability is that of a simulated file.
+struct SimStore<S> {
+    /// `None` only in the destructor.
+    store: Option<S>,
+    /// For each image: its length, its hash, the metadata as MessagePack, and the export.
+    file: SimFile,
+}
+
+impl<S: Store> SimStore<S> {
+    fn restore(location: &Location, file: &SimFile) -> io::Result<Self> {
+        let (store, mut bytes) = (S::open(location)?, vec![0; file.size()? as usize]);
+        file.read(0, &mut bytes)?;
+        let mut rest = &bytes[..];
+        if let Some(mut image) = std::iter::from_fn(|| take_image(&mut rest)).last() {
+            let put = rmp_serde::from_read(&mut image).map_err(io::Error::other)?;
+            store.import(&mut image)?;
+            store.commit(store.begin()?, &MetadataChange { delete: 0..0, put })?;
+        }
+        file.set_len((bytes.len() - rest.len()) as u64)?;
+        file.sync_data()?;
+        Ok(Self { store: Some(store), file: file.clone() })
+    }
+
+    /// Calls the real store, which may use the clock and threads.
+    fn call<T>(&self, call: impl FnOnce(&S) -> T) -> T {
+        exempt(|| call(self.store.as_ref().expect("only the destructor takes the store")))
+    }
+
+    fn append_image(&self) -> io::Result<()> {
+        let mut metadata = Vec::<(u64, _)>::new();
+        while let Some(entry) = self.metadata(metadata.last().map_or(0, |(key, _)| key + 1))? {
+            metadata.push(entry);
+        }
+        let mut image = rmp_serde::to_vec(&metadata).map_err(io::Error::other)?;
+        image.extend(export::<S>(&self.view()?)?);
+        let header = [image.len() as u64, hash_bytes(&image)].map(u64::to_be_bytes);
+        self.file.write(self.file.size()?, &[header.as_flattened(), &image].concat())
+    }
+}
+
+/// Removes the first image from `bytes`, if it is intact.
+fn take_image<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    let (hash, rest) = rest.split_first_chunk()?;
+    let (image, rest) = rest.split_at_checked(u64::from_be_bytes(*len) as usize)?;
+    (hash_bytes(image) == u64::from_be_bytes(*hash)).then_some(image).inspect(|_| *bytes = rest)
+}
+
+impl<S: Store> Store for SimStore<S> {
+    type Transaction = S::Transaction;
+    type View = S::View;
+
+    fn open(_: &Location) -> io::Result<Self> {
+        Err(io::Error::other("a simulated store needs its file"))
+    }
+
+    fn begin(&self) -> io::Result<S::Transaction> {
+        self.call(S::begin)
+    }
+
+    fn commit(&self, transaction: S::Transaction, metadata: &MetadataChange) -> io::Result<()> {
+        self.call(|store| store.commit(transaction, metadata)).and_then(|()| self.append_image())
+    }
+
+    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
+        self.call(|store| store.metadata(min_key))
+    }
+
+    fn view(&self) -> io::Result<S::View> {
+        self.call(S::view)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn export(view: &S::View, output: &mut dyn Write) -> io::Result<()> {
+        S::export(view, output)
+    }
+
+    fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        self.call(|store| store.import(input)).and_then(|()| self.append_image())
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.call(S::clear).and_then(|()| self.append_image())
+    }
+}
+
+impl<S> Drop for SimStore<S> {
+    fn drop(&mut self) {
+        exempt(|| self.store = None);
+    }
+}

@@ -1,0 +1,304 @@
+//! Adapts a `StoredApp` to the `StateMachine` trait.
+//!
+//! Each batch is one transaction, which also writes the library's metadata:
+//!
+//! | key | value |
+//! | - | - |
+//! | 0 | the *header*: format u8, schema version u32, position |
+//! | the last index of a batch | for each command with a request ID: index u64, reply string |
+//!
+//! After a crash, the database can be ahead of the last checkpoint. The commands in between are not
+//! applied again, so a retry gets its reply from the metadata.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use jraft_spi::{LogIndex, RaftError, Status};
+
+use super::{MetadataChange, Store, StoredApp, TransactionOf, ViewOf};
+use crate::app::codec::{decode_committed, encode_reply};
+use crate::app::machine::DATABASE_FILE;
+use crate::app::read::Reader;
+use crate::command::MAX_REPLY_LEN;
+use crate::command::wire::{get_bytes, put_bytes};
+use crate::service::Location;
+use crate::state_machine::{
+    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
+    SaveSnapshot, SnapshotReader, StateMachine, SyncState,
+};
+use crate::worker::fsm::shutdown_status;
+
+const HEADER_KEY: u64 = 0;
+/// The first byte of the header.
+const FORMAT: u8 = 1;
+
+/// The store of `A`, or the simulator's wrapper around it.
+type DynStore<A> = dyn Store<Transaction = TransactionOf<A>, View = ViewOf<A>>;
+pub(in crate::app) type OpenStore<A> =
+    Box<dyn Fn(&Location) -> io::Result<Arc<DynStore<A>>> + Send>;
+/// Pauses after a write to a full disk, and returns whether to repeat the write.
+type WaitForSpace = Arc<dyn Fn() -> bool + Send + Sync>;
+
+pub(in crate::app) struct StoredMachine<A: StoredApp> {
+    location: Location,
+    open: OpenStore<A>,
+    wait_for_space: WaitForSpace,
+    /// Set by `on_open`.
+    store: Option<Arc<DynStore<A>>>,
+    /// The same store for handles, which must not keep it open after a shutdown.
+    weak_store: Arc<OnceLock<Weak<DynStore<A>>>>,
+    /// The last migration that the database holds.
+    schema_version: u32,
+    /// The version that the log has reached.
+    group_version: u32,
+    /// The time update that belongs to the next transaction.
+    pending_time: Option<ApplyContext>,
+    wake_at: Option<GroupTime>,
+    /// The next transaction deletes the stored replies up to here.
+    obsolete_replies: LogIndex,
+    /// The stored replies of the batch that is being replayed.
+    replayed_replies: BTreeMap<LogIndex, Bytes>,
+    reply_buffer: BytesMut,
+}
+
+impl<A: StoredApp> StoredMachine<A> {
+    pub(in crate::app) fn new(
+        location: Location,
+        open: OpenStore<A>,
+        wait_for_space: WaitForSpace,
+    ) -> Self {
+        Self {
+            location,
+            open,
+            wait_for_space,
+            store: None,
+            weak_store: Arc::default(),
+            schema_version: 0,
+            group_version: 1,
+            pending_time: None,
+            wake_at: None,
+            obsolete_replies: LogIndex::ZERO,
+            replayed_replies: BTreeMap::new(),
+            reply_buffer: BytesMut::new(),
+        }
+    }
+
+    pub(in crate::app) fn reader(&self) -> Reader<ViewOf<A>> {
+        let store = Arc::clone(&self.weak_store);
+        Reader::database(move || {
+            let store = store.get().and_then(Weak::upgrade).ok_or_else(shutdown_status)?;
+            let message = |error| format!("cannot read the database: {error}");
+            store.view().map_err(|error| Status::new(RaftError::EIO, message(error)))
+        })
+    }
+
+    pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
+        let store = Arc::clone(&self.weak_store);
+        move || store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain())
+    }
+
+    fn store(&self) -> Arc<DynStore<A>> {
+        Arc::clone(self.store.as_ref().expect("`on_open` must be the first call"))
+    }
+
+    /// Commits the pending time update, the due migrations and the changes of `write` together with
+    /// `position`. `write` returns the replies to store. It is repeated while the disk is full.
+    fn transact(
+        &mut self,
+        position: Position,
+        mut write: impl FnMut(&TransactionOf<A>) -> Result<Vec<u8>, ApplyError>,
+    ) -> Result<(), ApplyError> {
+        let (store, version) = (self.store(), self.schema_version.max(self.group_version));
+        loop {
+            let transaction = retry_while_full(&self.wait_for_space, || store.begin())?;
+            self.pending_time.map_or(Ok(()), |context| A::on_time(&transaction, &context))?;
+            for version in self.schema_version + 1..=version {
+                A::migrate(&transaction, version).map_err(|error| {
+                    ApplyError::new(format!("the migration to version {version} failed: {error}"))
+                })?;
+            }
+            let replies = write(&transaction)?;
+            self.wake_at = A::wake_at(&transaction, version)?;
+            let header = [&[FORMAT][..], &version.to_be_bytes(), &position.to_bytes()].concat();
+            let mut put = vec![(HEADER_KEY, header)];
+            put.extend((!replies.is_empty()).then_some((position.id().index.0, replies)));
+            let delete = 1..self.obsolete_replies.0 + 1;
+            match store.commit(transaction, &MetadataChange { delete, put }) {
+                Err(error) if should_retry(&self.wait_for_space, &error) => {}
+                result => break result?,
+            }
+        }
+        (self.schema_version, self.pending_time) = (version, None);
+        self.obsolete_replies = LogIndex::ZERO;
+        Ok(())
+    }
+
+    /// Returns the schema version and the position, unless the database holds no entry.
+    fn read_header(&self) -> Result<Option<(u32, Position)>, ApplyError> {
+        let Some((key, header)) = self.store().metadata(HEADER_KEY)? else { return Ok(None) };
+        let message = "the database is corrupt, or was written by another version of jraft";
+        let mut rest =
+            header.strip_prefix(&[FORMAT]).filter(|_| key == HEADER_KEY).ok_or(message)?;
+        let (version, position) = (rest.try_get_u32()?, Position::from_bytes(rest)?);
+        if version > A::VERSION {
+            return Err(ApplyError::new(format!(
+                "the database has version {version} of the application, but this binary is version \
+                 {}: upgrade it",
+                A::VERSION
+            )));
+        }
+        Ok((position != Position::NONE).then_some((version, position)))
+    }
+}
+
+impl<A: StoredApp> StateMachine for StoredMachine<A> {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        let store = (self.open)(&self.location)
+            .map_err(|error| format!("the database of {:?}: {error}", self.location))?;
+        self.weak_store.get_or_init(|| Arc::downgrade(&store));
+        self.store = Some(Arc::clone(&store));
+        if let Some((version, position)) = self.read_header()? {
+            (self.schema_version, self.wake_at) = (version, A::wake_at(&store.begin()?, version)?);
+            return Ok(Some(position));
+        }
+        // Any data is from an interrupted import, whose snapshot is loaded again.
+        store.clear()?;
+        self.transact(Position::NONE, |_| Ok(Vec::new()))?;
+        Ok(Some(Position::NONE))
+    }
+
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        let mut batch: Vec<_> = entries.by_ref().collect();
+        let mut buffer = std::mem::take(&mut self.reply_buffer);
+        self.transact(entries.position(), |db| apply_batch::<A>(db, &mut batch, &mut buffer))?;
+        self.reply_buffer = buffer;
+        Ok(())
+    }
+
+    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+        self.obsolete_replies = checkpoint;
+        let (store, wait_for_space) = (self.store(), Arc::clone(&self.wait_for_space));
+        SyncState::new(move || Ok(retry_while_full(&wait_for_space, || store.sync())?))
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        let (view, location) = (self.store().view(), self.location.clone());
+        Some(SaveSnapshot::new(move |writer| {
+            let location = (!writer.is_hash_check()).then_some(location);
+            let file = SpaceLimitedFile { file: writer.create(DATABASE_FILE)?, location };
+            let mut file = BufWriter::with_capacity(1 << 20, file);
+            A::Store::export(&view?, &mut file)?;
+            Ok(file.flush()?)
+        }))
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let (store, version) = (self.store(), self.group_version);
+        let is_export = snapshot.names().any(|name| name == DATABASE_FILE);
+        retry_while_full(&self.wait_for_space, || {
+            store.clear()?;
+            if is_export { store.import(&mut snapshot.open(DATABASE_FILE)?) } else { Ok(()) }
+        })?;
+        self.schema_version = if is_export { version } else { 0 };
+        self.transact(snapshot.position(), |db| {
+            if !is_export {
+                A::convert(db, snapshot, version)?;
+                store.check_conversion(db)?;
+            }
+            Ok(Vec::new())
+        })
+    }
+}
+
+impl<A: StoredApp> ForwardingStateMachine for StoredMachine<A> {
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.pending_time = Some(*context);
+    }
+
+    fn on_version(&mut self, context: &ApplyContext) {
+        self.group_version = context.version;
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.wake_at
+    }
+
+    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
+        if !self.replayed_replies.contains_key(&index) {
+            let record = Bytes::from(self.store().metadata(index.0).ok()??.1);
+            let mut rest = &record[..];
+            let next_reply = || {
+                let index = LogIndex(rest.try_get_u64().ok()?);
+                Some((index, record.slice_ref(get_bytes(&mut rest).ok()?)))
+            };
+            self.replayed_replies = std::iter::from_fn(next_reply).collect();
+        }
+        self.replayed_replies.remove(&index)
+    }
+}
+
+/// Applies the commands of `batch`, and returns the encoding of the replies that a retry may need.
+fn apply_batch<A: StoredApp>(
+    db: &TransactionOf<A>,
+    batch: &mut [Entry<'_>],
+    buffer: &mut BytesMut,
+) -> Result<Vec<u8>, ApplyError> {
+    let mut stored_replies = Vec::new();
+    for entry in batch {
+        let (context, command) = (entry.apply_context(), decode_committed(entry.data())?);
+        A::on_time(db, &context)?;
+        let reply = A::apply(db, &context, command).map_err(|error| {
+            format!(
+                "`apply` failed on entry {}: {error}. If the command is at fault, as with a \
+                 violated constraint, return the failure in the reply instead",
+                context.id.index
+            )
+        })?;
+        if entry.needs_reply() {
+            let reply = encode_reply(buffer, &reply);
+            if entry.can_be_retried() && reply.len() <= MAX_REPLY_LEN {
+                stored_replies.put_u64(context.id.index.0);
+                put_bytes(&mut stored_replies, &reply);
+            }
+            entry.set_encoded_reply(reply);
+        }
+    }
+    Ok(stored_replies)
+}
+
+fn retry_while_full<T>(wait: &WaitForSpace, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if should_retry(wait, &error) => {}
+            result => return result,
+        }
+    }
+}
+
+fn should_retry(wait_for_space: &WaitForSpace, error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::StorageFull && wait_for_space()
+}
+
+/// A snapshot file that fails before it takes the space that the database needs for deletions.
+struct SpaceLimitedFile<W> {
+    file: W,
+    /// `None` if the file takes no space.
+    location: Option<Location>,
+}
+
+impl<W: Write> Write for SpaceLimitedFile<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let space = self.location.as_ref().map(Location::disk_space).transpose()?;
+        if space.is_some_and(|space| space.free_bytes < space.min_free_bytes / 2) {
+            let message = "the disk has no room for a copy of the database";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

@@ -1,0 +1,61 @@
+//! Starts a group that replicates a `StoredApp`.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::machine::StoredMachine;
+use super::{Store, Stored, StoredApp, StoredHandle};
+use crate::app::AppHandle;
+use crate::app::start::app_info;
+use crate::command::AppInfo;
+use crate::node::Node;
+use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
+
+/// The delay before a write to a full disk is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+impl RaftGroupBuilder {
+    /// Starts a node that replicates the database of `A`. The returned service provides a
+    /// [`StoredHandle`], which serves proposals and reads even if this node is not the leader.
+    ///
+    /// The database is in the [data directory](Self::data_dir), unless
+    /// [`database_dir`](Self::database_dir) names another place. See
+    /// [the guide](crate::guide::on_disk).
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start). Returns
+    /// [`StartError::Storage`] if the database cannot be opened, does not match the log, or has a
+    /// higher version than `A`.
+    pub async fn start_stored<A: StoredApp>(
+        mut self,
+    ) -> Result<RaftGroupService<StoredHandle<A>>, StartError> {
+        let location = self.database_location()?;
+        let node = Arc::new(OnceLock::new());
+        let started_node = Arc::clone(&node);
+        let machine = StoredMachine::<A>::new(
+            location.clone(),
+            Box::new(|location| {
+                location.prepare()?;
+                Ok(Arc::new(A::Store::open(location)?))
+            }),
+            Arc::new(move || started_node.get().is_some_and(wait_for_space)),
+        );
+        let (reader, maintain, monitored) =
+            (machine.reader(), machine.maintenance(), location.clone());
+        let builder = self.on_open(move |opened| {
+            monitored.monitor(node.get_or_init(|| opened.clone()), Arc::new(maintain));
+        });
+        let builder = builder.on_destroy(move || {
+            location.destroy().and_then(|()| A::Store::on_destroyed(&location))
+        });
+        let app_info = AppInfo { has_store: true, ..app_info::<Stored<A>>() };
+        let service = builder.start_forwarding_node(Box::new(machine), app_info).await?;
+        Ok(service.map(|raw| AppHandle::new(raw, reader)))
+    }
+}
+
+/// Pauses the calling worker. Returns `false` if the node is stopping.
+fn wait_for_space(node: &Node) -> bool {
+    node.inner().env.clock.sleep_blocking(RETRY_DELAY);
+    !node.inner().view.role().has_stopped()
+}
