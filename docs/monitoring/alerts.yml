@@ -91,6 +91,13 @@ groups:
       summary: "The disk of {{ $labels.node }} is full: the node cannot append entries."
       description: "Free some space. The node resumes automatically."
 
+  - alert: JraftDatabaseLowOnSpace
+    expr: jraft_database_low_on_space == 1
+    labels: {severity: page}
+    annotations:
+      summary: "The database disk of {{ $labels.node }} is almost full. Without a quorum that has space, writes are rejected."
+      description: "Delete data, or enlarge the disk. Writes resume automatically."
+
   - alert: JraftCertificateExpiresSoon
     expr: jraft_tls_expires_timestamp_seconds - time() < 3 * 86400
     labels: {severity: page}

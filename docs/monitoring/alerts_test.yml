@@ -217,6 +217,7 @@ tests:
   interval: 30s
   input_series:
   - {series: 'jraft_disk_full{group="orders",node="a"}', values: '0x10 1x49'}
+  - {series: 'jraft_database_low_on_space{group="orders",node="a"}', values: '0x10 1x49'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 5m
@@ -225,6 +226,7 @@ tests:
     eval_time: 6m
     exp_samples:
     - {labels: '{alertname="JraftDiskFull"}', value: 1}
+    - {labels: '{alertname="JraftDatabaseLowOnSpace"}', value: 1}
 
 - name: 2% of fsyncs exceed 128 ms
   interval: 30s

@@ -67,7 +67,7 @@ case ${1:-} in -h | --help) print_help "$script"; exit ;; esac
 require_root
 require ip iproute2; require tc iproute2; require nsenter util-linux
 if [ -z "$programs" ]; then
-  (cd "$script_dir/../.." && cargo build -q --release -p jraft-example -p jraft-bench --bins --example many_groups &&
+  (cd "$script_dir/../.." && cargo build -q --release -p jraft-example -p jraft-bench --bins --features sqlite --example many_groups &&
     cargo build -q --release -p jraft-admin) || exit 2
   programs=${CARGO_TARGET_DIR:-$script_dir/../../target}/release
 fi

@@ -11,7 +11,7 @@ use jraft_core::GroupId;
 use jraft_core::store::{Location, MetadataChange, Store};
 
 /// Gives the tests a table from integers to strings in a store. The functions may panic.
-pub trait Fixture {
+pub trait Fixture: 'static {
     /// The store under test.
     type Store: Store;
 

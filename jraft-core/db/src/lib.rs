@@ -1,6 +1,12 @@
-//! The stores of jraft.
+//! The databases in which a `StoredApp` of `jraft-core` keeps its replicated state.
 //!
-#![doc = include_str!("../README.md")]
+//! | store | feature | for | files |
+//! | - | - | - | - |
+//! | `sqlite::Sqlite` | `sqlite`; needs a C compiler | SQL | one database per group |
+//! | `rows::Rows` | `rows`, the default; pure Rust | many groups, high write rates | one database per data directory |
+//!
+//! The page "State in a database" in the guide of `jraft-core` has a complete program. For another
+//! database, implement `jraft_core::store::Store`, and test it with the module `contract`.
 #![warn(missing_debug_implementations)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -1,1 +1,13 @@
-//! x
+//! All integration tests of this crate, and those of `StoredApp`.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod bank;
+mod groups;
+#[path = "../../tests/support/ports.rs"]
+mod ports;
+mod processes;
+mod rows;
+mod simulation;
+mod sqlite;
+mod stores;
+mod support;

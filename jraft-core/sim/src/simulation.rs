@@ -222,7 +222,8 @@ impl<V: 'static> Sim<V> {
     ///
     /// Each member runs the real store in a temporary directory, and a power failure loses
     /// transactions that were not synced. Each transaction has at most one command. The database is
-    /// exported and compared after each, so keep it small. [`always`](Self::always) receives a view.
+    /// exported and compared after each, so keep it small. [`always`](Self::always) receives a
+    /// view.
     ///
     /// ```ignore
     /// Sim::stored::<Bank>(|rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))

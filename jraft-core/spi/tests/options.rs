@@ -19,7 +19,8 @@ const DIFFERENT_DEFAULTS: [(&str, &str); 3] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 14] = [
+const EXTENSIONS: [&str; 16] = [
+    "database_cache_bytes",
     "hash_check_interval_secs",
     "log_dir_bytes",
     "log_retention_bytes",
@@ -28,6 +29,7 @@ const EXTENSIONS: [&str; 14] = [
     "max_connections",
     "max_frame_bytes",
     "max_open_requests_per_connection",
+    "min_free_disk_bytes",
     "prefer_higher_priority",
     "request_timeout_ms",
     "shutdown_timeout_ms",

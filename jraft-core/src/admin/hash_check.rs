@@ -269,7 +269,8 @@ impl HashCheck {
         self.states().len() == 1 && self.members.values().all(StateHash::is_computed)
     }
 
-    /// Returns each application version in use and whether it has a store, with one member that runs it.
+    /// Returns each application version in use and whether it has a store, with one member that
+    /// runs it.
     fn app_versions(&self) -> BTreeMap<(u32, bool), &PeerId> {
         let versions = self.members.iter().filter_map(|(peer, hash)| match hash {
             StateHash::Computed { app_version, has_store, .. } => {

@@ -244,7 +244,7 @@ impl NodeDriver {
             Effect::ReserveFetchSlot { leader, reply, response } => {
                 self.reserve_fetch_slot(leader, ReservationRequest { reply, response });
             }
-            Effect::SaveSnapshotForTransfer(job_id) => self.save_snapshot_without_slot(job_id),
+            Effect::SaveSnapshotForTransfer(job_id, kind) => self.save_without_slot(job_id, kind),
             Effect::SaveSnapshot(job_id, kind) => {
                 self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id, kind));
             }
@@ -303,10 +303,10 @@ impl NodeDriver {
         self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
     }
 
-    fn save_snapshot_without_slot(&mut self, job_id: JobId) {
+    fn save_without_slot(&mut self, job_id: JobId, kind: SnapshotKind) {
         // The previous job may have ended in the same step.
         self.snapshot_job = None;
-        self.send_to_fsm(FsmCommand::SaveSnapshot(job_id, SnapshotKind::Full));
+        self.send_to_fsm(FsmCommand::SaveSnapshot(job_id, kind));
     }
 
     fn reserve_fetch_slot(&mut self, leader: Endpoint, request: ReservationRequest) {

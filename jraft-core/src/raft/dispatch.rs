@@ -54,9 +54,7 @@ impl NodeState {
                 Err(status) => self.on_log_read_failed(&peer, version, status, step),
             },
             Event::RetryLogRead { peer, version } => self.retry_log_read(&peer, version),
-            Event::Snapshot(job_id, snapshot_event) => {
-                self.on_snapshot_event(job_id, snapshot_event, step)
-            }
+            Event::Snapshot(job_id, event) => self.on_snapshot_event(job_id, event, step),
             Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
             // A state machine method has been running for `elapsed`.
             Event::StuckCall(method, elapsed) => {

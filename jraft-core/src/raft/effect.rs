@@ -81,8 +81,8 @@ pub(crate) enum Effect {
     ReserveFetchSlot { leader: Endpoint, reply: ReplyTo, response: InstallSnapshotResponse },
     /// Makes the state machine save a snapshot. Completes with `Event::Snapshot`.
     SaveSnapshot(JobId, SnapshotKind),
-    /// Like `SaveSnapshot`, for a transfer. That has its own slot, so the save needs none.
-    SaveSnapshotForTransfer(JobId),
+    /// Saves a full snapshot, or a checkpoint meanwhile, in the slot that a transfer holds.
+    SaveSnapshotForTransfer(JobId, SnapshotKind),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
     /// Cancels a download, or a save that still waits for a slot. A save that has started
@@ -144,7 +144,7 @@ impl Effect {
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
             Self::SaveSnapshot(..)
-            | Self::SaveSnapshotForTransfer(_)
+            | Self::SaveSnapshotForTransfer(..)
             | Self::ReserveFetchSlot { .. }
             | Self::LoadSnapshot(_)
             | Self::CancelSnapshot(_)

@@ -140,8 +140,8 @@ impl<H> RaftGroupService<H> {
     }
 
     /// Shuts the node down, and permanently deletes its log, Raft metadata and snapshots, and the
-    /// database of a `StoredApp`. Other groups in the data directory keep running. For a group that is not running, use
-    /// [`Runtime::destroy_stored_group`].
+    /// database of a `StoredApp`. Other groups in the data directory keep running. For a group that
+    /// is not running, use [`Runtime::destroy_stored_group`].
     ///
     /// This affects only the local member. If the group is to continue, remove the member from its
     /// configuration first. A member that is started again after `destroy` is treated like one with

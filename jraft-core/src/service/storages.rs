@@ -125,9 +125,9 @@ impl Runtime {
         self.inner().directories.groups(&DirPath::new(dir.into()), &self.env()).await
     }
 
-    /// Permanently deletes the log, metadata, snapshots and database of a group that is not running from
-    /// the data directory `dir`. Other groups in the directory keep their data, and may be running.
-    /// Does nothing if the group is not stored.
+    /// Permanently deletes the log, metadata, snapshots and database of a group that is not running
+    /// from the data directory `dir`. Other groups in the directory keep their data, and may be
+    /// running. Does nothing if the group is not stored.
     ///
     /// This is [`RaftGroupService::destroy`](crate::RaftGroupService::destroy) for a member that
     /// has been shut down or cannot start, and it has the same consequences. If the group uses a

@@ -84,3 +84,33 @@ fn stalled_read_excludes_second_writer() {
 fn stalled_destructor_excludes_second_writer() {
     in_virtual_time(check_stalled_call("drop"));
 }
+
+#[test]
+fn snapshot_for_peer_does_not_delay_checkpoints() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::stopped("sum");
+        cluster.options.snapshot_interval_secs = 1;
+        cluster.start(&[A, B]).await;
+        cluster.start_c_on(&cluster.blocking_runtime()).await.unwrap();
+        cluster.make_leader(C).await;
+        cluster.stop(&[B]).await;
+        cluster.add(C, 1).await;
+        sleep_ms(5000).await;
+        let (stall, end) = oneshot::channel();
+        cluster.machine(C).lock().stall = Some(("save", end));
+        cluster.start(&[B]).await;
+        wait_until(|| cluster.machine(C).lock().stall.is_none()).await;
+        let mut backup = Box::pin(cluster.node(C).snapshot());
+        assert!(poll_once(backup.as_mut()).is_pending());
+
+        for _ in 0..2 {
+            cluster.add(C, 1).await;
+            let applied = cluster.node(C).status().applied;
+            wait_until(|| cluster.node(C).status().snapshot.index >= applied).await;
+        }
+        drop(stall);
+        cluster.assert_sum(3).await;
+        assert!(backup.await.unwrap() < cluster.node(C).status().snapshot);
+        assert_eq!((cluster.machine(C).lock().saves, cluster.machine(B).lock().loads), (1, 1));
+    });
+}

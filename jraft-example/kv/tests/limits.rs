@@ -156,3 +156,13 @@ fn stalled_and_unauthenticated_clients_are_disconnected_but_idle_ones_are_not() 
     });
     check(idle, "PING", "PONG");
 }
+
+/// `scripts/disk-space.py` fills real disks.
+#[test]
+fn full_disk_rejects_writes_but_not_reads_or_deletions_in_the_same_batch() {
+    let cluster = start(&["--set", "min_free_disk_bytes=1000000000000000000"]);
+    let request = "SET k v\r\nDEL k\r\nINCR k\r\nGET k\r\nFLUSHALL\r\nQUIT\r\n";
+    let replies = read_until_closed(send_raw(&cluster[0], request));
+    let codes: Vec<_> = replies.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(codes, ["-OOM", ":0", "-OOM", "$-1", "+OK", "+OK"], "{replies}");
+}

@@ -39,9 +39,9 @@ impl FileDraft {
     /// Creates an empty draft directory, removing any earlier drafts.
     pub(super) fn new(
         root: SnapshotRoot,
+        dir: PathBuf,
         sealed_table: Arc<OnceLock<SnapshotTable>>,
     ) -> Result<Self, StorageError> {
-        let dir = root.draft_dir();
         root.remove(&dir)?;
         root.remove(&root.download_dir())?;
         root.disk.create_dir_all(&dir).context_or_disk_full("create", &dir)?;

@@ -2,7 +2,7 @@
 #
 #   busy-repair
 #
-# Each group has its own redb database, and gets 20 writes of 1 KiB a second throughout. A transfer
+# Each group keeps its rows in a database, and gets 20 writes of 1 KiB a second throughout. A transfer
 # takes 2 s, or up to 4 s with fewer groups. The log of about 12 s is retained for a peer, so
 # most groups wait for longer than that. Passes if:
 # - While the last groups wait, their leaders compact more entries than they retain for a peer.
@@ -23,8 +23,12 @@ start_store() { # MEMBER
 # Prints a line for each group, from members 1 and 2: the lowest first index, the highest last
 # index, the acknowledged writes and the saves. The last column is the loads of member 3.
 status() {
-  paste "$work_dir"/data{1,2,3}/status 2>/dev/null |
-    awk '{print ($1 < $6 ? $1 : $6), ($2 > $7 ? $2 : $7), $3 + $8, $4 + $9, $15 + 0}'
+  paste "$work_dir"/data{1,2}/status <(count_by_group 'saved snapshot' {1,2}.err) <(count_by_group 'installed snapshot' 3.err) 2>/dev/null |
+    awk '{print ($1 < $4 ? $1 : $4), ($2 > $5 ? $2 : $5), $3 + $6, $7, $8}'
+}
+count_by_group() { # MESSAGE LOG...
+  (cd "$work_dir" && grep -sh "$@") | grep -o 'store-[0-9]*' |
+    awk -F- -v groups="$groups" '{count[$2]++} END {for (i = 0; i < groups; i++) print count[i] + 0}'
 }
 # Counts the groups for which an awk condition holds. Columns 6 to 10 are those before the restart.
 count_groups() { status | paste - "$work_dir/before" | awk "$1" | wc -l; } # CONDITION
@@ -39,7 +43,6 @@ kill_member 3
 rm -rf "$work_dir/data3"
 mv "$work_dir/3.err" "$work_dir/3.before.out"
 sleep 3
-mkdir "$work_dir/data3" && : >"$work_dir/data3/status"
 status >"$work_dir/before"
 
 start=$EPOCHREALTIME

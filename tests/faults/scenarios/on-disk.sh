@@ -1,18 +1,18 @@
-# Keeps the counter in a redb database, and kills processes, cuts the power and fills its disk.
+# Keeps the counter in a database, and kills processes, cuts the power and fills its disk.
 #
-#   on-disk [kill | power-loss | lost | backup | full-disk]      default: all, in turn
+#   on-disk [rows | sqlite] [kill | power-loss | lost | backup | full-disk]      default: all, in turn
 #
 # Clients write continuously, and retry. In each case, every write must be applied exactly once and
 # get the right reply, and the members must end with the same rows. In addition:
 # - kill (100 SIGKILLs of one member or of all), power-loss (5 power cuts of all members): all
 #   members are healthy within 20 s of each restart, and none reports a loss of data.
-# - lost: a member whose database is deleted is repaired. If all databases are missing there is no
+# - lost: a member whose database or data directory is deleted is repaired. If all databases are missing there is no
 #   leader, and nothing is lost once they are back.
 # - backup: a snapshot that is taken under load restores all rows, and a checkpoint is rejected.
-# - full-disk: the member halts or stops with a message that names the cause, the group continues,
-#   and the member recovers after a restart with free space.
+# - full-disk: the group continues if one disk is full. If all are, it rejects writes and serves
+#   reads. No member needs a restart.
 #
-# Half of the restarts use `--fsync-database`, so that databases are also ahead of their checkpoints.
+# Half of the restarts disable periodic checkpoints, so that databases are also ahead of theirs.
 
 require python3 python3
 [ "$groups" = 1 ] || abort "this scenario supports only one group"
@@ -20,7 +20,7 @@ require python3 python3
 admin() { in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g counter "$@" 2>&1; }
 count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
 random_pause() { sleep "0.$((RANDOM % 10))$((RANDOM % 10))"; }
-restart() { local i; for i in "$@"; do start_server "$i" $( ((RANDOM % 2)) && echo --fsync-database); done; } # MEMBER...
+restart() { local i; for i in "$@"; do start_server "$i" $( ((RANDOM % 2)) && echo --set snapshot_interval_secs=3600); done; } # MEMBER...
 stop_all() { kill -TERM "${pid[@]}"; wait "${pid[@]}"; }
 wait_until_healthy() { retry_for 20 is_healthy "$peers" || { check "all members are healthy: $(cat "$work_dir/status.out")" 0; return 1; }; }
 
@@ -70,16 +70,20 @@ case_lost() {
   local i
   sleep 3 # for a checkpoint
   kill_member 1
-  rm "$work_dir/data1/node/counter.redb"
+  rm -r "$work_dir/data1/node/database"
   restart 1
   check_within 20 "the member without its database is repaired" is_healthy "$peers"
+  kill_member 2
+  rm -r "$work_dir/data2/node"
+  restart 2
+  check_within 20 "the wiped member is repaired" is_healthy "$peers"
   stop_all
-  for i in 1 2 3; do mv "$work_dir/data$i"/{node/counter.redb,aside}; done
+  for i in 1 2 3; do mv "$work_dir/data$i"/{node/database,aside}; done
   restart 1 2 3
   sleep 2
   check "without databases, \`status\` names the cause for each member" "$(admin status | grep -c 'database is lost or stale') >= 3"
   stop_all
-  for i in 1 2 3; do mv "$work_dir/data$i"/{aside,node/counter.redb}; done
+  for i in 1 2 3; do rm -r "$work_dir/data$i/node/database"; mv "$work_dir/data$i"/{aside,node/database}; done
   restart 1 2 3
   check_writes
 }
@@ -102,9 +106,11 @@ case_backup() {
   check "a checkpoint is rejected as a backup" "$status == 1 && $(count_lines 'is a checkpoint') == 1"
   restart_all --recover-from "$work_dir/backup"
   restored=$(client "$peers" get)
-  # The value is recomputed from the rows, and a row has 16 bytes.
-  check "the restored counter, $restored, is between $before and $after, and counts all rows" \
-    "$before <= $restored && $restored <= $after && $restored * 16 == $(stat -c %s "$work_dir/backup/additions")"
+  check "the restored counter, $restored, is between $before and $after" "$before <= $restored && $restored <= $after"
+  index=$(admin snapshot "${host[1]}" | sed -n 's/.* at index \([0-9]*\)$/\1/p')
+  cmp "$work_dir/backup/database" "$work_dir"/data1/node/snapshot/*-counter/snapshot_"$index"/database
+  check "the restored database has the rows of the backup, at least 22 bytes for each addition" \
+    "$? == 0 && $restored * 22 <= $(stat -c %s "$work_dir/backup/database")"
   add "$peers" 10000
   wait_until_healthy
   stop_all
@@ -112,40 +118,40 @@ case_backup() {
   check "a restart with the same option keeps later writes" "$(client "$peers" get) + 0 == $restored + 1"
   check_within 20 "all members have the same rows" has_equal_rows
 }
-has_reported_full_disk() { grep -E 'ERRO.*No space left' "$work_dir/1.err" >"$work_dir/full.out"; }
+fill_disk() { cat /dev/zero >>"$work_dir/data$1/other" 2>/dev/null; } # MEMBER
+rejects_writes() { ! add "$peers" 2000 && grep -q ENOSPC "$work_dir/client.err"; }
 case_full-disk() {
-  local database=$work_dir/data4/counter.redb before
-  mount_disk 4 64M
-  kill_member 1
-  mv "$work_dir/data1/node/counter.redb" "$database"
-  start_server 1 --database "$database"
-  wait_until_healthy
-  cat /dev/zero >"$work_dir/data4/ballast" 2>/dev/null
-  check_within 60 "the member reports the full disk" has_reported_full_disk
-  log "  $(head -1 "$work_dir/full.out")"
-  is_healthy "$peers"
-  check "\`status\` reports a problem" "$? == 1"
+  local before i
+  # The later rounds take the space that the member has released.
+  for i in 1 2 3; do fill_disk 1; sleep 3; done
+  check "the member reports the full disk" "$(count_lines min_free_disk_bytes) > 0"
   before=$(client "$(peers_except 1)" get)
   sleep 2
   check "the group continues" "$(client "$(peers_except 1)" get) > $before"
-  rm "$work_dir/data4/ballast"
-  kill -TERM "${pid[1]}" 2>/dev/null
-  wait "${pid[1]}"
-  start_server 1 --database "$database"
-  check_within 20 "after a restart, all members are healthy" is_healthy "$peers"
-  check_no_data_loss
+  rm "$work_dir/data1/other"
+  check_within 40 "without a restart, all members are healthy" is_healthy "$peers"
   check_writes
+  for i in 1 2 3; do fill_disk "$i"; done
+  check_within 10 "with all disks full, writes are rejected with the reason" rejects_writes
+  check "reads continue" "$(client "$peers" get) + 0 > $before"
+  rm "$work_dir"/data?/other
+  check_within 20 "writes resume" add "$peers" 2000
+  check_no_data_loss
 }
 
+stores=(rows sqlite)
+case ${1:-} in rows | sqlite) stores=("$1") && shift ;; esac
 [ $# -gt 0 ] || set -- kill power-loss lost backup full-disk
-for case in "$@"; do
-  declare -F "case_$case" >/dev/null || abort "unknown case: $case"
-  begin_case "$case"
-  set_up_shared_host
-  for i in 1 2 3; do mount_disk "$i" 2G; done
-  # With frequent checkpoints and no retained log, a member that was down may need a snapshot.
-  start_counter --on-disk --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0 \
-    --set election_timeout_ms=500
-  start_load 16
-  "case_$case"
+for store in "${stores[@]}"; do
+  for case in "$@"; do
+    declare -F "case_$case" >/dev/null || abort "unknown case: $case"
+    begin_case "$store $case"
+    set_up_shared_host
+    for i in 1 2 3; do mount_disk "$i" 600M; done
+    # With frequent checkpoints and no retained log, a member that was down may need a snapshot.
+    start_counter --on-disk="$store" --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0 \
+      --set election_timeout_ms=500
+    start_load 16
+    "case_$case"
+  done
 done

@@ -163,8 +163,8 @@ impl Cursor {
     }
 }
 
-/// Controls the access to a file. redb fails permanently after any error, even for reads, so a write
-/// to a full disk waits for space instead.
+/// Controls the access to a file. redb fails permanently after any error, even for reads, so a
+/// write to a full disk waits for space instead.
 #[derive(Debug, Default)]
 pub(super) struct FileAccess {
     /// Unset while the database is being opened or closed, when a write must not wait.

@@ -26,13 +26,13 @@
 //!
 //! A commit only adds its changes to a *buffer* in memory, which takes at most about 64 MiB. A
 //! background thread writes the buffer to a B-tree in a [redb](https://www.redb.org) file, after
-//! 16 MiB or five seconds. A commit therefore waits for the disk only if that falls behind. Each row
-//! has a checksum, and a failed read or write stops all groups of the database.
+//! 16 MiB or five seconds. A commit therefore waits for the disk only if that falls behind. Each
+//! row has a checksum, and a failed read or write stops all groups of the database.
 //!
-//! New rows reuse the space of deleted ones. Once an eighth of the data and at least 16 MiB has been
-//! deleted, the thread copies the rest to a new file, while commands and reads continue. If the disk
-//! has no room for that copy, the file keeps its size until the disk is almost full. It is then
-//! compacted in place, and commands and reads wait meanwhile.
+//! New rows reuse the space of deleted ones. Once an eighth of the data and at least 16 MiB has
+//! been deleted, the thread copies the rest to a new file, while commands and reads continue. If
+//! the disk has no room for that copy, the file keeps its size until the disk is almost full. It is
+//! then compacted in place, and commands and reads wait meanwhile.
 //!
 //! No space is reused or released while an older [`View`] exists, in any group.
 

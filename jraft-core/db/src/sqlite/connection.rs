@@ -14,8 +14,8 @@ use super::rules::Rules;
 const MAX_IDLE_CONNECTIONS: usize = 4;
 const CACHED_STATEMENTS: usize = 128;
 
-/// With `cache_spill` off and temporary files in memory, only a commit writes. A full disk therefore
-/// cannot fail a statement of the application, which might take that for a rejection.
+/// With `cache_spill` off and temporary files in memory, only a commit writes. A full disk
+/// therefore cannot fail a statement of the application, which might take that for a rejection.
 const WRITER_SETTINGS: &str = "
     PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
     PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY; PRAGMA busy_timeout = 20;";
@@ -67,12 +67,14 @@ impl Connection {
 
     /// Runs `f`, and undoes its writes if it fails for a reason that is the same on every member.
     ///
-    /// Such a reason is a violated constraint, a missing row, a value of the wrong type, invalid SQL,
-    /// or the error from [`reject`]. Its message becomes the inner error, for the reply.
+    /// Such a reason is a violated constraint, a missing row, a value of the wrong type, invalid
+    /// SQL, or the error from [`reject`]. Its message becomes the inner error, for the reply.
     ///
     /// # Errors
     /// The outer error means that this member's database has failed. Return it from `apply`.
     pub fn attempt<T>(&self, f: impl FnOnce() -> Result<T>) -> Result<Result<T, String>> {
+        // Without a transaction, releasing the savepoint would commit.
+        self.check_not_rolled_back()?;
         self.control("SAVEPOINT attempt")?;
         let result = match f() {
             Ok(value) => Ok(value),
@@ -80,6 +82,14 @@ impl Connection {
             Err(error) => self.control("ROLLBACK TO attempt").map(|()| Err(error.to_string()))?,
         };
         self.control("RELEASE attempt").map(|()| result)
+    }
+
+    pub(super) fn check_not_rolled_back(&self) -> Result<()> {
+        if self.is_autocommit() {
+            Err(reject("a statement has rolled the transaction back"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Runs a statement that controls the transaction.

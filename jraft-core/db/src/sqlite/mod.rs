@@ -24,8 +24,8 @@
 //! # Resources
 //!
 //! A transaction's changes stay in memory until it commits, and then need as much free disk space.
-//! Change or delete a large table in several commands. SQLite's write-ahead log grows for as long as
-//! some read is running. A group holds five open files, and two for each concurrent read.
+//! Change or delete a large table in several commands. SQLite's write-ahead log grows for as long
+//! as some read is running. A group holds five open files, and two for each concurrent read.
 
 mod connection;
 mod dump;
@@ -117,9 +117,7 @@ impl Store for Sqlite {
     }
 
     fn commit(&self, db: Transaction, metadata: &MetadataChange) -> io::Result<()> {
-        if db.is_autocommit() {
-            return Err(io::Error::other("a statement has rolled the transaction back"));
-        }
+        db.check_not_rolled_back().map_err(io_error)?;
         let result = db.unrestricted(|db| write_metadata(db, metadata));
         let result = result.and_then(|()| db.control("COMMIT")).map_err(io_error);
         drop(db);

@@ -273,7 +273,7 @@ mod tests {
         world.facts.nodes[0]
             .durability
             .lock()
-            .on_snapshot_published(/* disk operation number */ 1);
+            .on_snapshot_published(id(3, 3), /* disk operation number */ 1);
         world.responds(0, &install(1, 3, (3, 3)), &install_response(3)).unwrap();
         assert_violates(
             &world.responds(0, &install(1, 4, (3, 3)), &install_response(4)),

@@ -438,8 +438,9 @@ impl DurabilityTracker {
 
     /// Records that the storage published the snapshot, making it the latest one. `op` is the
     /// number of the last disk operation.
-    pub fn on_snapshot_published(&mut self, op: u64) {
-        if let Some((_, completed_by)) = self.snapshots_pending.back_mut() {
+    pub fn on_snapshot_published(&mut self, last: LogId, op: u64) {
+        if let Some((_, completed_by)) = self.snapshots_pending.iter_mut().rfind(|it| it.0 == last)
+        {
             *completed_by = Some(op);
         }
     }

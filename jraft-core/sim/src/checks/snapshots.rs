@@ -96,8 +96,9 @@ fn check_against_disk(
         ));
     }
     let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
-    // A checkpoint and a full snapshot can end at the same entry, which the log need not have.
-    let is_durable = log_id == Some(id) || disk.durable_snapshot() == id;
+    // A checkpoint and a full snapshot can end at the same entry, which the log need not have. A
+    // later checkpoint may have been published since.
+    let is_durable = log_id == Some(id) || disk.durable_snapshot() >= id;
     // Durability is not guaranteed if fsync is disabled and power can fail.
     if is_from_leader || !facts.guarantees_durability() || is_durable {
         return Ok(());
@@ -223,7 +224,7 @@ mod tests {
         // A snapshot is "sealed" once it is completely written.
         disk.on_snapshot_sealed(id(2, 1));
         let last_disk_op = 5;
-        disk.on_snapshot_published(last_disk_op);
+        disk.on_snapshot_published(id(2, 1), last_disk_op);
         drop(disk);
         let compaction = |next| Observation::Compacts { node: 0, first_kept: LogIndex(next) };
         world.observe(&compaction(3)).unwrap();

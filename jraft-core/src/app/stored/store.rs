@@ -7,8 +7,8 @@ use crate::service::Location;
 
 /// The database of one group, in which a [`StoredApp`](crate::StoredApp) keeps its state.
 ///
-/// The crate `jraft-db` has stores for SQLite and for ordered rows. Implement this trait for another
-/// database, and test it with `jraft_db::contract`.
+/// The crate `jraft-db` has stores for SQLite and for ordered rows. Implement this trait for
+/// another database, and test it with `jraft_db::contract`.
 ///
 /// A store holds the application's *data*, and the library's *metadata*: a map from integers below
 /// 2⁶³ to byte strings, which the application cannot change.
@@ -70,8 +70,8 @@ pub trait Store: Send + Sync + 'static {
     /// Makes everything durable that was completed before the call.
     ///
     /// # Errors
-    /// Fails on an I/O error. Never report a failed fsync as a full disk: a second fsync can succeed
-    /// although data was lost.
+    /// Fails on an I/O error. Never report a failed fsync as a full disk: a second fsync can
+    /// succeed although data was lost.
     fn sync(&self) -> io::Result<()>;
 
     /// Writes all data of `view`, without the metadata, for a snapshot or a hash check.

@@ -172,7 +172,7 @@ fn rejects_command_that_requires_more_than_own_version() {
         let error = service.handle().propose(()).await.unwrap_err();
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
-        assert!(status.message().contains("`App::VERSION` is 1"), "{status}");
+        assert!(status.message().contains("`VERSION` is 1"), "{status}");
     });
 }
 

@@ -270,30 +270,6 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
-/// A raw state machine implements `StateMachine` directly instead of `App`. It gets no periodic
-/// hash check: the check hashes snapshots, and the snapshots of a raw state machine may be large,
-/// or may differ for equal states.
-#[test]
-fn raw_state_machine_has_no_periodic_hash_check() {
-    in_virtual_time(async {
-        let host = TestHost::new();
-        let raw_member = with_frequent_hash_check(host.builder("b:1", "b:1"));
-        let raw_member = raw_member.start_raw(Journal::default()).await.unwrap();
-        raw_member.handle().propose("one").await.unwrap();
-        let last_index = raw_member.node().status().last_log.index;
-        // Wait until an `App` group has run a check. That group starts later than the raw group, so
-        // a check in the raw group would have been due by then. The check is entry 3 in the `App`
-        // group's log; entries 1 and 2 hold the configuration and the protocol version.
-        let app = with_frequent_hash_check(host.builder("a:1", "a:1"))
-            .start_app(Counter(0))
-            .await
-            .unwrap();
-        app.node().watch().until(|status| status.applied > LogIndex(2)).await.unwrap();
-        assert_eq!(raw_member.node().status().last_log.index, last_index);
-        host.runtime.shutdown().await.unwrap();
-    });
-}
-
 #[test]
 fn periodic_hash_check_reports_divergence() {
     in_virtual_time(async {

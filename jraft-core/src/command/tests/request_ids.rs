@@ -155,7 +155,7 @@ fn idle_group_forgets_old_ids() {
         let member = start_durable(&faulty, dir.path()).await;
         let table_file_len = async || {
             let index = member.node().snapshot().await.unwrap().index;
-            let path = dir.path().join(format!("snapshot/1-g/snapshot_{index}/jraft.state"));
+            let path = dir.path().join(format!("snapshot/1-g/snapshot_{index}/jraft.app"));
             (index, std::fs::metadata(path).unwrap().len())
         };
         let recent = id_with_offset(&member, -8 * MINUTE_MS, 0);

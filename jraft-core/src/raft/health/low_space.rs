@@ -1,10 +1,10 @@
 //! Keeps a database from filling its disk, so that there is always room to delete data.
 //!
 //! A committed command must be applied, so only the leader can refuse one. Each member reports in
-//! its heartbeat responses whether its free space is below `min_free_disk_bytes`. The leader accepts
-//! commands while the responsive voters with enough space are a quorum, and otherwise only those
-//! that free space. One small disk therefore does not stop the group: that member fills up, and
-//! then waits for space (`full_disk`).
+//! its heartbeat responses whether its free space is below `min_free_disk_bytes`. The leader
+//! accepts commands while the responsive voters with enough space are a quorum, and otherwise only
+//! those that free space. One small disk therefore does not stop the group: that member fills up,
+//! and then waits for space (`full_disk`).
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, PeerId, RaftError, Status};

@@ -38,7 +38,7 @@ impl NodeState {
     /// Returns whether to save a snapshot now, which is a checkpoint if the state is on disk.
     fn should_save(&self, applied: LogIndex, step: &Step) -> bool {
         let snapshots = &self.snapshots;
-        if !snapshots.is_idle()
+        if !(snapshots.is_idle() || snapshots.can_suspend())
             || !snapshots.can_capture(applied)
             || !self.can_save_snapshot(step.now)
         {
@@ -165,7 +165,7 @@ impl NodeState {
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let covered = self.snapshots.last.index.min(applied);
+        let covered = self.snapshots.covered().min(applied);
         let mut upto = self.retain_for_peers(compactable.min(covered), step);
         if self.snapshots.corrupt_entry <= covered {
             upto = upto.max(self.snapshots.corrupt_entry);

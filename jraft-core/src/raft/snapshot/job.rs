@@ -35,14 +35,21 @@ pub(crate) fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Res
 
 impl NodeState {
     pub(in crate::raft) fn save_snapshot(&mut self, kind: SnapshotKind, step: &mut Step) {
+        self.snapshots.suspended = self.snapshots.job.take().map(|job| (job, None));
         let job_id = self.snapshots.start_job(kind, /* install */ None, step.now);
-        step.push(Effect::SaveSnapshot(job_id, kind));
+        step.push(match self.snapshots.suspended {
+            Some(_) => Effect::SaveSnapshotForTransfer(job_id, kind),
+            None => Effect::SaveSnapshot(job_id, kind),
+        });
     }
 
     pub(super) fn save_snapshot_for_transfer(&mut self, step: &mut Step) {
         let job_id =
             self.snapshots.start_job(SnapshotKind::Full, /* install */ None, step.now);
-        step.push(Effect::SaveSnapshotForTransfer(job_id));
+        if let Some(job) = &mut self.snapshots.job {
+            job.retains_after = Some(self.snapshots.last.index);
+        }
+        step.push(Effect::SaveSnapshotForTransfer(job_id, SnapshotKind::Full));
     }
 
     fn complete_save(&mut self, kind: SnapshotKind, last: LogId, step: &mut Step) {
@@ -51,7 +58,19 @@ impl NodeState {
             SnapshotKind::Full => LogEvent::SnapshotSaved(last),
             SnapshotKind::Checkpoint => LogEvent::CheckpointSaved(last),
         });
-        self.retry_snapshot_requests(last.index, step);
+        if !self.resume_suspended_save(step) {
+            self.retry_snapshot_requests(kind, step);
+        }
+    }
+
+    /// Continues the save that the finished job had suspended. Returns `false` if there is none.
+    fn resume_suspended_save(&mut self, step: &mut Step) -> bool {
+        let Some((job, event)) = self.snapshots.suspended.take() else { return false };
+        let job_id = self.snapshots.job.insert(job).job_id;
+        if let Some(event) = event {
+            self.on_snapshot_event(job_id, event, step);
+        }
+        true
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
@@ -62,6 +81,12 @@ impl NodeState {
         step: &mut Step,
     ) {
         if !self.role.is_active() {
+            return;
+        }
+        if let Some((job, pending_event)) = &mut self.snapshots.suspended
+            && job.job_id == job_id
+        {
+            *pending_event = Some(event);
             return;
         }
         let Some(job) = self.snapshots.current_job(job_id) else { return };
@@ -160,6 +185,7 @@ impl NodeState {
         *retry_at = step.now + SNAPSHOT_RETRY_DELAY;
         match self.snapshots.job.take().and_then(|job| job.install) {
             Some(install) => step.reject(install.reply, reason),
+            None if self.resume_suspended_save(step) => {}
             None => self.reject_snapshot_requests(&reason, step),
         }
     }
@@ -293,6 +319,7 @@ impl NodeState {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
             step.reject(install.reply, Reason::Stopped);
         }
+        self.snapshots.suspended = None;
         self.reject_snapshot_requests(&Reason::Stopped, step);
     }
 }

@@ -39,6 +39,10 @@
 //! A full snapshot is saved only for a peer or on request. Whether it was saved or installed, a
 //! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed
 //! (module `checkpoint`). After a crash before that checkpoint, the node loads the snapshot again.
+//!
+//! Saving a large database for a peer takes long, and must not lengthen what a restart replays. A
+//! checkpoint that becomes due meanwhile therefore *suspends* that job: its files continue to be
+//! written, but it is published only after the checkpoint.
 
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
@@ -53,7 +57,7 @@ use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use self::checkpoint::{Checkpoints, Database, DatabaseState, KeptSnapshot, SnapshotKind};
-use super::effect::{ReplyTo, SentRequest, SnapshotResponder};
+use super::effect::{ReplyTo, SentRequest, SnapshotEvent, SnapshotResponder};
 use super::ids::JobId;
 use super::log::{LogShare, Retention};
 use crate::node_status::SnapshotProgress;
@@ -117,6 +121,8 @@ pub(crate) struct Snapshots {
     /// The snapshot that was last requested by the application or an operator, while it is kept.
     pub(crate) backup: Option<KeptSnapshot>,
     pub(crate) job: Option<Job>,
+    /// The save for a peer that `job` has suspended, and its event if one has arrived since.
+    pub(crate) suspended: Option<(Job, Option<SnapshotEvent>)>,
     job_count: u64,
     /// Callers that requested a snapshot and are waiting for the result.
     pub(crate) requests: Vec<SnapshotRequest>,
@@ -180,6 +186,8 @@ pub(crate) struct Job {
     pub(crate) kind: SnapshotKind,
     /// `None` for a save.
     pub(crate) install: Option<Install>,
+    /// Set in a save for a peer, which may need the entries after this index.
+    pub(crate) retains_after: Option<LogIndex>,
 }
 
 /// The stage of a [`Job`].
@@ -216,6 +224,7 @@ impl Snapshots {
             supported: opened.supported,
             backup: None,
             job: None,
+            suspended: None,
             job_count: 0,
             requests: Vec::new(),
             no_save_before: now,
@@ -233,8 +242,8 @@ impl Snapshots {
     /// Adds a new latest snapshot.
     pub(crate) fn push(&mut self, last: LogId, bytes: u64) {
         if let Some(checkpoints) = &mut self.checkpoints {
-            assert!(last.index >= self.last.index, "a snapshot must not precede the previous one");
             let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+            assert!(is_full || last.index >= self.last.index, "checkpoints must be in order");
             if is_full {
                 checkpoints.full = Some(KeptSnapshot { last, keep_until: MonoTime::ZERO });
                 checkpoints.full_bytes = bytes;
@@ -251,6 +260,19 @@ impl Snapshots {
 
     pub(crate) const fn is_idle(&self) -> bool {
         self.job.is_none()
+    }
+
+    /// Returns whether the running job is one that a checkpoint may suspend.
+    fn can_suspend(&self) -> bool {
+        self.job
+            .as_ref()
+            .is_some_and(|job| job.retains_after.is_some() && job.stage == Stage::WritingFiles)
+    }
+
+    /// Returns the index up to which snapshots allow the log to be compacted.
+    pub(crate) fn covered(&self) -> LogIndex {
+        let save = self.suspended.as_ref().map(|(job, _)| job).or(self.job.as_ref());
+        save.and_then(|job| job.retains_after).unwrap_or(self.last.index)
     }
 
     pub(crate) fn is_installing(&self) -> bool {
@@ -289,7 +311,14 @@ impl Snapshots {
     ) -> JobId {
         self.job_count += 1;
         let job_id = JobId(self.job_count);
-        self.job = Some(Job { job_id, started_at: now, stage: Stage::WritingFiles, kind, install });
+        self.job = Some(Job {
+            job_id,
+            started_at: now,
+            stage: Stage::WritingFiles,
+            kind,
+            install,
+            retains_after: None,
+        });
         job_id
     }
 

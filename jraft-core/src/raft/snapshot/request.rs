@@ -61,9 +61,14 @@ impl NodeState {
         if last.index < applied || !self.snapshots.is_idle() {
             return Ok(None);
         }
+        Ok(Some(self.keep_latest_as_backup(step)))
+    }
+
+    fn keep_latest_as_backup(&mut self, step: &mut Step) -> LogId {
+        let last = self.snapshots.last_full();
         self.snapshots.backup = Some(KeptSnapshot { last, keep_until: step.now + KEEP_BACKUP });
         step.push(Effect::Snapshot(JobId::default(), SnapshotWork::KeepBackup));
-        Ok(Some(last))
+        last
     }
 
     pub(super) fn release_expired_backup(&mut self, step: &mut Step) {
@@ -91,11 +96,25 @@ impl NodeState {
         if self.snapshots.supported { Ok(()) } else { Err(Reason::SnapshotsUnsupported) }
     }
 
-    /// Handles the waiting requests again, after a snapshot up to `saved` was published.
-    pub(super) fn retry_snapshot_requests(&mut self, saved: LogIndex, step: &mut Step) {
+    /// Handles the waiting requests again, after a snapshot of this kind was saved.
+    pub(super) fn retry_snapshot_requests(&mut self, saved: SnapshotKind, step: &mut Step) {
         for request in std::mem::take(&mut self.snapshots.requests) {
             let SnapshotRequest { purpose, applied, responder } = request;
-            self.on_snapshot_request(purpose, responder, applied.max(saved), step);
+            // A later checkpoint may exist by now, but a backup only needs to cover its request.
+            let is_covered =
+                saved == SnapshotKind::Full && applied <= self.snapshots.last_full().index;
+            if matches!(purpose, SnapshotPurpose::Backup) && is_covered && self.snapshots.is_idle()
+            {
+                let result = Ok(self.keep_latest_as_backup(step));
+                step.push(Effect::RespondSnapshot { responder, result });
+            } else {
+                self.on_snapshot_request(
+                    purpose,
+                    responder,
+                    applied.max(self.snapshots.last.index),
+                    step,
+                );
+            }
         }
     }
 

@@ -119,8 +119,7 @@ impl Leadership {
 
 impl NodeState {
     /// Starts the queued transfer `sent`, which has got its slots: returns the snapshot to send,
-    /// and retains the entries after it. Returns `None` if a snapshot must be saved first. Nothing
-    /// needs to be retained meanwhile, because the save delays the next checkpoint.
+    /// and retains the entries after it. Returns `None` if a snapshot must be saved first.
     pub(super) fn start_snapshot_transfer(
         &mut self,
         sent: &SentRequest,

@@ -74,7 +74,7 @@ impl Group {
             Effect::SendSnapshot { .. }
             | Effect::ReserveFetchSlot { .. }
             | Effect::SaveSnapshot(..)
-            | Effect::SaveSnapshotForTransfer(_)
+            | Effect::SaveSnapshotForTransfer(..)
             | Effect::LoadSnapshot(_)
             | Effect::CancelSnapshot(_)
             | Effect::Snapshot(..)

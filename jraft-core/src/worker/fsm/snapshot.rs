@@ -45,7 +45,10 @@ impl FsmWorker {
         let failed = |text| SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text));
         let event = match (result, &self.snapshots) {
             (Ok(Some(save)), Some(handle)) => {
-                return handle.thread.push(SnapshotCommand::Save(job_id, last, save));
+                let is_export = self.positions.is_on_disk && kind == SnapshotKind::Full;
+                let command =
+                    if is_export { SnapshotCommand::Export } else { SnapshotCommand::Save };
+                return handle.thread.push(command(job_id, last, save));
             }
             (Ok(None), _) if self.positions.is_on_disk => {
                 failed("a state machine on disk must implement `on_snapshot_save`".to_owned())

@@ -43,6 +43,11 @@ pub(crate) enum SnapshotCommand {
     /// Writes the captured state into a draft. The `ConfigurationEntry` holds the ID of the last
     /// included entry and the configuration at that entry.
     Save(JobId, ConfigurationEntry, SaveSnapshot),
+    /// Like `Save`, for a copy of a database. Another task writes it, so that this worker can save
+    /// checkpoints meanwhile.
+    Export(JobId, ConfigurationEntry, SaveSnapshot),
+    /// The result of that task.
+    Exported(JobId, Result<Draft, Status>),
     /// Runs any other step of a job, such as downloading or publishing the draft.
     Work(JobId, SnapshotWork),
     /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot from this
@@ -74,6 +79,8 @@ pub(crate) struct SnapshotThread {
     pub(crate) written_bytes: Arc<AtomicU64>,
     /// Bytes written or read for all jobs so far. A job keeps its slot while this grows.
     processed_bytes: AtomicU64,
+    /// Held by the task of an export, so that a shutdown can wait for it.
+    running_export: Arc<tokio::sync::Mutex<()>>,
     /// Slows snapshot I/O while the log is busy.
     throttle: Mutex<Option<Throttle>>,
 }
@@ -90,12 +97,14 @@ impl SnapshotThread {
             stop_download: Notify::default(),
             written_bytes: Arc::default(),
             processed_bytes: AtomicU64::default(),
+            running_export: Arc::default(),
             throttle: Mutex::default(),
         });
         let worker = SnapshotWorker {
             handle: Arc::clone(&handle),
             storage,
-            draft: None,
+            drafts: Vec::new(),
+            export_job: None,
             backup: None,
             attached: None,
         };
@@ -170,11 +179,61 @@ impl SnapshotThread {
         if self.is_closed() { Err(io::Error::other("the node is shutting down")) } else { Ok(()) }
     }
 
+    /// Writes the captured state into `draft` and seals it.
+    fn write_draft(
+        &self,
+        mut draft: Box<dyn SnapshotDraft>,
+        last: ConfigurationEntry,
+        save: SaveSnapshot,
+        with_hashes: bool,
+    ) -> Result<Draft, Status> {
+        let save_error = |text: String| {
+            let text = format!("the state machine failed to write a snapshot: {text}");
+            Status::new(RaftError::ESTATEMACHINE, text)
+        };
+        let on_write = |bytes| self.record_write(bytes);
+        let mut writer = SnapshotWriter::new(&mut *draft, &on_write);
+        let result = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
+        result
+            .map_err(|panic| save_error(panic_text(&*panic)))?
+            .map_err(|error| save_error(error.to_string()))?;
+        let mut files = writer.finish().map_err(|error| save_error(error.to_string()))?;
+        // The hashes let a peer that downloads this snapshot recognize the files that it already
+        // has.
+        if with_hashes {
+            for file in &mut files {
+                let hash = sha256(|hasher| self.copy_from_draft(&*draft, &file.name, hasher));
+                file.sha256 = Some(hash.map_err(|error| save_error(error.to_string()))?);
+            }
+        }
+        sim_point!("snapshot files written");
+        let table = SnapshotTable { last, files, group: None };
+        draft.seal(&table).map_err(|error| storage_error_status(&error))?;
+        Ok((table, draft))
+    }
+
+    fn copy_from_draft(
+        &self,
+        draft: &dyn SnapshotDraft,
+        name: &str,
+        writer: &mut dyn io::Write,
+    ) -> io::Result<()> {
+        let mut file = draft.read(name)?;
+        loop {
+            let len = io::copy(&mut file.by_ref().take(1 << 20), writer)?;
+            if len == 0 {
+                return Ok(());
+            }
+            self.record_progress(len as usize);
+        }
+    }
+
     /// Aborts the current job, and waits until the worker has stopped.
     pub(crate) async fn stop(&self) {
         self.thread.close();
         self.stop_download.notify_one();
         self.thread.wait_stopped().await;
+        drop(self.running_export.lock().await);
     }
 }
 
@@ -195,12 +254,15 @@ pub(crate) struct Fetcher {
 }
 
 /// A draft that is sealed (complete, but not published), and its table of files.
-pub(super) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
+pub(crate) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
 
 struct SnapshotWorker {
     handle: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
-    draft: Option<(JobId, Draft)>,
+    /// At most two: that of an export, and that of a checkpoint.
+    drafts: Vec<(JobId, Draft)>,
+    /// The export whose draft is not published yet.
+    export_job: Option<JobId>,
     /// Holding the backup keeps it on disk.
     backup: Option<Arc<dyn SnapshotFiles>>,
     /// Set by [`SnapshotCommand::Attach`].
@@ -220,9 +282,13 @@ impl Worker for SnapshotWorker {
             // Skip the remaining work during shutdown.
             _ if self.handle.is_closed() => {}
             SnapshotCommand::Save(job_id, last, save) => {
-                let draft = self.save(last, save);
+                let draft = self.prepare_save(last, save)();
                 self.store_draft(job_id, draft);
             }
+            SnapshotCommand::Export(job_id, last, save) => {
+                self.start_export(job_id, last, save).await
+            }
+            SnapshotCommand::Exported(job_id, draft) => self.store_draft(job_id, draft),
             SnapshotCommand::Work(job_id, work) => self.run_step(job_id, work).await,
             SnapshotCommand::Prune => self.prune(),
         }
@@ -256,7 +322,7 @@ impl SnapshotWorker {
             }
             SnapshotWork::Publish { is_from_leader } => self.publish(job_id, is_from_leader),
             SnapshotWork::Discard => {
-                self.draft = None;
+                self.take_draft(job_id);
                 let text = "the snapshot was discarded before it was published";
                 self.notify(job_id, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
             }
@@ -308,17 +374,20 @@ impl SnapshotWorker {
         let event = match draft {
             Ok(draft) => {
                 let last_index = draft.0.last.id.index;
-                self.draft = Some((job_id, draft));
+                self.drafts.push((job_id, draft));
                 SnapshotEvent::Written(last_index)
             }
-            Err(status) => SnapshotEvent::Failed(status),
+            Err(status) => {
+                self.take_draft(job_id);
+                SnapshotEvent::Failed(status)
+            }
         };
         sim_point!("snapshot written");
         self.notify(job_id, event);
     }
 
     fn begin_job(&mut self) {
-        self.draft = None;
+        self.drafts.clear();
         self.handle.written_bytes.store(0, Ordering::Relaxed);
         if let Some((_, fetcher)) = &self.attached {
             let clock = Arc::clone(&fetcher.env.clock);
@@ -327,50 +396,43 @@ impl SnapshotWorker {
         }
     }
 
-    /// Writes the captured state into a new draft and seals it.
-    fn save(&mut self, last: ConfigurationEntry, save: SaveSnapshot) -> Result<Draft, Status> {
-        self.begin_job();
-        let mut draft = self.storage.create().map_err(|error| storage_error_status(&error))?;
-        let save_error = |text: String| {
-            let text = format!("the state machine failed to write a snapshot: {text}");
-            Status::new(RaftError::ESTATEMACHINE, text)
+    /// Creates a draft, and returns the function that writes the captured state into it.
+    fn prepare_save(
+        &mut self,
+        last: ConfigurationEntry,
+        save: SaveSnapshot,
+    ) -> impl FnOnce() -> Result<Draft, Status> + use<> {
+        let draft = if self.export_job.is_some() {
+            self.storage.create_concurrent()
+        } else {
+            self.begin_job();
+            self.storage.create()
         };
+        let draft = draft.map_err(|error| storage_error_status(&error));
+        let with_hashes = self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files);
         let handle = Arc::clone(&self.handle);
-        let on_write = |bytes| handle.record_write(bytes);
-        let mut writer = SnapshotWriter::new(&mut *draft, &on_write);
-        let result = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
-        result
-            .map_err(|panic| save_error(panic_text(&*panic)))?
-            .map_err(|error| save_error(error.to_string()))?;
-        let mut files = writer.finish().map_err(|error| save_error(error.to_string()))?;
-        // The hashes let a peer that downloads this snapshot recognize the files that it already
-        // has.
-        if self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files) {
-            for file in &mut files {
-                let hash = sha256(|hasher| self.copy_from_draft(&*draft, &file.name, hasher));
-                file.sha256 = Some(hash.map_err(|error| save_error(error.to_string()))?);
-            }
-        }
-        sim_point!("snapshot files written");
-        let table = SnapshotTable { last, files, group: None };
-        draft.seal(&table).map_err(|error| storage_error_status(&error))?;
-        Ok((table, draft))
+        move || handle.write_draft(draft?, last, save, with_hashes)
     }
 
-    fn copy_from_draft(
-        &self,
-        draft: &dyn SnapshotDraft,
-        name: &str,
-        writer: &mut dyn io::Write,
-    ) -> io::Result<()> {
-        let mut file = draft.read(name)?;
-        loop {
-            let len = io::copy(&mut file.by_ref().take(1 << 20), writer)?;
-            if len == 0 {
-                return Ok(());
-            }
-            self.handle.record_progress(len as usize);
-        }
+    async fn start_export(&mut self, job_id: JobId, last: ConfigurationEntry, save: SaveSnapshot) {
+        let running = Arc::clone(&self.handle.running_export).lock_owned().await;
+        let (write, handle) = (self.prepare_save(last, save), Arc::clone(&self.handle));
+        self.export_job = Some(job_id);
+        let task = async move {
+            let on_panic =
+                |panic: Box<_>| Err(Status::new(RaftError::EINTERNAL, panic_text(&*panic)));
+            let draft = catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(on_panic);
+            handle.thread.push(SnapshotCommand::Exported(job_id, draft));
+            drop(running);
+        };
+        let (_, fetcher) = self.attached.as_ref().expect("the node must be attached before a save");
+        fetcher.env.spawn.spawn("snapshots", &SpawnTarget::Pool, Box::pin(task));
+    }
+
+    /// Takes the sealed draft of a job, after which no other draft is concurrent with it.
+    fn take_draft(&mut self, job_id: JobId) -> Option<Draft> {
+        self.export_job.take_if(|export| *export == job_id);
+        self.drafts.extract_if(.., |(id, _)| *id == job_id).next().map(|(_, draft)| draft)
     }
 
     async fn fetch(
@@ -392,11 +454,7 @@ impl SnapshotWorker {
     }
 
     fn publish(&mut self, job_id: JobId, is_from_leader: bool) {
-        let Some((_, (table, draft))) =
-            self.draft.take_if(|(draft_job_id, _)| *draft_job_id == job_id)
-        else {
-            return;
-        };
+        let Some((table, draft)) = self.take_draft(job_id) else { return };
         sim_point!("before snapshot publish");
         let event = match self.storage.publish(draft, is_from_leader) {
             Ok(files) => {

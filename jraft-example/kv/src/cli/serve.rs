@@ -79,7 +79,8 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
 
 /// Deletes the database and the log, whose files still contain the values of deleted replicas.
 fn delete_storage(data: &Path) -> io::Result<()> {
-    // The directory is renamed first, because a crash must not leave a part of it for the next start.
+    // The directory is renamed first, because a crash must not leave a part of it for the next
+    // start.
     let deleted = data.join("deleted");
     if deleted.exists() {
         fs_err::remove_dir_all(&deleted)?;

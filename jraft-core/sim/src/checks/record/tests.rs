@@ -115,7 +115,7 @@ fn tracks_durable_snapshot() {
     disk.make_durable_below(3);
     // A sealed snapshot is completely written. Publishing makes it the current snapshot.
     tracker.on_snapshot_sealed(last_id(4));
-    tracker.on_snapshot_published(3);
+    tracker.on_snapshot_published(last_id(4), 3);
     assert_eq!(
         (tracker.durable_snapshot(), tracker.durable_last_index()),
         (LogId::NONE, LogIndex(0))

@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use jraft_core::Position;
 use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_core::storage::StorageError;
+use jraft_core::{LogIndex, Position};
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
@@ -28,17 +28,28 @@ pub struct SimSnapshots {
     inner: FileSnapshotStorage,
     context: StorageContext,
     group: Arc<SimGroup>,
+    /// The highest index that this process has published.
+    newest: LogIndex,
 }
 
 impl SimSnapshots {
     /// Creates the storage of `group`.
     pub fn new(context: StorageContext, group: &Arc<SimGroup>, dir: &DataDir) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        Self { inner: dir.snapshots(&group.id, log), context, group: Arc::clone(group) }
+        Self {
+            inner: dir.snapshots(&group.id, log),
+            context,
+            group: Arc::clone(group),
+            newest: LogIndex::ZERO,
+        }
     }
 
     fn member(&self) -> &Member {
         &self.group.members[self.context.pid.node]
+    }
+
+    fn track(&self, inner: Box<dyn SnapshotDraft>) -> Box<dyn SnapshotDraft> {
+        Box::new(SimDraft { inner, durability: Arc::clone(&self.member().durability) })
     }
 
     fn observe_kind(&self, table: &SnapshotTable) {
@@ -141,14 +152,15 @@ impl SnapshotStorage for SimSnapshots {
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let (inner, durability) = (self.inner.create()?, Arc::clone(&self.member().durability));
-        Ok(Box::new(SimDraft { inner, durability }))
+        self.inner.create().map(|draft| self.track(draft))
+    }
+
+    fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
+        self.inner.create_concurrent().map(|draft| self.track(draft))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let (inner, durability) =
-            (self.inner.resume(files)?, Arc::clone(&self.member().durability));
-        Ok(Box::new(SimDraft { inner, durability }))
+        self.inner.resume(files).map(|draft| self.track(draft))
     }
 
     fn publish(
@@ -160,7 +172,12 @@ impl SnapshotStorage for SimSnapshots {
         if self.context.executor.is_alive(self.context.pid) {
             self.check_published(&*files, is_from_leader);
             let last_disk_op = self.context.disk.last_op_number();
-            self.member().durability.lock().on_snapshot_published(last_disk_op);
+            let last = files.table().last.id;
+            // A full snapshot can be published after a later checkpoint.
+            if last.index >= self.newest {
+                self.newest = last.index;
+                self.member().durability.lock().on_snapshot_published(last, last_disk_op);
+            }
         }
         Ok(files)
     }

@@ -1,0 +1,271 @@
+//! Groups of `StoredApp`s in one process.
+
+use std::io::{self, BufRead, Write};
+use std::marker::PhantomData;
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
+
+use jraft_core::memory::Network;
+use jraft_core::option::RuntimeOptions;
+use jraft_core::store::{Location, MetadataChange, Store, TransactionOf};
+use jraft_core::{ApplyContext, ApplyError, Error, RaftGroupBuilder, RaftGroupService, Rejection};
+use jraft_core::{Runtime, StoredApp, StoredHandle, block_on};
+use jraft_db::contract::Fixture;
+use jraft_db::sqlite::{Connection, Sqlite};
+use tempfile::tempdir;
+
+use crate::bank::{Bank, Command, OldBank, OldCommand, total};
+use crate::simulation::{Buggy, Timers};
+use crate::stores::{OnRows, OnSqlite};
+use crate::support::{assert_contains, wait_until};
+
+/// Stores one text, and replies with the log index. An empty text frees space.
+struct Text<F>(PhantomData<F>);
+
+impl<F: Fixture> StoredApp for Text<F> {
+    type Store = F::Store;
+    type Command = String;
+    type Reply = u64;
+
+    fn apply(db: &TransactionOf<Self>, at: &ApplyContext, text: String) -> Result<u64, ApplyError> {
+        F::put(db, 0, &text);
+        Ok(at.id.index.0)
+    }
+
+    fn frees_space(text: &String) -> bool {
+        text.is_empty()
+    }
+}
+
+type Service<A> = RaftGroupService<StoredHandle<A>>;
+
+fn runtime(network: &Network, is_low_on_space: bool) -> Runtime {
+    let mut options = RuntimeOptions::default();
+    options.wal_segment_bytes = 1 << 20;
+    options.min_free_disk_bytes = if is_low_on_space { 1 << 60 } else { 0 };
+    Runtime::builder().in_memory(network).options(options).build().unwrap()
+}
+
+fn single(dir: impl AsRef<Path>) -> RaftGroupBuilder {
+    let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").data_dir(dir.as_ref());
+    let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
+    builder.runtime(&runtime(&Network::new(), /* is_low_on_space */ false))
+}
+
+fn start<A: StoredApp>(builder: RaftGroupBuilder) -> Service<A> {
+    block_on(builder.start_stored()).unwrap()
+}
+
+fn set<F: Fixture>(service: &Service<Text<F>>, text: &str) -> Result<u64, Error> {
+    block_on(service.handle().propose(text.to_owned()))
+}
+
+fn get<F: Fixture>(service: &Service<Text<F>>) -> Option<String> {
+    block_on(service.handle().read(|db| F::get(db, 0))).unwrap()
+}
+
+/// Runs a generic test on each store.
+macro_rules! on_each_store {
+    ($($test:ident),+) => {$(
+        mod $test {
+            #[test]
+            fn rows() {
+                super::$test::<super::OnRows>();
+            }
+
+            #[test]
+            fn sqlite() {
+                super::$test::<super::OnSqlite>();
+            }
+        }
+    )+};
+}
+
+on_each_store!(
+    retry_gets_reply_from_database_that_is_ahead_of_checkpoint,
+    destroy_deletes_database,
+    backup_restores_rows,
+    long_read_delays_neither_commands_nor_reads
+);
+
+fn retry_gets_reply_from_database_that_is_ahead_of_checkpoint<F: Fixture>() {
+    let dir = tempdir().unwrap();
+    let service = start::<Text<F>>(single(&dir));
+    let ids = [(); 20].map(|()| service.handle().new_request_id());
+    let propose_all = |service: &Service<Text<F>>| {
+        ids.map(|id| service.handle().propose_once(id, "old".into()))
+            .map(|it| block_on(it).unwrap())
+    };
+    let replies = propose_all(&service);
+    set(&service, "new").unwrap();
+    block_on(service.shutdown()).unwrap();
+    fs::remove_dir_all(dir.path().join("snapshot")).unwrap();
+    let service = start::<Text<F>>(single(&dir));
+    assert_eq!((propose_all(&service), get(&service)), (replies, Some("new".into())));
+}
+
+fn destroy_deletes_database<F: Fixture>() {
+    for (is_running, place) in [(true, "data/database"), (false, "data/database"), (true, "other")]
+    {
+        let dir = tempdir().unwrap();
+        let (data, place) = (dir.path().join("data"), dir.path().join(place));
+        let builder = || match place.starts_with(&data) {
+            true => single(&data),
+            false => single(&data).database_dir(&place),
+        };
+        let service = start::<Text<F>>(builder());
+        // A handle must not keep the database open.
+        let handle = service.handle().clone();
+        set(&service, "text").unwrap();
+        assert!(place.join("groups/g").exists());
+        if is_running {
+            block_on(service.destroy()).unwrap();
+        } else {
+            block_on(service.shutdown()).unwrap();
+            let runtime = Runtime::new().unwrap();
+            block_on(runtime.destroy_stored_group(&data, handle.node().group())).unwrap();
+        }
+        assert!(!place.join("groups/g").exists());
+        assert_eq!(get(&start::<Text<F>>(builder())), None);
+    }
+}
+
+fn backup_restores_rows<F: Fixture>() {
+    let (old, new) = (tempdir().unwrap(), tempdir().unwrap());
+    let service = start::<Text<F>>(single(&old));
+    set(&service, "saved").unwrap();
+    let index = block_on(service.node().snapshot()).unwrap().index;
+    set(&service, "later").unwrap();
+    let backup = old.path().join(format!("snapshot/1-g/snapshot_{index}"));
+    assert_eq!(get(&start::<Text<F>>(single(&new).recover_from(backup))).unwrap(), "saved");
+}
+
+fn long_read_delays_neither_commands_nor_reads<F: Fixture>() {
+    let dir = tempdir().unwrap();
+    let service = start::<Text<F>>(single(&dir));
+    set(&service, "old").unwrap();
+    let (handle, (rendezvous, steps)) = (service.handle().clone(), mpsc::sync_channel(0));
+    let read = move |db: &_| (steps.iter().count(), F::get(db, 0)).1;
+    let reader = thread::spawn(move || block_on(handle.read(read)));
+    rendezvous.send(()).unwrap();
+    set(&service, "new").unwrap();
+    assert_eq!(get(&service).unwrap(), "new");
+    drop(rendezvous);
+    assert_eq!(reader.join().unwrap().unwrap().unwrap(), "old");
+}
+
+#[test]
+fn commands_need_quorum_with_space_unless_they_free_space() {
+    let (dir, network) = (tempdir().unwrap(), Network::new());
+    let member = |me: &str, is_low| {
+        let builder = RaftGroupService::builder("g", me).initial_conf("a:1,b:1,c:1");
+        let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
+        start::<Text<OnRows>>(
+            builder.runtime(&runtime(&network, is_low)).data_dir(dir.path().join(me)),
+        )
+    };
+    let (a, b, c) = (member("a:1", true), member("b:1", true), member("c:1", false));
+    for member in [&a, &c] {
+        wait_until(|| matches!(set(member, "text"), Err(Error::Rejected(Rejection::NoSpace(_)))));
+        set(member, "").unwrap();
+        assert_eq!(get(member).unwrap(), "");
+    }
+    wait_until(|| a.node().metrics().log.database_bytes > 0);
+    assert!(a.node().metrics().log.is_low_on_space && !c.node().metrics().log.is_low_on_space);
+
+    block_on(b.shutdown()).unwrap();
+    wait_until(|| {
+        drop(block_on(
+            c.node().transfer_leadership(Some(a.node().id().clone()), Duration::from_secs(1)),
+        ));
+        a.node().is_leader()
+    });
+    let _b = member("b:1", false);
+    wait_until(|| !a.node().is_leader() && set(&a, "text").is_ok());
+}
+
+/// SQLite on a disk that is full once for each time that the file `full` is created.
+struct SometimesFull(Sqlite, Location);
+
+impl SometimesFull {
+    fn check(&self) -> io::Result<&Sqlite> {
+        let is_full = fs::remove_file(self.1.dir()?.join("full")).is_ok();
+        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(&self.0) }
+    }
+}
+
+#[rustfmt::skip]
+impl Store for SometimesFull {
+    type Transaction = Connection;
+    type View = Connection;
+    fn open(at: &Location) -> io::Result<Self> { Ok(Self(Sqlite::open(at)?, at.clone())) }
+    fn begin(&self) -> io::Result<Connection> { self.0.begin() }
+    fn commit(&self, db: Connection, it: &MetadataChange) -> io::Result<()> { self.check()?.commit(db, it) }
+    fn metadata(&self, key: u64) -> io::Result<Option<(u64, Vec<u8>)>> { self.0.metadata(key) }
+    fn view(&self) -> io::Result<Connection> { self.0.view() }
+    fn sync(&self) -> io::Result<()> { self.check()?.sync() }
+    fn export(db: &Connection, to: &mut dyn Write) -> io::Result<()> { Sqlite::export(db, to) }
+    fn import(&self, from: &mut dyn BufRead) -> io::Result<()> { self.0.import(from) }
+    fn clear(&self) -> io::Result<()> { self.0.clear() }
+}
+
+impl StoredApp for SometimesFull {
+    type Store = Self;
+    type Command = ();
+    type Reply = i64;
+
+    fn migrate(db: &Connection, version: u32) -> Result<(), ApplyError> {
+        OldBank::migrate(db, version)
+    }
+
+    fn apply(db: &Connection, context: &ApplyContext, (): ()) -> Result<i64, ApplyError> {
+        OldBank::apply(db, context, OldCommand::Deposit(0))
+    }
+}
+
+#[test]
+fn commit_and_sync_are_repeated_after_full_disk() {
+    let dir = tempdir().unwrap();
+    let (service, full) =
+        (start::<SometimesFull>(single(&dir)), dir.path().join("database/groups/g/full"));
+    for expected in 1..4 {
+        assert_eq!(block_on(service.handle().propose(())).unwrap(), expected);
+        fs::File::create_new(&full).unwrap();
+    }
+    let node = service.node().clone();
+    block_on(service.shutdown()).unwrap();
+    assert!(!full.exists() && node.status().error.is_none());
+}
+
+#[test]
+fn older_binary_refuses_migrated_database() {
+    let dir = tempdir().unwrap();
+    let service = start::<Bank>(single(&dir));
+    block_on(service.handle().propose(Command::Reward)).unwrap();
+    block_on(service.shutdown()).unwrap();
+    let error = block_on(single(&dir).start_stored::<OldBank>()).unwrap_err();
+    assert_contains(error, "the database has version 2");
+    assert_eq!(block_on(start::<Bank>(single(&dir)).handle().read(total)).unwrap(), 0);
+}
+
+#[test]
+fn halt_names_error_of_statement_and_remedy() {
+    let dir = tempdir().unwrap();
+    let service = start::<Buggy>(single(&dir));
+    block_on(service.handle().propose(vec![1])).unwrap();
+    let error = block_on(service.handle().propose(vec![1])).unwrap_err();
+    assert_contains(&error, "UNIQUE constraint failed: ids.id");
+    assert_contains(&error, "return the failure in the reply");
+}
+
+#[test]
+fn timer_fires_without_command_after_restart() {
+    let dir = tempdir().unwrap();
+    let service = start::<Timers>(single(&dir));
+    assert_eq!(block_on(service.handle().propose(1000)).unwrap(), 1);
+    block_on(service.shutdown()).unwrap();
+    let service = start::<Timers>(single(&dir));
+    wait_until(|| block_on(service.handle().read(|db| db.prefix([]).count())).unwrap() == 0);
+}

@@ -1,0 +1,175 @@
+//! Replaces the application of real processes under load. Each runs this test program.
+
+use std::marker::PhantomData;
+use std::process::{self, Child, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use std::{env, io, thread};
+
+use jraft_core::admin::{CliService, HashCheck};
+use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::task::Application;
+use jraft_core::{AppHandle, RaftGroupService, Runtime, block_on};
+use tempfile::TempDir;
+
+use crate::bank::{Bank, Command, InMemory, OldBank, total};
+use crate::ports::ReservedPort;
+use crate::support::wait_until;
+
+/// Makes a test run a member instead: the application, the address, the peers and the directory.
+const MEMBER: &str = "JRAFT_TEST_MEMBER";
+
+struct ApiOf<A>(PhantomData<A>);
+
+impl<A: Application> Api for ApiOf<A> {
+    type Command = A::Command;
+    type Reply = A::Reply;
+    type Query = ();
+    type Answer = i64;
+}
+
+/// Serves until the parent process has ended.
+fn serve<A: Application>(service: RaftGroupService<AppHandle<A>>, total: fn(&A::View) -> i64) -> ! {
+    service.serve::<ApiOf<A>>(|_, _| true, move |state, ()| total(state)).unwrap();
+    io::stdin().lines().count();
+    process::exit(0)
+}
+
+fn run_member(arguments: &str) -> ! {
+    let [app, me, peers, dir] = arguments.lines().collect::<Vec<_>>().try_into().unwrap();
+    let builder = RaftGroupService::builder("bank", me).initial_conf(peers).data_dir(dir);
+    let builder = builder.configure(|options| options.runtime.wal_segment_bytes = 1 << 20);
+    match app {
+        "old" => serve(block_on(builder.start_stored::<OldBank>()).unwrap(), total),
+        "new" => serve(block_on(builder.start_stored::<Bank>()).unwrap(), total),
+        _ => serve(block_on(builder.start_app(InMemory::default())).unwrap(), InMemory::total),
+    }
+}
+
+struct Cluster {
+    members: [Option<Child>; 3],
+    ports: [ReservedPort; 3],
+    runtime: Runtime,
+    is_done: Arc<AtomicBool>,
+    /// Each returns the replies to its deposits.
+    clients: Vec<JoinHandle<Vec<i64>>>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    fn start_under_load(app: &str) -> Self {
+        env::var(MEMBER).iter().for_each(|arguments| run_member(arguments));
+        let mut cluster = Self {
+            members: Default::default(),
+            ports: [(); 3].map(|()| ReservedPort::new()),
+            runtime: Runtime::new().unwrap(),
+            is_done: Arc::default(),
+            clients: Vec::new(),
+            dir: tempfile::tempdir().unwrap(),
+        };
+        cluster.restart(&[0, 1, 2], app);
+        for id in 0..4 {
+            let (client, is_done) = (cluster.client(&cluster.peers()), cluster.is_done.clone());
+            let deposit = move |_| block_on(client.propose(Command::Deposit(id))).unwrap();
+            let run = move || (0..).take_while(|_| !is_done.load(SeqCst)).map(deposit).collect();
+            cluster.clients.push(thread::spawn(run));
+        }
+        cluster
+    }
+
+    fn peers(&self) -> String {
+        self.ports.each_ref().map(ReservedPort::address).join(",")
+    }
+
+    fn client(&self, addresses: &str) -> GroupClient<ApiOf<InMemory>> {
+        let client = Client::new(&self.runtime, addresses).unwrap().discovery(false);
+        client.timeout(Duration::from_secs(60)).group("bank").unwrap()
+    }
+
+    /// Kills the members, starts them with `app`, and waits until they apply new commands.
+    fn restart(&mut self, indexes: &[usize], app: &str) {
+        indexes.iter().for_each(|&index| self.kill(index));
+        for &index in indexes {
+            let (me, dir) = (self.ports[index].address(), self.dir.path().join(index.to_string()));
+            let mut command = process::Command::new(env::current_exe().unwrap());
+            command.args(["--exact", thread::current().name().unwrap()]);
+            command.env(MEMBER, [app, &me, &self.peers(), dir.to_str().unwrap()].join("\n"));
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+            self.members[index] = Some(command.spawn().unwrap());
+        }
+        for &index in indexes {
+            let (client, mut first) = (self.client(&self.ports[index].address()), None);
+            let mut has_grown =
+                |total| total >= *first.get_or_insert(total) + 10 * self.clients.len() as i64;
+            wait_until(|| block_on(client.query(())).is_ok_and(&mut has_grown));
+        }
+    }
+
+    fn kill(&mut self, index: usize) {
+        if let Some(mut member) = self.members[index].take() {
+            member.kill().and_then(|()| member.wait()).unwrap();
+        }
+    }
+
+    fn reward(&self) -> bool {
+        block_on(self.client(&self.peers()).propose(Command::Reward)).is_ok()
+    }
+
+    fn check_hash(&self) -> HashCheck {
+        let (group, peers) = ("bank".parse().unwrap(), self.peers().parse().unwrap());
+        let mut check = None;
+        wait_until(|| {
+            check = block_on(CliService::new(&self.runtime).check_hash(&group, &peers)).ok();
+            check.is_some()
+        });
+        check.unwrap()
+    }
+
+    /// Checks that each deposit was applied once and got its own reply, and that no member differs
+    /// or has halted.
+    fn finish(mut self) {
+        self.is_done.store(true, SeqCst);
+        let mut replies: Vec<_> =
+            self.clients.drain(..).flat_map(|it| it.join().unwrap()).collect();
+        replies.sort_unstable();
+        assert!(
+            replies.into_iter().eq(1..=block_on(self.client(&self.peers()).query(())).unwrap())
+        );
+        let check = self.check_hash();
+        assert!(check.is_consistent(), "{check}");
+        (0..3).for_each(|index| self.kill(index));
+    }
+}
+
+#[test]
+fn rolling_upgrade_adds_command_and_column() {
+    let mut cluster = Cluster::start_under_load("old");
+    // The second step is a crash, and the fourth a rollback.
+    for (index, app) in [(0, "new"), (2, "old"), (1, "new"), (0, "old"), (2, "new")] {
+        cluster.restart(&[index], app);
+        assert!(!cluster.reward());
+    }
+    cluster.restart(&[0], "new");
+    wait_until(|| cluster.reward());
+    cluster.restart(&[0, 1, 2], "new");
+    cluster.finish();
+}
+
+#[test]
+fn app_at_version_2_moves_to_sqlite_one_member_at_a_time() {
+    let mut cluster = Cluster::start_under_load("in memory");
+    for index in 0..3 {
+        wait_until(|| cluster.reward());
+        // The last member has no snapshot, and applies the whole log.
+        if index < 2 {
+            let (group, peer) = ("bank".parse(), cluster.ports[index].address().parse());
+            let cli = CliService::new(&cluster.runtime);
+            block_on(cli.snapshot(&group.unwrap(), &peer.unwrap())).unwrap();
+        }
+        cluster.restart(&[index], "new");
+        assert!(!cluster.check_hash().has_diverged());
+    }
+    cluster.finish();
+}
