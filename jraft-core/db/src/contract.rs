@@ -1,7 +1,8 @@
 //! Tests that an implementation of [`Store`] keeps its contract.
 //!
 //! Implement [`Fixture`], and call [`check`] from a test. A crash is imitated by copying the files
-//! of an open store, so a missing fsync is not detected. Neither are the rules for full disks.
+//! of an open store, so neither a missing fsync nor a crash within a call is tested. Nor are the
+//! rules for full disks.
 
 use std::ops::Range;
 use std::path::Path;
@@ -28,12 +29,13 @@ pub trait Fixture: 'static {
 /// Panics with the rule that the store has violated, or with its error.
 pub fn check<F: Fixture>(dir: &Path) {
     type Test<F> = fn(Subject<F>, &Path) -> io::Result<()>;
-    let tests: [(&str, Test<F>); 7] = [
+    let tests: [(&str, Test<F>); 8] = [
         ("transactions", transactions),
         ("metadata", metadata),
         ("views", views),
         ("durability", durability),
         ("exports", exports),
+        ("streams", streams),
         ("groups", groups),
         ("concurrency", concurrency),
     ];
@@ -97,7 +99,11 @@ fn metadata<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
     it.store.commit(it.store.begin()?, &MetadataChange { delete: 1..256, put: vec![entry(2)] })?;
     for (min_key, key) in [(0, 0), (1, 2), (3, 256), (257, 1 << 62)] {
         let rule = "`metadata` must return the next key, and a commit must delete before it puts";
-        assert_eq!(it.store.metadata(min_key)?, Some(entry(key)), "{rule}");
+        assert_eq!(
+            it.store.metadata(min_key)?,
+            Some(entry(key)),
+            "{rule}: from {min_key}, after deleting 1..256"
+        );
     }
     assert_eq!(it.store.metadata((1 << 62) + 1)?, None, "there must be no further metadata");
     Ok(())
@@ -155,8 +161,26 @@ fn exports<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
     it.write(2999..3001, "later")?;
     other.write(2999..3001, "later")?;
     assert!(other.export()? == it.export()?, "an imported store must continue like the original");
-    other.store.clear()?;
-    assert!(other.store.import(&mut &b"not an export"[..]).is_err(), "bad input must be rejected");
+    Ok(())
+}
+
+fn streams<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
+    let large = "x".repeat(2 << 20);
+    it.write(0..1, "")?;
+    it.write(1..2, &large)?;
+    assert!(it.read()? == ["", &large], "large metadata must be stored");
+    let mut exported = it.export()?;
+    let result = F::Store::export(&it.store.view()?, &mut &mut vec![0; exported.len() - 1][..]);
+    assert!(result.is_err(), "an export must fail if its output is incomplete");
+    it.store.clear()?;
+    let (first, second) = exported.split_at(exported.len() / 2);
+    it.store.import(&mut io::Read::chain(first, second))?;
+    let view = it.store.view()?;
+    let is_equal = [0, 1].map(|key| F::get(&view, key)) == [String::new(), large].map(Some);
+    assert!(is_equal, "an import must restore empty and large values, also from short reads");
+    it.store.clear()?;
+    exported[0] ^= 1;
+    assert!(it.store.import(&mut &exported[..]).is_err(), "an export must start with its format");
     Ok(())
 }
 

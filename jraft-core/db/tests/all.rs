@@ -6,6 +6,7 @@ mod groups;
 #[path = "../../tests/support/ports.rs"]
 mod ports;
 mod processes;
+mod redb_store;
 mod rows;
 mod simulation;
 mod sqlite;

@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead, Write};
 use std::marker::PhantomData;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -172,7 +173,7 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
         set(member, "").unwrap();
         assert_eq!(get(member).unwrap(), "");
     }
-    wait_until(|| a.node().metrics().log.database_bytes > 0);
+    assert_contains(block_on(a.node().snapshot()).unwrap_err(), "no room for a copy");
     assert!(a.node().metrics().log.is_low_on_space && !c.node().metrics().log.is_low_on_space);
 
     block_on(b.shutdown()).unwrap();
@@ -268,4 +269,27 @@ fn timer_fires_without_command_after_restart() {
     block_on(service.shutdown()).unwrap();
     let service = start::<Timers>(single(&dir));
     wait_until(|| block_on(service.handle().read(|db| db.prefix([]).count())).unwrap() == 0);
+}
+
+#[test]
+fn exports_disk_space_as_metrics() {
+    let (dir, runtime) = (tempdir().unwrap(), runtime(&Network::new(), false));
+    let _service = start::<Text<OnRows>>(single(&dir).runtime(&runtime));
+    for name in ["jraft_database_bytes{", "jraft_database_disk_free_bytes{"] {
+        let is_set = |line: &str| line.starts_with(name) && !line.ends_with(" 0");
+        wait_until(|| runtime.prometheus_text().lines().any(is_set));
+    }
+}
+
+#[test]
+fn corruption_that_export_finds_stops_node() {
+    let dir = tempdir().unwrap();
+    let service = start::<Text<OnSqlite>>(single(&dir));
+    // This exceeds SQLite's log, so it reaches the database file.
+    set(&service, &"x".repeat(3 << 20)).and_then(|_| set(&service, &"y".repeat(3 << 20))).unwrap();
+    let file =
+        fs::File::options().write(true).open(dir.path().join("database/groups/g/state.sqlite"));
+    file.unwrap().write_all_at(&vec![0xff; 1 << 20], 1 << 20).unwrap();
+    assert_contains(block_on(service.node().snapshot()).unwrap_err(), "malformed");
+    wait_until(|| service.node().status().error.is_some());
 }

@@ -142,3 +142,18 @@ fn conversion_needs_row_ids_that_come_from_state() {
         assert_eq!(store.check_conversion(&db).is_ok(), is_valid, "{columns}");
     }
 }
+
+#[test]
+fn migration_rebuilds_table_without_cascade_and_is_checked() {
+    let (_dir, store) = create::<Sqlite>();
+    let db = store.begin().unwrap();
+    let migrate = |sql| store.run_migration(&db, &|| Ok(db.execute_batch(sql)?));
+    let schema = "CREATE TABLE p(a PRIMARY KEY); INSERT INTO p VALUES(1), (2);
+                  CREATE TABLE c(a REFERENCES p ON DELETE CASCADE); INSERT INTO c SELECT a FROM p";
+    let rebuild = "CREATE TABLE n(a INT PRIMARY KEY); INSERT INTO n SELECT a FROM p;
+                   DROP TABLE p; ALTER TABLE n RENAME TO p";
+    migrate(schema).and_then(|()| migrate(rebuild)).unwrap();
+    db.execute("DELETE FROM p WHERE a = 1", []).unwrap();
+    assert_eq!(text(&db, "SELECT group_concat(a) FROM c"), "2");
+    assert_contains(migrate("DELETE FROM p").unwrap_err(), "table c violates");
+}

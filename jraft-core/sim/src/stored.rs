@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use jraft_core::sim::{ForwardingStateMachine, StandaloneApp};
 use jraft_core::store::{Location, MetadataChange, Store, Stored, ViewOf};
-use jraft_core::{GroupTime, StoredApp};
+use jraft_core::{ApplyError, GroupTime, StoredApp};
 use jraft_tripwire::exempt;
 use tempfile::TempDir;
 
@@ -101,7 +101,11 @@ impl<S: Store> SimStore<S> {
 
     /// Calls the real store, which may use the clock and threads.
     fn call<T>(&self, call: impl FnOnce(&S) -> T) -> T {
-        exempt(|| call(self.store.as_ref().expect("only the destructor takes the store")))
+        exempt(|| call(self.real()))
+    }
+
+    const fn real(&self) -> &S {
+        self.store.as_ref().expect("only the destructor takes the store")
     }
 
     fn append_image(&self) -> io::Result<()> {
@@ -162,6 +166,15 @@ impl<S: Store> Store for SimStore<S> {
 
     fn clear(&self) -> io::Result<()> {
         self.call(S::clear).and_then(|()| self.append_image())
+    }
+
+    fn run_migration(
+        &self,
+        transaction: &S::Transaction,
+        migration: &dyn Fn() -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        // A migration is application code, so it is not exempt.
+        self.real().run_migration(transaction, migration)
     }
 }
 

@@ -216,9 +216,12 @@ impl<A: Application> AppHandle<A> {
             spawner.spawn("read", &SpawnTarget::Pool, Box::pin(task));
             Ok(())
         };
-        shared.query_when_applied(index, shared.read_limit(), start).result().await?;
-        let result = receiver.await.map_err(|_| Rejection::shutting_down())?;
-        Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
+        // Awaiting the start as well would wake the caller twice.
+        let started = shared.query_when_applied(index, shared.read_limit(), start);
+        match receiver.await {
+            Ok(result) => Ok(result.unwrap_or_else(|panic| resume_unwind(panic))),
+            Err(_) => started.result().await.and(Err(Rejection::shutting_down())),
+        }
     }
 
     async fn read_permit(

@@ -82,6 +82,9 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
     } else if let Some(peer) = cluster_version.unreported_member {
         let message = format!("{peer} has not reported its version: start it, or remove it");
         Status::new(RaftError::EBUSY, message)
+    } else if required > leader.forwarding.app_info.version {
+        let message = format!("the command needs version {required}, but `VERSION` is {running}");
+        return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
     } else {
         Status::new(RaftError::EBUSY, "not all members have reported their versions yet")
     };
@@ -135,7 +138,12 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
                 && versions != recorded
             {
                 // If the entry is rejected or lost, the next iteration retries.
-                drop(leader.node.submit(envelope::raise_version(versions, time).into()).await);
+                let result =
+                    leader.node.submit(envelope::raise_version(versions, time).into()).await;
+                if result.is_committed() && versions.app_version > recorded.app_version.max(1) {
+                    slog::info!(env.log, "raised the application version of the group";
+                        "version" => versions.app_version);
+                }
             }
             env.sleep(POLL_INTERVAL).await;
         }

@@ -186,6 +186,8 @@ fn read_logs(nodes: &[Node]) -> Vec<Labelled> {
         let sum = sums.entry(labels).or_default();
         sum.add_counters(&log);
         sum.log.disk_stall_ms = sum.log.disk_stall_ms.max(log.log.disk_stall_ms);
+        sum.log.database_bytes = sum.log.database_bytes.max(log.log.database_bytes);
+        sum.log.disk_free_bytes = sum.log.disk_free_bytes.max(log.log.disk_free_bytes);
     }
     sums.into_iter().map(|(labels, sum)| (labels, totals(sum))).collect()
 }

@@ -63,7 +63,9 @@ def delete(client, keys):
 def main():
     argument_parser(__doc__).parse_args()
     with SmallDisks() as cluster:
-        keys = fill(Connection(cluster.ports[0]))
+        keys = fill(client := Connection(cluster.ports[0]))
+        delete(client, range(0, keys, 2))
+        cluster.within_a_minute("writes resume", lambda: client.call("SET", "k", "v"))
         log("another program takes the remaining space, and all machines restart")
         others = [cluster.directory / f"{index}/other" for index in range(3)]
         cluster.kill(0, 1, 2)
@@ -73,10 +75,9 @@ def main():
             cluster.start(index)
         cluster.within_a_minute("ready", cluster.is_ready)
         client = Connection(cluster.ports[0])
-        delete(client, range(0, keys, 4))
+        delete(client, range(1, keys, 4))
         for path in others:
             path.unlink()
-        delete(client, range(1, keys, 4))
         cluster.within_a_minute("writes resume", lambda: client.call("SET", "k", "v"))
         client.call("FLUSHALL")
         cluster.within_a_minute("all is freed", lambda: cluster.database_mib() < 20)

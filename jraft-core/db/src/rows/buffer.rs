@@ -1,13 +1,35 @@
 //! Changes that are not in the file yet.
 
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
 
 use bytes::Bytes;
+use jraft_core::GroupId;
 use rpds::RedBlackTreeMapSync as Map;
 
 /// The memory that a change takes besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 192;
+
+/// The changes of all groups. Each has its own buffer, because a change must copy the part of a
+/// buffer that it shares with a view.
+#[derive(Default)]
+pub(super) struct Buffers {
+    pub(super) by_group: BTreeMap<GroupId, Buffer>,
+    pub(super) rows: usize,
+    pub(super) written_bytes: usize,
+}
+
+impl Buffers {
+    pub(super) fn append(&mut self, group: &GroupId, changes: &Buffer) {
+        let buffer = self.by_group.entry(group.clone()).or_default();
+        self.rows -= buffer.rows.size();
+        changes.cleared.iter().for_each(|(start, end)| buffer.clear(start.clone()..end.clone()));
+        changes.rows.iter().for_each(|(key, value)| buffer.set(key.clone(), value.clone()));
+        self.rows += buffer.rows.size();
+        self.written_bytes += changes.written_bytes;
+    }
+}
 
 /// A set of changes. A clone shares their memory, and is not affected by later ones.
 #[derive(Clone, Debug, Default)]
@@ -42,17 +64,14 @@ impl Buffer {
         self.cleared.insert_mut(range.start, range.end);
     }
 
-    pub(super) fn append(&mut self, later: &Self) {
-        later.cleared.iter().for_each(|(start, end)| self.clear(start.clone()..end.clone()));
-        later.rows.iter().for_each(|(key, value)| self.set(key.clone(), value.clone()));
-    }
-
     /// Returns the cleared range that contains `key`.
     pub(super) fn cleared_around(&self, key: &[u8]) -> Option<Range<Bytes>> {
         self.last_cleared(key).filter(|range| range.end > key)
     }
 
     fn last_cleared(&self, max_start: &[u8]) -> Option<Range<Bytes>> {
+        // An iterator allocates, and every read gets here.
+        self.cleared.first()?;
         let last = self.cleared.range::<[u8], _>((Unbounded, Included(max_start))).next_back();
         last.map(|(start, end)| start.clone()..end.clone())
     }

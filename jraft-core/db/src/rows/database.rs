@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use jraft_core::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, Buffers};
 use super::file::{FileAccess, FileView};
 
 /// The size at which the buffer is flushed. Commits wait at twice this size.
@@ -29,9 +30,9 @@ pub(super) struct Database {
 #[derive(Default)]
 pub(super) struct State {
     /// Receives the commits.
-    pub(super) active: Buffer,
+    pub(super) active: Buffers,
     /// The previous buffer, while it is being written.
-    pub(super) flushing: Buffer,
+    pub(super) flushing: Buffers,
     /// `None` while the file is compacted in place.
     pub(super) file: Option<Arc<FileView>>,
     /// The number of rows at which the buffer is flushed. It shrinks with the free disk space.
@@ -46,26 +47,27 @@ pub(super) struct State {
 impl State {
     pub(super) fn is_flush_due(&self) -> bool {
         self.active.written_bytes >= FLUSH_BYTES
-            || self.active.rows.size() >= self.flush_rows
+            || self.active.rows >= self.flush_rows
             || self.requested_commits > self.durable_commits
     }
 }
 
 impl Database {
     /// Returns the buffers, newest first, and the file beneath them.
-    pub(super) fn contents(&self) -> io::Result<([Buffer; 2], Arc<FileView>)> {
+    pub(super) fn contents(&self, group: &GroupId) -> io::Result<([Buffer; 2], Arc<FileView>)> {
         let state = self.wait_until(|state| state.file.is_some())?;
         let file = state.file.clone().expect("the wait has ensured this");
-        Ok(([state.active.clone(), state.flushing.clone()], file))
+        let buffers = [&state.active, &state.flushing].map(|it| it.by_group.get(group).cloned());
+        Ok((buffers.map(Option::unwrap_or_default), file))
     }
 
-    pub(super) fn commit(&self, changes: &Buffer) -> io::Result<()> {
+    pub(super) fn commit(&self, group: &GroupId, changes: &Buffer) -> io::Result<()> {
         let mut state = self.wait_until(|state| {
             // The limit on rows only prevents a full disk, so it must not block deletions on one.
             state.active.written_bytes < 2 * FLUSH_BYTES
-                && (state.active.rows.size() < 2 * state.flush_rows || self.access.is_disk_full())
+                && (state.active.rows < 2 * state.flush_rows || self.access.is_disk_full())
         })?;
-        state.active.append(changes);
+        state.active.append(group, changes);
         state.commits += 1;
         if state.is_flush_due() {
             self.work.notify_one();

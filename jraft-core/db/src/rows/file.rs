@@ -57,13 +57,17 @@ impl RowFile {
     }
 
     /// Writes `changes` atomically and durably.
-    pub(super) fn write(&mut self, changes: &Buffer) -> io::Result<()> {
+    pub(super) fn write(&mut self, changes: &[Buffer]) -> io::Result<()> {
         with_redb(|| {
             let mut transaction = self.redb.begin_write()?;
             // Opening after a crash then need not read the whole file.
             transaction.set_quick_repair(true);
-            let (added, removed) = apply(&mut transaction.open_table(ROWS)?, changes)?;
-            self.live_bytes = (self.live_bytes + added).saturating_sub(removed);
+            let mut table = transaction.open_table(ROWS)?;
+            for buffer in changes {
+                let (added, removed) = apply(&mut table, buffer)?;
+                self.live_bytes = (self.live_bytes + added).saturating_sub(removed);
+            }
+            drop(table);
             self.peak_bytes = self.peak_bytes.max(self.live_bytes);
             transaction.open_table(SIZES)?.insert((), (self.live_bytes, self.peak_bytes))?;
             Ok(transaction.commit()?)
@@ -78,7 +82,7 @@ impl RowFile {
             result => result.map_err(io::Error::other)?,
         };
         self.peak_bytes = self.live_bytes;
-        self.write(&Buffer::default()).map(|()| true)
+        self.write(&[]).map(|()| true)
     }
 }
 

@@ -89,7 +89,7 @@ impl Rows {
     fn delete_group(&self, group: &GroupId) -> io::Result<()> {
         let mut changes = Buffer::default();
         changes.clear(prefix(group, METADATA)..prefix(group, DATA + 1));
-        self.database().commit(&changes)
+        self.database().commit(group, &changes)
     }
 
     fn delete_destroyed_groups(&self) -> io::Result<()> {
@@ -127,11 +127,11 @@ impl Store for Rows {
         for (key, value) in put {
             changes.set(self.metadata_key(*key), Some(Bytes::copy_from_slice(value)));
         }
-        self.database().commit(&changes)
+        self.database().commit(self.location.group(), &changes)
     }
 
     fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
-        let view = View::new(self.database(), self.metadata_prefix.clone())?;
+        let view = View::new(self.database(), self.location.group(), self.metadata_prefix.clone())?;
         let Some((key, value)) = view.range(min_key.to_be_bytes()..).next().transpose()? else {
             return Ok(None);
         };
@@ -139,7 +139,7 @@ impl Store for Rows {
     }
 
     fn view(&self) -> io::Result<View> {
-        View::new(self.database(), self.data_prefix.clone())
+        View::new(self.database(), self.location.group(), self.data_prefix.clone())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -161,10 +161,10 @@ impl Store for Rows {
             let key = [&self.data_prefix[..], &read_field(input)?].concat();
             changes.set(key.into(), Some(read_field(input)?.into()));
             if changes.written_bytes >= IMPORT_BATCH_BYTES {
-                self.database().commit(&std::mem::take(&mut changes))?;
+                self.database().commit(self.location.group(), &std::mem::take(&mut changes))?;
             }
         }
-        self.database().commit(&changes)
+        self.database().commit(self.location.group(), &changes)
     }
 
     fn clear(&self) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use jraft_core::GroupId;
 
 use super::buffer::Buffer;
 use super::database::Database;
@@ -24,8 +25,12 @@ pub struct View {
 }
 
 impl View {
-    pub(super) fn new(database: &Arc<Database>, prefix: Bytes) -> io::Result<Self> {
-        let ([active, flushing], file) = database.contents()?;
+    pub(super) fn new(
+        database: &Arc<Database>,
+        group: &GroupId,
+        prefix: Bytes,
+    ) -> io::Result<Self> {
+        let ([active, flushing], file) = database.contents(group)?;
         let buffers = RefCell::new([Buffer::default(), active, flushing]);
         Ok(Self { prefix, buffers, file, database: Arc::clone(database) })
     }
@@ -96,8 +101,10 @@ pub struct Transaction(pub(super) View);
 impl Transaction {
     /// Inserts or replaces a row.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        let value = Bytes::copy_from_slice(value.as_ref());
-        self.buffers.borrow_mut()[0].set(self.full_key(key), Some(value));
+        // The key and the value share one allocation.
+        let mut row = Bytes::from([&self.prefix[..], key.as_ref(), value.as_ref()].concat());
+        let key = row.split_to(self.prefix.len() + key.as_ref().len());
+        self.buffers.borrow_mut()[0].set(key, Some(row));
     }
 
     /// Deletes a row, if it exists.

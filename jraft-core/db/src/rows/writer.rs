@@ -78,7 +78,7 @@ impl Writer {
         let (lock, database) = (DirLock::acquire(&dir)?, Arc::<Database>::default());
         remove_if_exists(&dir.join(NEW_FILE))?;
         if !dir.join(FILE).try_exists()? {
-            RowFile::open(&dir.join(NEW_FILE), 0, Arc::default())?.write(&Buffer::default())?;
+            RowFile::open(&dir.join(NEW_FILE), 0, Arc::default())?.write(&[])?;
             fs::rename(dir.join(NEW_FILE), dir.join(FILE))?;
         }
         lock.sync()?;
@@ -114,8 +114,8 @@ impl Writer {
         *self.database.access.is_closed.write() = true;
     }
 
-    /// Returns the changes that were written, if any.
-    fn flush_if_due(&mut self) -> io::Result<Option<Buffer>> {
+    /// Returns the changes that were written.
+    fn flush_if_due(&mut self) -> io::Result<Vec<Buffer>> {
         let flush_rows =
             (self.location.disk_space()?.free_bytes / SPACE_PER_ROW).max(MIN_FLUSH_ROWS);
         let is_time = self.flushed_at.elapsed() >= FLUSH_INTERVAL || self.is_closing();
@@ -123,15 +123,16 @@ impl Writer {
         state.flush_rows = u32::try_from(flush_rows).unwrap_or(u32::MAX) as usize;
         self.database.progress.notify_all();
         if state.commits == state.durable_commits || !(is_time || state.is_flush_due()) {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let (changes, commits) = (mem::take(&mut state.active), state.commits);
-        state.flushing = changes.clone();
+        state.flushing = mem::take(&mut state.active);
+        let changes: Vec<_> = state.flushing.by_group.values().cloned().collect();
+        let commits = state.commits;
         drop(state);
         self.file.write(&changes)?;
         self.database.state.lock().durable_commits = commits;
         self.flushed_at = Instant::now();
-        self.publish().map(|()| Some(changes))
+        self.publish().map(|()| changes)
     }
 
     /// Shows the current contents of the file to new views.
@@ -195,19 +196,18 @@ impl Writer {
         // Every key starts with an ASCII character.
         let mut remaining = Bytes::new()..Bytes::from_static(&[u8::MAX]);
         loop {
-            let mut step = self.flush_if_due()?.unwrap_or_default();
-            let max_bytes = step.written_bytes + COPY_STEP_BYTES;
+            let (mut changes, mut step) = (self.flush_if_due()?, Buffer::default());
             let mut cursor = self.file.view()?.cursor(&remaining, /* is_reverse */ false)?;
-            while step.written_bytes < max_bytes {
-                let Some((key, value)) = cursor.peek_in(&remaining)? else {
-                    return Ok(copy.write(&step).is_ok());
-                };
+            while step.written_bytes < COPY_STEP_BYTES {
+                let Some((key, value)) = cursor.peek_in(&remaining)? else { break };
                 remaining.start = successor(&key);
                 step.set(key, Some(value));
             }
-            if self.is_closing() || self.location.disk_space()?.is_low || copy.write(&step).is_err()
-            {
-                return Ok(false);
+            let is_last = step.written_bytes < COPY_STEP_BYTES;
+            changes.push(step);
+            let is_written = copy.write(&changes).is_ok();
+            if is_last || !is_written || self.is_closing() || self.location.disk_space()?.is_low {
+                return Ok(is_last && is_written);
             }
         }
     }

@@ -78,15 +78,19 @@ impl Connection {
         self.control("SAVEPOINT attempt")?;
         let result = match f() {
             Ok(value) => Ok(value),
-            Err(error) if self.is_autocommit() || !is_deterministic(&error) => return Err(error),
-            Err(error) => self.control("ROLLBACK TO attempt").map(|()| Err(error.to_string()))?,
+            Err(error) if !is_deterministic(&error) => return Err(error),
+            Err(error) => {
+                self.check_not_rolled_back()?;
+                self.control("ROLLBACK TO attempt")?;
+                Err(error.to_string())
+            }
         };
         self.control("RELEASE attempt").map(|()| result)
     }
 
     pub(super) fn check_not_rolled_back(&self) -> Result<()> {
         if self.is_autocommit() {
-            Err(reject("a statement has rolled the transaction back"))
+            Err(reject("a statement has rolled the transaction back: use ABORT, not ROLLBACK"))
         } else {
             Ok(())
         }
@@ -122,6 +126,14 @@ fn is_deterministic(error: &Error) -> bool {
 pub(super) fn io_error(error: Error) -> io::Error {
     match error.sqlite_error().map(|error| error.extended_code.get()) {
         Some(ffi::SQLITE_FULL | ffi::SQLITE_IOERR_SHMSIZE) => io::ErrorKind::StorageFull.into(),
+        Some(ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB | ffi::SQLITE_IOERR_CORRUPTFS) => {
+            let remedy = "move its directory aside and restart, to get a snapshot from the leader";
+            io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))
+        }
+        // The store's own statements violate none, so this is from a commit.
+        Some(ffi::SQLITE_CONSTRAINT_FOREIGNKEY) => {
+            io::Error::other("a command has violated a deferred foreign key: check it in `apply`")
+        }
         _ => io::Error::other(error),
     }
 }

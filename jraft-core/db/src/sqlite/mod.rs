@@ -12,20 +12,29 @@
 //! - `ATTACH`, `ANALYZE`, `VACUUM`, temporary and virtual tables, and every `PRAGMA` that does not
 //!   merely describe the schema.
 //!
-//! A [`View`] cannot write, but may use all functions.
+//! A [`View`] cannot write either, but may use all functions.
+//!
+//! # Foreign keys
+//!
+//! They are enforced. In a migration they are off, so that it can rebuild a table without an
+//! `ON DELETE` action, and all rows are checked at its end.
 //!
 //! # Rules that are not enforced
 //!
 //! - Use `ORDER BY` wherever order matters. Another version of SQLite may choose another plan.
 //! - Use `last_insert_rowid` and `changes` only for a statement of the same command.
 //! - Never insert the row ID 2⁶³ − 1, after which SQLite chooses IDs at random.
-//! - Satisfy deferred foreign keys by the end of each command, and do not use `OR ROLLBACK`.
+//! - Satisfy deferred foreign keys by the end of each command, and never resolve a conflict or
+//!   `RAISE` with `ROLLBACK`. Even in `attempt`, these halt the state machine.
 //!
 //! # Resources
 //!
 //! A transaction's changes stay in memory until it commits, and then need as much free disk space.
 //! Change or delete a large table in several commands. SQLite's write-ahead log grows for as long
 //! as some read is running. A group holds five open files, and two for each concurrent read.
+//!
+//! SQLite's pages have no checksums. Only the periodic hash check detects a changed value, which a
+//! snapshot can meanwhile copy to other members. Prefer a file system with checksums.
 
 mod connection;
 mod dump;
@@ -37,10 +46,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use jraft_core::ApplyError;
 use jraft_core::store::{Location, MetadataChange, Store};
 use parking_lot::Mutex;
 pub use rusqlite;
 use rusqlite::OptionalExtension;
+use rusqlite::config::DbConfig;
 
 pub use self::connection::{Connection, reject};
 use self::connection::{Pool, io_error};
@@ -188,6 +199,23 @@ impl Store for Sqlite {
             }
             Ok(())
         })
+    }
+
+    fn run_migration(
+        &self,
+        db: &Transaction,
+        migration: &dyn Fn() -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        // Unlike the pragma, this works within a transaction.
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
+        let result = migration();
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
+        result?;
+        let table = db.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0));
+        match table.optional()? {
+            Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
+            None => Ok(()),
+        }
     }
 
     fn check_conversion(&self, db: &Transaction) -> io::Result<()> {

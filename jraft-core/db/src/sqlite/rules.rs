@@ -31,7 +31,7 @@ const DATE_FUNCTIONS: [&str; 7] =
     ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"];
 
 /// The pragmas that only describe the schema or the rows. `ALTER TABLE` runs `quick_check`.
-const ALLOWED_PRAGMAS: [&str; 9] = [
+const ALLOWED_PRAGMAS: [&str; 10] = [
     "table_list",
     "table_info",
     "table_xinfo",
@@ -41,6 +41,7 @@ const ALLOWED_PRAGMAS: [&str; 9] = [
     "foreign_key_list",
     "foreign_key_check",
     "quick_check",
+    "integrity_check",
 ];
 
 /// The state that the hooks of one connection share with it.
@@ -99,7 +100,8 @@ fn refusal(context: AuthContext<'_>) -> Option<&'static str> {
         Action::Analyze { .. } => "ANALYZE, whose statistics are not in a snapshot",
         Action::CreateVtable { .. } => "a virtual table, whose storage differs between members",
         Action::Pragma { pragma_name, .. } if !is_any_of(pragma_name, &ALLOWED_PRAGMAS) => {
-            "a PRAGMA that does not merely describe the schema"
+            "a PRAGMA that does not merely describe the schema; the store sets the journal mode, \
+             and enforces foreign keys"
         }
         // Creating any temporary object inserts into that schema.
         Action::Insert { .. } if context.database_name == Some("temp") => {

@@ -11,12 +11,13 @@
 //! applied again, so a retry gets its reply from the metadata.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use jraft_spi::{LogIndex, RaftError, Status};
 
+use super::export::{export, export_if_room};
 use super::{MetadataChange, Store, StoredApp, TransactionOf, ViewOf};
 use crate::app::codec::{decode_committed, encode_reply};
 use crate::app::machine::DATABASE_FILE;
@@ -49,6 +50,8 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     store: Option<Arc<DynStore<A>>>,
     /// The same store for handles, which must not keep it open after a shutdown.
     weak_store: Arc<OnceLock<Weak<DynStore<A>>>>,
+    /// The corruption that an export has found. The next maintenance stops the node with it.
+    corruption: Arc<OnceLock<String>>,
     /// The last migration that the database holds.
     schema_version: u32,
     /// The version that the log has reached.
@@ -75,6 +78,7 @@ impl<A: StoredApp> StoredMachine<A> {
             wait_for_space,
             store: None,
             weak_store: Arc::default(),
+            corruption: Arc::default(),
             schema_version: 0,
             group_version: 1,
             pending_time: None,
@@ -95,8 +99,11 @@ impl<A: StoredApp> StoredMachine<A> {
     }
 
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
-        let store = Arc::clone(&self.weak_store);
-        move || store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain())
+        let (store, corruption) = (Arc::clone(&self.weak_store), Arc::clone(&self.corruption));
+        move || match corruption.get() {
+            Some(message) => Err(io::Error::other(message.clone())),
+            None => store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain()),
+        }
     }
 
     fn store(&self) -> Arc<DynStore<A>> {
@@ -113,14 +120,17 @@ impl<A: StoredApp> StoredMachine<A> {
         let (store, version) = (self.store(), self.schema_version.max(self.group_version));
         loop {
             let transaction = retry_while_full(&self.wait_for_space, || store.begin())?;
-            self.pending_time.map_or(Ok(()), |context| A::on_time(&transaction, &context))?;
+            self.pending_time
+                .map_or(Ok(()), |it| A::on_time(&transaction, &it))
+                .map_err(failed("on_time"))?;
             for version in self.schema_version + 1..=version {
-                A::migrate(&transaction, version).map_err(|error| {
+                let migration = || A::migrate(&transaction, version);
+                store.run_migration(&transaction, &migration).map_err(|error| {
                     ApplyError::new(format!("the migration to version {version} failed: {error}"))
                 })?;
             }
             let replies = write(&transaction)?;
-            self.wake_at = A::wake_at(&transaction, version)?;
+            self.wake_at = A::wake_at(&transaction, version).map_err(failed("wake_at"))?;
             let header = [&[FORMAT][..], &version.to_be_bytes(), &position.to_bytes()].concat();
             let mut put = vec![(HEADER_KEY, header)];
             put.extend((!replies.is_empty()).then_some((position.id().index.0, replies)));
@@ -160,7 +170,8 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
         self.weak_store.get_or_init(|| Arc::downgrade(&store));
         self.store = Some(Arc::clone(&store));
         if let Some((version, position)) = self.read_header()? {
-            (self.schema_version, self.wake_at) = (version, A::wake_at(&store.begin()?, version)?);
+            self.schema_version = version;
+            self.wake_at = A::wake_at(&store.begin()?, version).map_err(failed("wake_at"))?;
             return Ok(Some(position));
         }
         // Any data is from an interrupted import, whose snapshot is loaded again.
@@ -185,12 +196,19 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let (view, location) = (self.store().view(), self.location.clone());
+        let corruption = Arc::clone(&self.corruption);
         Some(SaveSnapshot::new(move |writer| {
-            let location = (!writer.is_hash_check()).then_some(location);
-            let file = SpaceLimitedFile { file: writer.create(DATABASE_FILE)?, location };
-            let mut file = BufWriter::with_capacity(1 << 20, file);
-            A::Store::export(&view?, &mut file)?;
-            Ok(file.flush()?)
+            let (is_hash_check, file) = (writer.is_hash_check(), writer.create(DATABASE_FILE)?);
+            let result = view.and_then(|view| match is_hash_check {
+                true => export::<A::Store>(&view, file, |_| true),
+                false => export_if_room::<A::Store>(&view, file, &location),
+            });
+            if let Err(error) = &result
+                && error.kind() == io::ErrorKind::InvalidData
+            {
+                corruption.get_or_init(|| error.to_string());
+            }
+            Ok(result?)
         }))
     }
 
@@ -204,7 +222,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
         self.schema_version = if is_export { version } else { 0 };
         self.transact(snapshot.position(), |db| {
             if !is_export {
-                A::convert(db, snapshot, version)?;
+                A::convert(db, snapshot, version).map_err(failed("convert"))?;
                 store.check_conversion(db)?;
             }
             Ok(Vec::new())
@@ -248,7 +266,7 @@ fn apply_batch<A: StoredApp>(
     let mut stored_replies = Vec::new();
     for entry in batch {
         let (context, command) = (entry.apply_context(), decode_committed(entry.data())?);
-        A::on_time(db, &context)?;
+        A::on_time(db, &context).map_err(failed("on_time"))?;
         let reply = A::apply(db, &context, command).map_err(|error| {
             format!(
                 "`apply` failed on entry {}: {error}. If the command is at fault, as with a \
@@ -268,6 +286,10 @@ fn apply_batch<A: StoredApp>(
     Ok(stored_replies)
 }
 
+fn failed(function: &'static str) -> impl Fn(ApplyError) -> String {
+    move |error| format!("`{function}` failed: {error}")
+}
+
 fn retry_while_full<T>(wait: &WaitForSpace, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -279,26 +301,4 @@ fn retry_while_full<T>(wait: &WaitForSpace, call: impl Fn() -> io::Result<T>) ->
 
 fn should_retry(wait_for_space: &WaitForSpace, error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull && wait_for_space()
-}
-
-/// A snapshot file that fails before it takes the space that the database needs for deletions.
-struct SpaceLimitedFile<W> {
-    file: W,
-    /// `None` if the file takes no space.
-    location: Option<Location>,
-}
-
-impl<W: Write> Write for SpaceLimitedFile<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let space = self.location.as_ref().map(Location::disk_space).transpose()?;
-        if space.is_some_and(|space| space.free_bytes < space.min_free_bytes / 2) {
-            let message = "the disk has no room for a copy of the database";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-        }
-        self.file.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
 }

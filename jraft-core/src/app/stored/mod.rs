@@ -1,5 +1,6 @@
 //! Typed state in a database: an application whose commands run in the transactions of a `Store`.
 
+mod export;
 pub(super) mod machine;
 mod start;
 mod store;

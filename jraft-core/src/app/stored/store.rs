@@ -4,18 +4,20 @@ use std::io::{self, BufRead, Write};
 use std::ops::Range;
 
 use crate::service::Location;
+use crate::state_machine::ApplyError;
 
 /// The database of one group, in which a [`StoredApp`](crate::StoredApp) keeps its state.
 ///
 /// The crate `jraft-db` has stores for SQLite and for ordered rows. Implement this trait for
-/// another database, and test it with `jraft_db::contract`.
+/// another database, and test it with `jraft_db::contract`. `jraft-core/db/tests/redb_store.rs` is
+/// a short example.
 ///
 /// A store holds the application's *data*, and the library's *metadata*: a map from integers below
-/// 2⁶³ to byte strings, which the application cannot change.
+/// 2⁶³ to byte strings, which the application cannot change. A value can have megabytes.
 ///
 /// # Durability
-/// A commit need not be durable, because the Raft log is. After a crash or a power failure, the
-/// store must hold a prefix of the commits, which includes all before the last
+/// A commit need not be durable, nor `import` or `clear`, because the Raft log is. After a crash or
+/// a power failure, the store must hold a prefix of the commits, which includes all before the last
 /// [`sync`](Self::sync).
 ///
 /// # Concurrency
@@ -67,7 +69,8 @@ pub trait Store: Send + Sync + 'static {
     /// Fails on an I/O error.
     fn view(&self) -> io::Result<Self::View>;
 
-    /// Makes everything durable that was completed before the call.
+    /// Makes everything durable that was completed before the call. It may wait for the open
+    /// transaction and delay the next, at the expense of latency.
     ///
     /// # Errors
     /// Fails on an I/O error. Never report a failed fsync as a full disk: a second fsync can
@@ -77,18 +80,21 @@ pub trait Store: Send + Sync + 'static {
     /// Writes all data of `view`, without the metadata, for a snapshot or a hash check.
     ///
     /// The same writes must give the same bytes, however they were divided into transactions, and
-    /// also after an import. Write the rows in key order, not a copy of a file.
+    /// also after an import. Write the rows in key order, not a copy of a file. Start with the name
+    /// of the format, and keep it stable, for backups and rolling upgrades. `output` is buffered.
     ///
     /// # Errors
-    /// Fails on an I/O error.
+    /// Fails on an I/O error. [`io::ErrorKind::InvalidData`] means that the database is corrupt,
+    /// and stops the node.
     fn export(view: &Self::View, output: &mut dyn Write) -> io::Result<()>
     where
         Self: Sized;
 
     /// Stores the result of an [`export`](Self::export), which may be larger than memory.
     ///
-    /// The store is empty. The import may use several commits: the library discards data that has
-    /// no metadata, also after an error.
+    /// The store is empty. `input` ends with the export, and the library detects its corruption.
+    /// The import may use several commits: the library discards data that has no metadata, also
+    /// after an error.
     ///
     /// # Errors
     /// Fails on an I/O error, or if `input` is not an export of this type of store.
@@ -108,6 +114,19 @@ pub trait Store: Send + Sync + 'static {
     /// An error other than a full disk stops the node.
     fn maintain(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Calls `migration`, which runs one [`StoredApp::migrate`](crate::StoredApp::migrate) in
+    /// `transaction`. Override this if a change of the schema needs other settings than a command.
+    ///
+    /// # Errors
+    /// Fails with the error of `migration`, or if its result is invalid.
+    fn run_migration(
+        &self,
+        _transaction: &Self::Transaction,
+        migration: &dyn Fn() -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        migration()
     }
 
     /// Checks the result of [`StoredApp::convert`](crate::StoredApp::convert). The default accepts

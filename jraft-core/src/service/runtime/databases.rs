@@ -103,7 +103,7 @@ impl Location {
         self.directory.files.create_group(&self.group)
     }
 
-    /// Returns the option `database_cache_bytes`, which is for all groups together.
+    /// Returns the option `database_cache_bytes`, which is for a [shared](Self::shared) database.
     pub fn cache_bytes(&self) -> u64 {
         self.directory.options.database_cache_bytes
     }
@@ -164,6 +164,11 @@ impl Location {
     pub fn destroy(&self) -> io::Result<()> {
         self.directory.files.mark_destroyed(&self.group)?;
         self.directory.files.delete_destroyed()
+    }
+
+    /// Measures the disk space of all databases in the directory.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.directory.files.used_bytes()
     }
 
     /// Creates the group's directory, and frees what space it can for opening the store.
