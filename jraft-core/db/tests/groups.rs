@@ -293,3 +293,53 @@ fn corruption_that_export_finds_stops_node() {
     assert_contains(block_on(service.node().snapshot()).unwrap_err(), "malformed");
     wait_until(|| service.node().status().error.is_some());
 }
+
+/// Replies with the state of the connection, which is padded to the length in the command.
+struct ConnectionState;
+
+impl StoredApp for ConnectionState {
+    type Store = Sqlite;
+    type Command = usize;
+    type Reply = String;
+
+    fn apply(db: &Connection, _: &ApplyContext, len: usize) -> Result<String, ApplyError> {
+        let reply = format!("{} {}{}", db.last_insert_rowid(), db.changes(), " ".repeat(len));
+        db.execute_batch("CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES(1), (2)")?;
+        Ok(reply)
+    }
+
+    fn frees_space(_: &usize) -> bool {
+        true
+    }
+}
+
+fn propose_many(service: &Service<ConnectionState>, count: usize, len: usize) -> Vec<String> {
+    let handle = service.handle();
+    let calls =
+        Vec::from_iter((0..count).map(|_| handle.propose_once(handle.new_request_id(), len)));
+    calls.into_iter().map(|call| block_on(call).unwrap()).collect()
+}
+
+#[test]
+fn command_cannot_observe_earlier_statements() {
+    let dir = tempdir().unwrap();
+    assert_eq!(propose_many(&start(single(&dir)), 20, 0), ["-1 1"; 20]);
+}
+
+#[test]
+fn large_replies_cause_checkpoint() {
+    let dir = tempdir().unwrap();
+    let service = start(single(&dir));
+    propose_many(&service, 300, 60_000);
+    wait_until(|| service.node().status().snapshot.index.0 > 250);
+}
+
+#[test]
+fn replies_are_deleted_without_command_while_space_is_low() {
+    let dir = tempdir().unwrap();
+    let service = start(single(&dir).runtime(&runtime(&Network::new(), true)));
+    propose_many(&service, 3, 0);
+    let db = rusqlite::Connection::open(dir.path().join("database/groups/g/state.sqlite")).unwrap();
+    let mut replies = db.prepare("SELECT 1 FROM jraft_metadata WHERE key > 0").unwrap();
+    wait_until(|| !replies.exists([]).unwrap());
+}

@@ -80,6 +80,8 @@ fn attempt_undoes_only_its_own_writes() {
         db.attempt::<()>(|| insert(3).and_then(|_| Err(reject("no")))).unwrap(),
         Err("no".into())
     );
+    let max_row_id = || db.execute("INSERT INTO t(rowid, a) VALUES(?1, 5)", [i64::MAX]);
+    assert_contains(db.attempt(max_row_id).unwrap().unwrap_err(), "row ID");
     let dangling = || db.query_row("INSERT INTO t VALUES(4, 9) RETURNING a", [], |_| Ok(()));
     assert_contains(db.attempt(dangling).unwrap().unwrap_err(), "FOREIGN KEY");
     assert_eq!(text(&db, "SELECT group_concat(a) FROM t"), "1");
@@ -114,6 +116,11 @@ fn imported_database_continues_like_original() {
         INSERT INTO z(value) VALUES(NULL), (0.1), (x'00'), (CAST(x'ff' AS TEXT)), (''), (x''), (7);
         DELETE FROM "a ""b" WHERE parent IN (1, 7);
         DELETE FROM z WHERE id = 7;"#;
+    assert_import_is_equal(schema);
+    assert_import_is_equal(&format!("{schema} DELETE FROM sqlite_sequence"));
+}
+
+fn assert_import_is_equal(schema: &str) {
     let ((_a, original), (_b, copy)) = (create::<Sqlite>(), create::<Sqlite>());
     let export = |store: &Sqlite| {
         let mut bytes = Vec::new();
@@ -121,6 +128,7 @@ fn imported_database_continues_like_original() {
     };
     commit(&original, |db| db.execute_batch(schema).unwrap());
     copy.import(&mut &export(&original)[..]).unwrap();
+    assert_eq!(export(&original), export(&copy));
     let [original, copy] = [original, copy].map(|store| {
         commit(&store, |db| db.execute_batch("INSERT INTO z(value) VALUES(1)").unwrap());
         (text(&store.view().unwrap(), "SELECT group_concat(it) FROM everything"), export(&store))
@@ -156,4 +164,6 @@ fn migration_rebuilds_table_without_cascade_and_is_checked() {
     db.execute("DELETE FROM p WHERE a = 1", []).unwrap();
     assert_eq!(text(&db, "SELECT group_concat(a) FROM c"), "2");
     assert_contains(migrate("DELETE FROM p").unwrap_err(), "table c violates");
+    let deferred = "CREATE TABLE d(a REFERENCES p deferrable initially\n deferred)";
+    assert_contains(migrate(deferred).unwrap_err(), "INITIALLY DEFERRED");
 }

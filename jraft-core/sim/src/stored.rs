@@ -168,6 +168,10 @@ impl<S: Store> Store for SimStore<S> {
         self.call(S::clear).and_then(|()| self.append_image())
     }
 
+    fn before_entry(&self, transaction: &S::Transaction) -> io::Result<()> {
+        self.call(|store| store.before_entry(transaction))
+    }
+
     fn run_migration(
         &self,
         transaction: &S::Transaction,

@@ -67,8 +67,8 @@ impl<A: Application> AppHandle<A> {
     /// [`Node::read_index`](crate::Node::read_index) and does not write to the log.
     ///
     /// With an `App`, keep `f` short, because no command can be applied while it runs. With a
-    /// `StoredApp`, `f` runs on a worker thread and may block. It delays no command, and up to 32
-    /// reads run at a time.
+    /// `StoredApp`, `f` runs on a worker thread and may block. Commands continue meanwhile, and up
+    /// to 32 reads run at a time.
     ///
     /// ```
     #[doc = include_str!("example.txt")]

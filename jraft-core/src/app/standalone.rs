@@ -36,7 +36,7 @@ impl<A: App> StandaloneApp<A> {
 impl<A: super::StoredApp> StandaloneApp<super::Stored<A>> {
     /// Creates a state machine whose `on_open` calls `open`.
     pub fn stored(location: crate::service::Location, open: OpenStore<A>) -> Self {
-        let machine = StoredMachine::<A>::new(location, open, std::sync::Arc::new(|| false));
+        let machine = StoredMachine::<A>::new(location, open);
         Self { reader: machine.reader(), machine: Box::new(machine) }
     }
 }

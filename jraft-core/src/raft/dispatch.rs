@@ -47,6 +47,7 @@ impl NodeState {
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
             Event::LogShare(share) => self.snapshots.log_share = share,
             Event::LowSpace(is_low) => self.on_low_space(is_low, step),
+            Event::CheckpointNeeded(index) => self.snapshots.needed_index = index,
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {

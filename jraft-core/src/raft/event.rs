@@ -65,6 +65,9 @@ pub(crate) enum Event {
     /// Whether the disk of the database is almost full.
     #[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
     LowSpace(bool),
+    /// The database can delete stored replies once a checkpoint covers this index.
+    #[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
+    CheckpointNeeded(LogIndex),
     /// The log engine has found this entry to be corrupt.
     LogCorrupt(LogIndex),
     /// Entries were read from disk for a lagging peer. `version` is the generation of the

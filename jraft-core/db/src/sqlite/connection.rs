@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
@@ -13,12 +14,13 @@ use super::rules::Rules;
 
 const MAX_IDLE_CONNECTIONS: usize = 4;
 const CACHED_STATEMENTS: usize = 128;
+pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// With `cache_spill` off and temporary files in memory, only a commit writes. A full disk
 /// therefore cannot fail a statement of the application, which might take that for a rejection.
 const WRITER_SETTINGS: &str = "
     PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
-    PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY; PRAGMA busy_timeout = 20;";
+    PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY;";
 
 /// A connection with an open transaction. It dereferences to [`rusqlite::Connection`].
 ///
@@ -76,7 +78,7 @@ impl Connection {
         // Without a transaction, releasing the savepoint would commit.
         self.check_not_rolled_back()?;
         self.control("SAVEPOINT attempt")?;
-        let result = match f() {
+        let result = match self.rules.reject_max_row_id(f) {
             Ok(value) => Ok(value),
             Err(error) if !is_deterministic(&error) => return Err(error),
             Err(error) => {
@@ -96,7 +98,7 @@ impl Connection {
         }
     }
 
-    /// Runs a statement that controls the transaction.
+    /// Runs a statement of the store, such as one that controls the transaction.
     pub(super) fn control(&self, sql: &str) -> Result<()> {
         // The comment keeps the application from finding the authorized statement in the cache.
         self.unrestricted(|db| db.execute(&["/* jraft */", sql].concat(), []).map(drop))
@@ -113,7 +115,7 @@ pub fn reject(reason: impl Into<String>) -> Error {
     Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CONSTRAINT), Some(reason.into()))
 }
 
-fn is_deterministic(error: &Error) -> bool {
+pub(super) fn is_deterministic(error: &Error) -> bool {
     use ErrorCode::{AuthorizationForStatementDenied as Denied, ConstraintViolation as Constraint};
     use ErrorCode::{TooBig, TypeMismatch, Unknown};
     // `Unknown` is SQLite's generic error, as for an integer overflow or malformed JSON.
@@ -129,10 +131,6 @@ pub(super) fn io_error(error: Error) -> io::Error {
         Some(ffi::SQLITE_CORRUPT | ffi::SQLITE_NOTADB | ffi::SQLITE_IOERR_CORRUPTFS) => {
             let remedy = "move its directory aside and restart, to get a snapshot from the leader";
             io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {remedy}"))
-        }
-        // The store's own statements violate none, so this is from a commit.
-        Some(ffi::SQLITE_CONSTRAINT_FOREIGNKEY) => {
-            io::Error::other("a command has violated a deferred foreign key: check it in `apply`")
         }
         _ => io::Error::other(error),
     }
@@ -199,6 +197,7 @@ impl Pool {
             // The first statement writes, so it would keep a member on a full disk from starting.
             db.execute_batch(if is_new { "PRAGMA auto_vacuum = INCREMENTAL" } else { "" })?;
             db.execute_batch(WRITER_SETTINGS)?;
+            db.busy_timeout(BUSY_TIMEOUT)?;
         }
         Rules::install(&mut db, self.is_writable).map(|rules| (db, rules))
     }

@@ -43,13 +43,9 @@ fn plan(db: &Connection) -> rusqlite::Result<Vec<(String, Option<String>)>> {
     for table in tables(db)? {
         plan.push(copy_table(db, &table)?);
     }
-    // The table of `AUTOINCREMENT` counters outlives the tables that use it.
-    if db.table_exists(None, "sqlite_sequence")?
-        && db.prepare("SELECT 1 FROM sqlite_sequence")?.exists([])?
-    {
-        plan.push(("DELETE FROM sqlite_sequence".to_owned(), None));
-        plan.push(copy_table(db, "sqlite_sequence")?);
-    }
+    // The insertions have changed the counters of `AUTOINCREMENT`.
+    plan.push(("DELETE FROM sqlite_sequence".to_owned(), None));
+    plan.push(copy_table(db, "sqlite_sequence")?);
     // Triggers come last, so that the import does not fire them.
     plan.extend(definitions("type = 'trigger'")?);
     Ok(plan)
@@ -159,7 +155,11 @@ fn has_row_ids(db: &Connection, table: &str) -> rusqlite::Result<bool> {
     db.query_row("SELECT NOT wr FROM pragma_table_list(?1)", [table], |row| row.get(0))
 }
 
-fn strings(db: &Connection, sql: &str, params: impl Params) -> rusqlite::Result<Vec<String>> {
+pub(super) fn strings(
+    db: &Connection,
+    sql: &str,
+    params: impl Params,
+) -> rusqlite::Result<Vec<String>> {
     db.prepare(sql)?.query_map(params, |row| row.get(0))?.collect()
 }
 

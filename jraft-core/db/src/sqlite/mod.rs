@@ -11,6 +11,8 @@
 //! - `BEGIN`, `COMMIT`, `ROLLBACK` and `SAVEPOINT`. Use [`Connection::attempt`].
 //! - `ATTACH`, `ANALYZE`, `VACUUM`, temporary and virtual tables, and every `PRAGMA` that does not
 //!   merely describe the schema.
+//! - A migration that leaves a deferred foreign key, or a constraint or trigger with `ROLLBACK`.
+//!   Their effect depends on which commands share a transaction.
 //!
 //! A [`View`] cannot write either, but may use all functions.
 //!
@@ -22,16 +24,18 @@
 //! # Rules that are not enforced
 //!
 //! - Use `ORDER BY` wherever order matters. Another version of SQLite may choose another plan.
-//! - Use `last_insert_rowid` and `changes` only for a statement of the same command.
-//! - Never insert the row ID 2⁶³ − 1, after which SQLite chooses IDs at random.
-//! - Satisfy deferred foreign keys by the end of each command, and never resolve a conflict or
-//!   `RAISE` with `ROLLBACK`. Even in `attempt`, these halt the state machine.
+//! - The row ID 2⁶³ − 1 makes SQLite choose later IDs at random. Only `attempt` rejects it.
+//! - A statement that fails with `OR ROLLBACK` halts the state machine, even in `attempt`.
 //!
 //! # Resources
 //!
 //! A transaction's changes stay in memory until it commits, and then need as much free disk space.
-//! Change or delete a large table in several commands. SQLite's write-ahead log grows for as long
-//! as some read is running. A group holds five open files, and two for each concurrent read.
+//! **Change or delete a large table in several commands:** a member on which a command does not fit
+//! serves nothing until it gets more space.
+//!
+//! SQLite's write-ahead log grows for as long as some read is running. At 32 MiB, and whenever it
+//! has doubled, commands wait for up to a second so that the reads can end. A group holds five open
+//! files, and two for each concurrent read.
 //!
 //! SQLite's pages have no checksums. Only the periodic hash check detects a changed value, which a
 //! snapshot can meanwhile copy to other members. Prefer a file system with checksums.
@@ -44,6 +48,7 @@ use std::fs::File;
 use std::io::{self, BufRead, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use jraft_core::ApplyError;
@@ -53,8 +58,8 @@ pub use rusqlite;
 use rusqlite::OptionalExtension;
 use rusqlite::config::DbConfig;
 
+use self::connection::{BUSY_TIMEOUT, Pool, io_error};
 pub use self::connection::{Connection, reject};
-use self::connection::{Pool, io_error};
 use crate::files::{DirLock, remove_if_exists};
 
 /// The connection that `apply` and `migrate` receive.
@@ -66,6 +71,8 @@ pub type View = Connection;
 const FILES: [&str; 3] = ["state.sqlite", "state.sqlite-wal", "state.sqlite-shm"];
 /// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
 const MAX_WAL_BYTES: u64 = 8 << 20;
+/// How long commands wait for the reads that have let that log grow much larger.
+const MAX_WAIT_FOR_READS: Duration = Duration::from_secs(1);
 /// This many unused pages of 4 KiB are kept for new rows.
 const MAX_FREE_PAGES: i64 = 256;
 /// How long one round of maintenance may move pages.
@@ -87,17 +94,17 @@ struct Database {
     /// An fsync of this file persists all commits, without blocking the next one. SQLite fsyncs the
     /// database before it overwrites a part of the log.
     wal: File,
+    /// The size of the log when commands last waited for reads in vain.
+    waited_at_bytes: AtomicU64,
 }
 
 impl Database {
     fn open(dir: &Path, lock: &DirLock) -> io::Result<Arc<Self>> {
         let [path, wal, _] = FILES.map(|name| dir.join(name));
         let (readers, writer) = (Pool::read_only(&path), Pool::writable(&path));
-        let create =
-            "CREATE TABLE IF NOT EXISTS jraft_metadata(key INTEGER PRIMARY KEY, value BLOB)";
-        writer.connect()?.unrestricted(|db| db.execute_batch(create)).map_err(io_error)?;
+        writer.connect()?.unrestricted(create_internal_tables).map_err(io_error)?;
         lock.sync()?;
-        Ok(Arc::new(Self { readers, writer, wal: File::open(wal)? }))
+        Ok(Arc::new(Self { readers, writer, wal: File::open(wal)?, waited_at_bytes: 0.into() }))
     }
 }
 
@@ -108,6 +115,29 @@ impl Sqlite {
 
     fn with_writer<T>(&self, f: impl FnOnce(&Connection) -> rusqlite::Result<T>) -> io::Result<T> {
         self.database().writer.connect()?.unrestricted(f).map_err(io_error)
+    }
+
+    /// Returns `false` if a read outlasts `timeout`.
+    fn truncate_wal(&self, timeout: Duration) -> io::Result<bool> {
+        self.with_writer(|db| {
+            db.busy_timeout(timeout)?;
+            let is_busy = pragma(db, "wal_checkpoint(TRUNCATE)");
+            db.busy_timeout(BUSY_TIMEOUT).and(is_busy).map(|is_busy| is_busy == 0)
+        })
+    }
+
+    /// Overlapping reads keep SQLite from ever restarting its log, but none starts during this
+    /// call. Returns whether the log is small afterwards.
+    fn truncate_large_wal(&self) -> io::Result<bool> {
+        let Database { wal, waited_at_bytes, .. } = &*self.database();
+        let bytes = wal.metadata()?.len();
+        let must_wait = bytes / 2 > waited_at_bytes.load(Ordering::Relaxed).max(2 * MAX_WAL_BYTES);
+        let timeout = if must_wait { MAX_WAIT_FOR_READS } else { BUSY_TIMEOUT };
+        let is_small = bytes <= MAX_WAL_BYTES || self.truncate_wal(timeout)?;
+        if is_small || must_wait {
+            waited_at_bytes.store(if is_small { 0 } else { bytes }, Ordering::Relaxed);
+        }
+        Ok(is_small)
     }
 }
 
@@ -132,8 +162,8 @@ impl Store for Sqlite {
         let result = db.unrestricted(|db| write_metadata(db, metadata));
         let result = result.and_then(|()| db.control("COMMIT")).map_err(io_error);
         drop(db);
-        // After a checkpoint, the retry can overwrite the log instead of extending it.
-        result.inspect_err(|_| drop(self.with_writer(|db| pragma(db, "wal_checkpoint"))))
+        // Release the space that the failed transaction has taken.
+        result.inspect_err(|_| drop(self.truncate_wal(BUSY_TIMEOUT)))
     }
 
     fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
@@ -181,15 +211,12 @@ impl Store for Sqlite {
     }
 
     fn maintain(&self) -> io::Result<()> {
-        let is_wal_large = self.database().wal.metadata()?.len() > MAX_WAL_BYTES;
+        if !self.truncate_large_wal()? {
+            return Ok(());
+        }
         let deadline = Instant::now() + MAX_VACUUM_TIME;
         let file_bytes = self.dir.join(FILES[0]).metadata()?.len().cast_signed();
         self.with_writer(|db| {
-            // Overlapping reads keep SQLite from ever restarting its log. No view is opened during
-            // this call, so the checkpoint succeeds unless a read outlasts the busy timeout.
-            if is_wal_large && pragma(db, "wal_checkpoint(TRUNCATE)")? != 0 {
-                return Ok(());
-            }
             while pragma(db, "freelist_count")? > MAX_FREE_PAGES && Instant::now() < deadline {
                 db.pragma(None, "incremental_vacuum", MAX_FREE_PAGES, |_| Ok(()))?;
             }
@@ -201,6 +228,15 @@ impl Store for Sqlite {
         })
     }
 
+    fn before_entry(&self, db: &Transaction) -> io::Result<()> {
+        // Only a statement can set these two values without unsafe code.
+        if (db.last_insert_rowid(), db.changes()) == (-1, 1) {
+            return Ok(());
+        }
+        db.check_not_rolled_back().map_err(io_error)?;
+        db.control("REPLACE INTO jraft_metadata VALUES(-1, NULL)").map_err(io_error)
+    }
+
     fn run_migration(
         &self,
         db: &Transaction,
@@ -210,12 +246,7 @@ impl Store for Sqlite {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         let result = migration();
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
-        result?;
-        let table = db.query_row("PRAGMA foreign_key_check", [], |row| row.get::<_, String>(0));
-        match table.optional()? {
-            Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
-            None => Ok(()),
-        }
+        result.and_then(|()| rules::check_migration(db))
     }
 
     fn check_conversion(&self, db: &Transaction) -> io::Result<()> {
@@ -227,6 +258,13 @@ impl Store for Sqlite {
              ROWID, or give it an INTEGER PRIMARY KEY whose values come from the state"
         )))
     }
+}
+
+fn create_internal_tables(db: &Connection) -> rusqlite::Result<()> {
+    // Table `t` leaves the table `sqlite_sequence`, which an export always includes.
+    let sql = "BEGIN; CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE t;
+               CREATE TABLE jraft_metadata(key INTEGER PRIMARY KEY, value BLOB); COMMIT";
+    if db.table_exists(None, "jraft_metadata")? { Ok(()) } else { db.execute_batch(sql) }
 }
 
 fn write_metadata(db: &Connection, change: &MetadataChange) -> rusqlite::Result<()> {

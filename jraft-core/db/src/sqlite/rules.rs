@@ -4,11 +4,16 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use jraft_core::ApplyError;
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::hooks::{self, AuthAction, AuthContext, Authorization};
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, Error, Result, ffi, params_from_iter};
+
+use super::connection::is_deterministic;
+use super::dump::strings;
+use super::reject;
 
 const USE_GROUP_TIME: &str = "use `ApplyContext::time`";
 const USE_COMMAND: &str = "put the value into the command";
@@ -48,6 +53,7 @@ const ALLOWED_PRAGMAS: [&str; 10] = [
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     is_suspended: AtomicBool,
+    has_written_max_row_id: AtomicBool,
     /// Why the last statement was refused. SQLite reports only "not authorized".
     refusal: Mutex<Option<&'static str>>,
 }
@@ -61,6 +67,12 @@ impl Rules {
         db.commit_hook(Some(move || !for_commits.is_suspended.load(Ordering::Relaxed)))?;
         if is_writable {
             replace_functions(db)?;
+            let rules = Arc::clone(&rules);
+            db.update_hook(Some(move |action, _: &str, _: &str, row_id| {
+                if row_id == i64::MAX && action != hooks::Action::SQLITE_DELETE {
+                    rules.has_written_max_row_id.store(true, Ordering::Relaxed);
+                }
+            }))?;
         }
         Ok(rules)
     }
@@ -70,6 +82,16 @@ impl Rules {
         let result = f();
         self.is_suspended.store(was_suspended, Ordering::Relaxed);
         result
+    }
+
+    /// Runs `f`, and fails if it has written the row ID after which SQLite chooses IDs at random.
+    pub(super) fn reject_max_row_id<T>(&self, f: impl FnOnce() -> Result<T>) -> Result<T> {
+        let outer = self.has_written_max_row_id.swap(false, Ordering::Relaxed);
+        match (f(), self.has_written_max_row_id.swap(outer, Ordering::Relaxed)) {
+            (Err(error), true) if !is_deterministic(&error) => Err(error),
+            (_, true) => Err(reject(format!("the row ID {} is not allowed", i64::MAX))),
+            (result, false) => result,
+        }
     }
 
     /// Runs `prepare`, and adds the reason to the error of a refused statement.
@@ -87,6 +109,26 @@ impl Rules {
         let Some(reason) = refusal else { return Authorization::Allow };
         *self.refusal.lock() = Some(reason);
         Authorization::Deny
+    }
+}
+
+/// Checks the foreign keys, and the clauses of the schema that the authorizer does not see.
+pub(super) fn check_migration(db: &super::Connection) -> Result<(), ApplyError> {
+    for sql in strings(db, "SELECT upper(sql) FROM sqlite_schema WHERE sql NOT NULL", [])? {
+        let words = sql.split(|it: char| it.is_whitespace() || "(),".contains(it));
+        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+        for pair in words.windows(2) {
+            if let ["INITIALLY", "DEFERRED"] | ["CONFLICT" | "RAISE" | "OR", "ROLLBACK"] = pair {
+                let clause = pair.join(" ");
+                return Err(
+                    format!("not allowed in a replicated database: {clause} in {sql}").into()
+                );
+            }
+        }
+    }
+    match strings(db, "SELECT * FROM pragma_foreign_key_check LIMIT 1", [])?.pop() {
+        Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
+        None => Ok(()),
     }
 }
 

@@ -17,13 +17,15 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::export::{export, export_if_room};
+use super::space::{Backoff, export, export_if_room};
 use super::{MetadataChange, Store, StoredApp, TransactionOf, ViewOf};
 use crate::app::codec::{decode_committed, encode_reply};
 use crate::app::machine::DATABASE_FILE;
 use crate::app::read::Reader;
 use crate::command::MAX_REPLY_LEN;
 use crate::command::wire::{get_bytes, put_bytes};
+use crate::node::Node;
+use crate::raft::event::Event;
 use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
@@ -34,18 +36,19 @@ use crate::worker::fsm::shutdown_status;
 const HEADER_KEY: u64 = 0;
 /// The first byte of the header.
 const FORMAT: u8 = 1;
+/// The size of new stored replies at which a checkpoint is due. They can far exceed the log.
+const CHECKPOINT_REPLY_BYTES: usize = 16 << 20;
 
 /// The store of `A`, or the simulator's wrapper around it.
 type DynStore<A> = dyn Store<Transaction = TransactionOf<A>, View = ViewOf<A>>;
 pub(in crate::app) type OpenStore<A> =
     Box<dyn Fn(&Location) -> io::Result<Arc<DynStore<A>>> + Send>;
-/// Pauses after a write to a full disk, and returns whether to repeat the write.
-type WaitForSpace = Arc<dyn Fn() -> bool + Send + Sync>;
 
 pub(in crate::app) struct StoredMachine<A: StoredApp> {
     location: Location,
     open: OpenStore<A>,
-    wait_for_space: WaitForSpace,
+    /// Unset during the start, and in a simulation.
+    pub(super) node: Arc<OnceLock<Node>>,
     /// Set by `on_open`.
     store: Option<Arc<DynStore<A>>>,
     /// The same store for handles, which must not keep it open after a shutdown.
@@ -61,21 +64,19 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     wake_at: Option<GroupTime>,
     /// The next transaction deletes the stored replies up to here.
     obsolete_replies: LogIndex,
+    /// The size of the replies that were stored since the last checkpoint.
+    reply_bytes: usize,
     /// The stored replies of the batch that is being replayed.
     replayed_replies: BTreeMap<LogIndex, Bytes>,
     reply_buffer: BytesMut,
 }
 
 impl<A: StoredApp> StoredMachine<A> {
-    pub(in crate::app) fn new(
-        location: Location,
-        open: OpenStore<A>,
-        wait_for_space: WaitForSpace,
-    ) -> Self {
+    pub(in crate::app) fn new(location: Location, open: OpenStore<A>) -> Self {
         Self {
             location,
             open,
-            wait_for_space,
+            node: Arc::default(),
             store: None,
             weak_store: Arc::default(),
             corruption: Arc::default(),
@@ -84,6 +85,7 @@ impl<A: StoredApp> StoredMachine<A> {
             pending_time: None,
             wake_at: None,
             obsolete_replies: LogIndex::ZERO,
+            reply_bytes: 0,
             replayed_replies: BTreeMap::new(),
             reply_buffer: BytesMut::new(),
         }
@@ -100,10 +102,20 @@ impl<A: StoredApp> StoredMachine<A> {
 
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
         let (store, corruption) = (Arc::clone(&self.weak_store), Arc::clone(&self.corruption));
-        move || match corruption.get() {
-            Some(message) => Err(io::Error::other(message.clone())),
-            None => store.get().and_then(Weak::upgrade).map_or(Ok(()), |store| store.maintain()),
+        let (node, location) = (Arc::clone(&self.node), self.location.clone());
+        move || {
+            if let Some(message) = corruption.get() {
+                return Err(io::Error::other(message.clone()));
+            }
+            let Some(store) = store.get().and_then(Weak::upgrade) else { return Ok(()) };
+            store.maintain()?;
+            let node = node.get().filter(|_| location.is_low_on_space());
+            node.map_or(Ok(()), |node| release_replies::<A>(&*store, node))
         }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(&self.node, &self.location)
     }
 
     fn store(&self) -> Arc<DynStore<A>> {
@@ -118,26 +130,28 @@ impl<A: StoredApp> StoredMachine<A> {
         mut write: impl FnMut(&TransactionOf<A>) -> Result<Vec<u8>, ApplyError>,
     ) -> Result<(), ApplyError> {
         let (store, version) = (self.store(), self.schema_version.max(self.group_version));
+        let mut backoff = self.backoff();
         loop {
-            let transaction = retry_while_full(&self.wait_for_space, || store.begin())?;
-            self.pending_time
-                .map_or(Ok(()), |it| A::on_time(&transaction, &it))
-                .map_err(failed("on_time"))?;
+            let transaction = backoff.retry(|| store.begin())?;
+            if let Some(context) = &self.pending_time {
+                start_entry::<A>(&*store, &transaction, context)?;
+            }
             for version in self.schema_version + 1..=version {
-                let migration = || A::migrate(&transaction, version);
-                store.run_migration(&transaction, &migration).map_err(|error| {
-                    ApplyError::new(format!("the migration to version {version} failed: {error}"))
-                })?;
+                store.before_entry(&transaction)?;
+                store.run_migration(&transaction, &|| A::migrate(&transaction, version)).map_err(
+                    |error| format!("the migration to version {version} failed: {error}"),
+                )?;
             }
             let replies = write(&transaction)?;
+            self.reply_bytes += replies.len();
             self.wake_at = A::wake_at(&transaction, version).map_err(failed("wake_at"))?;
             let header = [&[FORMAT][..], &version.to_be_bytes(), &position.to_bytes()].concat();
             let mut put = vec![(HEADER_KEY, header)];
             put.extend((!replies.is_empty()).then_some((position.id().index.0, replies)));
             let delete = 1..self.obsolete_replies.0 + 1;
             match store.commit(transaction, &MetadataChange { delete, put }) {
-                Err(error) if should_retry(&self.wait_for_space, &error) => {}
-                result => break result?,
+                Ok(()) => break,
+                Err(error) => backoff.wait_after(error)?,
             }
         }
         (self.schema_version, self.pending_time) = (version, None);
@@ -182,16 +196,21 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut batch: Vec<_> = entries.by_ref().collect();
-        let mut buffer = std::mem::take(&mut self.reply_buffer);
-        self.transact(entries.position(), |db| apply_batch::<A>(db, &mut batch, &mut buffer))?;
+        let (mut buffer, store) = (std::mem::take(&mut self.reply_buffer), self.store());
+        self.transact(entries.position(), |db| {
+            apply_batch::<A>(&*store, db, &mut batch, &mut buffer)
+        })?;
         self.reply_buffer = buffer;
+        if let Some(node) = self.node.get().filter(|_| self.reply_bytes >= CHECKPOINT_REPLY_BYTES) {
+            node.inner().inbox.send(Event::CheckpointNeeded(entries.position().id().index));
+        }
         Ok(())
     }
 
     fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
-        self.obsolete_replies = checkpoint;
-        let (store, wait_for_space) = (self.store(), Arc::clone(&self.wait_for_space));
-        SyncState::new(move || Ok(retry_while_full(&wait_for_space, || store.sync())?))
+        (self.obsolete_replies, self.reply_bytes) = (checkpoint, 0);
+        let (store, mut backoff) = (self.store(), self.backoff());
+        SyncState::new(move || Ok(backoff.retry(|| store.sync())?))
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
@@ -215,7 +234,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let (store, version) = (self.store(), self.group_version);
         let is_export = snapshot.names().any(|name| name == DATABASE_FILE);
-        retry_while_full(&self.wait_for_space, || {
+        self.backoff().retry(|| {
             store.clear()?;
             if is_export { store.import(&mut snapshot.open(DATABASE_FILE)?) } else { Ok(()) }
         })?;
@@ -259,6 +278,7 @@ impl<A: StoredApp> ForwardingStateMachine for StoredMachine<A> {
 
 /// Applies the commands of `batch`, and returns the encoding of the replies that a retry may need.
 fn apply_batch<A: StoredApp>(
+    store: &DynStore<A>,
     db: &TransactionOf<A>,
     batch: &mut [Entry<'_>],
     buffer: &mut BytesMut,
@@ -266,7 +286,7 @@ fn apply_batch<A: StoredApp>(
     let mut stored_replies = Vec::new();
     for entry in batch {
         let (context, command) = (entry.apply_context(), decode_committed(entry.data())?);
-        A::on_time(db, &context).map_err(failed("on_time"))?;
+        start_entry::<A>(store, db, &context)?;
         let reply = A::apply(db, &context, command).map_err(|error| {
             format!(
                 "`apply` failed on entry {}: {error}. If the command is at fault, as with a \
@@ -286,19 +306,27 @@ fn apply_batch<A: StoredApp>(
     Ok(stored_replies)
 }
 
+fn start_entry<A: StoredApp>(
+    store: &DynStore<A>,
+    db: &TransactionOf<A>,
+    context: &ApplyContext,
+) -> Result<(), ApplyError> {
+    store.before_entry(db)?;
+    Ok(A::on_time(db, context).map_err(failed("on_time"))?)
+}
+
 fn failed(function: &'static str) -> impl Fn(ApplyError) -> String {
     move |error| format!("`{function}` failed: {error}")
 }
 
-fn retry_while_full<T>(wait: &WaitForSpace, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    loop {
-        match call() {
-            Err(error) if should_retry(wait, &error) => {}
-            result => return result,
-        }
+/// Deletes the stored replies that a checkpoint covers, or requests one for the others. This cannot
+/// wait for the next transaction, because commands may be rejected until it is done.
+fn release_replies<A: StoredApp>(store: &DynStore<A>, node: &Node) -> io::Result<()> {
+    let Some((oldest, _)) = store.metadata(HEADER_KEY + 1)? else { return Ok(()) };
+    let checkpoint = node.status().snapshot.index.0;
+    if oldest > checkpoint {
+        node.inner().inbox.send(Event::CheckpointNeeded(LogIndex(oldest)));
+        return Ok(());
     }
-}
-
-fn should_retry(wait_for_space: &WaitForSpace, error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull && wait_for_space()
+    store.commit(store.begin()?, &MetadataChange { delete: 1..checkpoint + 1, put: Vec::new() })
 }

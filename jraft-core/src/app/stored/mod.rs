@@ -1,7 +1,7 @@
 //! Typed state in a database: an application whose commands run in the transactions of a `Store`.
 
-mod export;
 pub(super) mod machine;
+mod space;
 mod start;
 mod store;
 

@@ -1,18 +1,13 @@
 //! Starts a group that replicates a `StoredApp`.
 
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 use super::machine::StoredMachine;
 use super::{Store, Stored, StoredApp, StoredHandle};
 use crate::app::AppHandle;
 use crate::app::start::app_info;
 use crate::command::AppInfo;
-use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
-
-/// The delay before a write to a full disk is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl RaftGroupBuilder {
     /// Starts a node that replicates the database of `A`. The returned service provides a
@@ -30,16 +25,14 @@ impl RaftGroupBuilder {
         mut self,
     ) -> Result<RaftGroupService<StoredHandle<A>>, StartError> {
         let location = self.database_location()?;
-        let node = Arc::new(OnceLock::new());
-        let started_node = Arc::clone(&node);
         let machine = StoredMachine::<A>::new(
             location.clone(),
             Box::new(|location| {
                 location.prepare()?;
                 Ok(Arc::new(A::Store::open(location)?))
             }),
-            Arc::new(move || started_node.get().is_some_and(wait_for_space)),
         );
+        let node = Arc::clone(&machine.node);
         let (reader, maintain, monitored) =
             (machine.reader(), machine.maintenance(), location.clone());
         let builder = self.on_open(move |opened| {
@@ -52,10 +45,4 @@ impl RaftGroupBuilder {
         let service = builder.start_forwarding_node(Box::new(machine), app_info).await?;
         Ok(service.map(|raw| AppHandle::new(raw, reader)))
     }
-}
-
-/// Pauses the calling worker. Returns `false` if the node is stopping.
-fn wait_for_space(node: &Node) -> bool {
-    node.inner().env.clock.sleep_blocking(RETRY_DELAY);
-    !node.inner().view.role().has_stopped()
 }

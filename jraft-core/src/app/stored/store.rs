@@ -22,9 +22,10 @@ use crate::state_machine::ApplyError;
 ///
 /// # Concurrency
 /// All methods may block. The library calls them one at a time, though from varying threads, and
-/// calls none while a transaction is open. There are two exceptions: [`sync`](Self::sync) runs
-/// concurrently with the others, and views are read, exported and dropped at any time. A view may
-/// outlive its store. Its reads may then fail, but it must not keep the store from being reopened.
+/// while a transaction is open, calls only those that take it. There are two exceptions:
+/// [`sync`](Self::sync) runs concurrently with the others, and views are read, exported and dropped
+/// at any time. A view may outlive its store. Its reads may then fail, but it must not keep the
+/// store from being reopened.
 ///
 /// # Full disks
 /// Return [`io::ErrorKind::StorageFull`] if the call has had no effect and can be repeated. The
@@ -113,6 +114,15 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// An error other than a full disk stops the node.
     fn maintain(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Called before the application processes a log entry. Members divide the log into different
+    /// transactions, so reset whatever it could observe besides the data. The default does nothing.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    fn before_entry(&self, _transaction: &Self::Transaction) -> io::Result<()> {
         Ok(())
     }
 

@@ -138,7 +138,8 @@ impl NodeState {
             return self.keep_snapshot_for_peers(step.now);
         }
         let is_backup = self.snapshots.backup.is_some_and(|backup| backup.last == full.last);
-        if full.keep_until <= step.now && !is_backup && !checkpoints.is_due {
+        let has_expired = full.keep_until <= step.now || self.health.disk.is_low_on_space;
+        if has_expired && !is_backup && !checkpoints.is_due {
             self.release_full_snapshot(step);
         }
     }

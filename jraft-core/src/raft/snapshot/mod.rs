@@ -124,6 +124,8 @@ pub(crate) struct Snapshots {
     /// The save for a peer that `job` has suspended, and its event if one has arrived since.
     pub(crate) suspended: Option<(Job, Option<SnapshotEvent>)>,
     job_count: u64,
+    /// A save is due until one covers this index.
+    pub(crate) needed_index: LogIndex,
     /// Callers that requested a snapshot and are waiting for the result.
     pub(crate) requests: Vec<SnapshotRequest>,
     /// No automatic snapshot is saved before this time.
@@ -226,6 +228,7 @@ impl Snapshots {
             job: None,
             suspended: None,
             job_count: 0,
+            needed_index: LogIndex::ZERO,
             requests: Vec::new(),
             no_save_before: now,
             last_completed_at: now,

@@ -166,6 +166,10 @@ impl Location {
         self.directory.files.delete_destroyed()
     }
 
+    pub(crate) fn is_low_on_space(&self) -> bool {
+        self.directory.is_low_on_space.load(Ordering::Relaxed)
+    }
+
     /// Measures the disk space of all databases in the directory.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.directory.files.used_bytes()
@@ -183,7 +187,7 @@ impl Location {
     pub(crate) fn monitor(&self, node: &Node, maintain: Maintain) {
         let (directory, node) = (Arc::clone(&self.directory), node.inner());
         let mut monitored = self.directory.monitored.lock();
-        node.inbox.send(Event::LowSpace(directory.is_low_on_space.load(Ordering::Relaxed)));
+        node.inbox.send(Event::LowSpace(self.is_low_on_space()));
         if monitored.is_none() {
             let task = Box::pin(directory.run_monitor(node.env.clone()));
             node.env.spawn.spawn("disk monitor", &SpawnTarget::Pool, task);

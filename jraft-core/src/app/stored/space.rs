@@ -1,0 +1,108 @@
+//! Keeps exports from filling the disk, and repeats the writes that have found it full.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::Store;
+use crate::node::Node;
+use crate::service::Location;
+
+/// How often a waiting write measures the free space.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest delay of a retry, in those intervals.
+const MAX_POLLS: u32 = 300;
+/// An increase of the free space that ends the delay.
+const MIN_FREED_BYTES: u64 = 8 << 20;
+
+/// The backoff of one write. Each attempt fills the disk again, and an import may take minutes.
+pub(super) struct Backoff {
+    node: Arc<OnceLock<Node>>,
+    location: Location,
+    polls: u32,
+}
+
+impl Backoff {
+    pub(super) fn new(node: &Arc<OnceLock<Node>>, location: &Location) -> Self {
+        Self { node: Arc::clone(node), location: location.clone(), polls: 1 }
+    }
+
+    /// Repeats `write` while the disk is full.
+    pub(super) fn retry<T>(&mut self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match write() {
+                Ok(value) => return Ok(value),
+                Err(error) => self.wait_after(error)?,
+            }
+        }
+    }
+
+    /// Blocks until the next attempt is due. Fails unless the disk is full and the node is running.
+    pub(super) fn wait_after(&mut self, error: io::Error) -> io::Result<()> {
+        if error.kind() != io::ErrorKind::StorageFull {
+            return Err(error);
+        }
+        let message = "the disk has no room for a write to the database: give it more space";
+        let running =
+            || self.node.get().map(Node::inner).filter(|it| !it.view.role().has_stopped());
+        let node = running().ok_or_else(|| io::Error::new(error.kind(), message))?;
+        slog::warn!(node.env.log, "{message}");
+        let free_bytes = || self.location.disk_space().map_or(0, |space| space.free_bytes);
+        let enough = free_bytes() + MIN_FREED_BYTES;
+        for _ in (0..self.polls).take_while(|_| running().is_some() && free_bytes() < enough) {
+            node.env.clock.sleep_blocking(POLL_INTERVAL);
+        }
+        self.polls = (2 * self.polls).min(MAX_POLLS);
+        running().map(drop).ok_or(error)
+    }
+}
+
+/// Exports `view` into `file`, unless that would leave less than half of `min_free_disk_bytes`.
+pub(super) fn export_if_room<S: Store>(
+    view: &S::View,
+    file: impl Write,
+    location: &Location,
+) -> io::Result<()> {
+    let room = || {
+        let space = location.disk_space();
+        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.min_free_bytes / 2))
+    };
+    // A failed export is retried, and each attempt would fill the disk until commands are rejected.
+    // If in doubt, measure it first.
+    let max_bytes = room();
+    if max_bytes / 2 <= location.used_bytes() {
+        export::<S>(view, io::sink(), |bytes| bytes <= max_bytes)?;
+    }
+    export::<S>(view, file, |_| room() > 0)
+}
+
+/// Exports `view` into `file`, for as long as `has_room` accepts the size so far.
+pub(super) fn export<S: Store>(
+    view: &S::View,
+    file: impl Write,
+    has_room: impl Fn(u64) -> bool,
+) -> io::Result<()> {
+    let mut file = BufWriter::with_capacity(1 << 20, LimitedFile { file, bytes: 0, has_room });
+    S::export(view, &mut file).and_then(|()| file.flush())
+}
+
+struct LimitedFile<W, F> {
+    file: W,
+    bytes: u64,
+    has_room: F,
+}
+
+impl<W: Write, F: Fn(u64) -> bool> Write for LimitedFile<W, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        if !(self.has_room)(self.bytes) {
+            let message = "the disk has no room for a copy of the database";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+        self.file.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
