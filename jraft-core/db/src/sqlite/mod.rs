@@ -25,6 +25,7 @@
 //!
 //! - Use `ORDER BY` wherever order matters. Another version of SQLite may choose another plan.
 //! - The row ID 2⁶³ − 1 makes SQLite choose later IDs at random. Only `attempt` rejects it.
+//! - Change the schema only in migrations, because only they are checked.
 //! - A statement that fails with `OR ROLLBACK` halts the state machine, even in `attempt`.
 //!
 //! # Resources

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use jraft_spi::Status;
 use jraft_spi::env::{BoxFuture, Clock, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserMessage};
-use jraft_spi::{LogIndex, Status};
 use parking_lot::Mutex;
 
 use super::forward::batch::{self, BatchCommand, BatchResponse};

@@ -53,10 +53,8 @@ impl NodeState {
     /// Transfers leadership if the group continues to fill this leader's disk.
     pub(in crate::raft) fn transfer_if_low_on_space(&mut self, step: &mut Step) {
         // A snapshot takes space only until it is sent, and the next leader would save one too.
-        let is_sending =
-            || self.leadership.as_ref().is_some_and(|it| it.is_sending_snapshot(step.now));
         if self.health.disk.is_low_on_space
-            && !is_sending()
+            && !self.snapshots.has_copy_for_peers()
             && self.space_shortage(step.now).is_none()
             && self.best_successor(step.now).is_some_and(|it| !self.is_low_on_space(&it.peer))
         {

@@ -43,7 +43,7 @@ impl NodeState {
         });
     }
 
-    pub(super) fn save_snapshot_for_transfer(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn save_snapshot_for_transfer(&mut self, step: &mut Step) {
         let job_id =
             self.snapshots.start_job(SnapshotKind::Full, /* install */ None, step.now);
         if let Some(job) = &mut self.snapshots.job {

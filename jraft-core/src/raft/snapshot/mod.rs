@@ -274,8 +274,18 @@ impl Snapshots {
 
     /// Returns the index up to which snapshots allow the log to be compacted.
     pub(crate) fn covered(&self) -> LogIndex {
-        let save = self.suspended.as_ref().map(|(job, _)| job).or(self.job.as_ref());
-        save.and_then(|job| job.retains_after).unwrap_or(self.last.index)
+        self.retained_by_save().unwrap_or(self.last.index)
+    }
+
+    fn retained_by_save(&self) -> Option<LogIndex> {
+        self.suspended.as_ref().map(|(job, _)| job).or(self.job.as_ref())?.retains_after
+    }
+
+    /// Returns whether a copy of the database other than the backup exists or is being saved.
+    pub(crate) fn has_copy_for_peers(&self) -> bool {
+        let full = self.checkpoints.as_ref().and_then(|checkpoints| checkpoints.full);
+        self.retained_by_save().is_some()
+            || full.is_some_and(|full| self.backup.is_none_or(|backup| backup.last != full.last))
     }
 
     pub(crate) fn is_installing(&self) -> bool {

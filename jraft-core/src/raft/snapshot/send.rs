@@ -50,7 +50,7 @@ impl Leadership {
         self.responsive_peers(now).filter(move |peer| peer.wants_snapshot(now))
     }
 
-    pub(in crate::raft) fn is_sending_snapshot(&self, now: MonoTime) -> bool {
+    pub(super) fn is_sending_snapshot(&self, now: MonoTime) -> bool {
         self.responsive_peers(now).any(Replicator::is_installing)
     }
 

@@ -73,3 +73,23 @@ fn backup_requested_during_checkpoint_follows_it_and_is_kept_for_an_hour() {
     );
     assert_eq!(saved_kind(&node.request_backup(20)), Some(SnapshotKind::Full));
 }
+
+#[test]
+fn checkpoint_suspends_save_for_peer_whose_entries_are_retained() {
+    let mut node = follower(2, 0);
+    let started = |effects: Vec<Effect>, expected| match effects[..] {
+        [Effect::SaveSnapshotForTransfer(job_id, kind)] if kind == expected => job_id,
+        _ => panic!("{effects:?}"),
+    };
+    let published = |index| SnapshotEvent::Published { last: snapshot_meta(index, 3), bytes: 9 };
+    assert!(!node.state.snapshots.has_copy_for_peers());
+    let full = started(node.step(NodeState::save_snapshot_for_transfer), SnapshotKind::Full);
+    let checkpoint = started(node.iterate_after(1, 20), SnapshotKind::Checkpoint);
+    assert!(node.on_event(full, SnapshotEvent::Written(LogIndex(10))).is_empty());
+    node.on_event(checkpoint, SnapshotEvent::Written(LogIndex(20)));
+    assert_eq!(job_id(&node.on_event(checkpoint, published(20))), full);
+    assert_eq!(node.state.snapshots.covered(), LogIndex::ZERO);
+    assert!(node.state.snapshots.has_copy_for_peers());
+    node.on_event(full, published(10));
+    assert!(node.state.snapshots.has_copy_for_peers());
+}
