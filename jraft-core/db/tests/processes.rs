@@ -60,7 +60,9 @@ struct Cluster {
 
 impl Cluster {
     fn start_under_load(app: &str) -> Self {
-        env::var(MEMBER).iter().for_each(|arguments| run_member(arguments));
+        if let Ok(arguments) = env::var(MEMBER) {
+            run_member(&arguments);
+        }
         let mut cluster = Self {
             members: Default::default(),
             ports: [(); 3].map(|()| ReservedPort::new()),

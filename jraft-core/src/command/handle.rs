@@ -11,8 +11,9 @@ use super::dedup::request_id::RequestId;
 use super::envelope::{self, RequestKey};
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
-use super::member::{Member, Requirements};
+use super::member::Member;
 use super::proposal::ReplyFuture;
+use super::requirements::Requirements;
 use crate::error::Rejection;
 use crate::node::Node;
 

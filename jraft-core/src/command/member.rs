@@ -16,27 +16,13 @@ use super::dedup::request_id::RequestId;
 use super::forward::queue::CommandQueue;
 use super::forward::tracker::Tracker;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
+use super::requirements::Requirements;
 use super::time::LeaderClock;
 use crate::admin::StateHash;
 use crate::node::Node;
 use crate::state_machine::{GroupTime, SaveSnapshot};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-
-/// What the leader checks before it appends a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Requirements {
-    /// The application version that all members must run.
-    pub(crate) version: u32,
-    /// Whether the disks of the databases must have free space.
-    pub(crate) space: bool,
-}
-
-impl Requirements {
-    pub(crate) const fn version(version: u32) -> Self {
-        Self { version, space: false }
-    }
-}
 
 /// Returns what an encoded command requires, or an error if it cannot be decoded.
 type RequirementsFn = Box<dyn Fn(&[u8]) -> Result<Requirements, String> + Send + Sync>;

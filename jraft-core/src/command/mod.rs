@@ -52,6 +52,7 @@ mod proposal;
 #[cfg(any(test, feature = "sim"))]
 mod raw;
 mod read;
+mod requirements;
 mod result;
 #[cfg(feature = "sim")]
 mod standalone;
@@ -75,10 +76,10 @@ pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 pub(crate) use self::member::AppInfo;
-pub(crate) use self::member::Requirements;
 pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;
+pub(crate) use self::requirements::Requirements;
 pub(crate) use self::result::{AppliedReply, CommandResult};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};

@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use super::forward::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
 #[cfg(feature = "sim")]
 use super::interceptor::ProposalCallback;
-use super::member::{ForwardingState, Member, Requirements};
+use super::member::{ForwardingState, Member};
+use super::requirements::Requirements;
 #[cfg(feature = "sim")]
 use super::result::AppliedReply;
 use crate::error::{Error, Rejection};

@@ -112,13 +112,10 @@ fn check_benchmark(sync: &str, payload: &str) {
     let extra_args = [&load[..], &["--inflight", "16"]].concat();
     let measured = (0..20).find_map(|_| measure(&extra_args));
     let (mut processes, _dir) = measured.expect("leadership must be stable in some run");
+    let has_applied = |process: &Process| process.applied_counts().last() > Some(&0);
+    wait_until("all members report progress", || processes.iter().all(has_applied));
     processes.iter().for_each(Process::terminate);
     let lines: Vec<Value> = processes.iter_mut().flat_map(Process::wait_for_exit).collect();
-    assert!(
-        processes
-            .iter()
-            .all(|process| process.applied_counts().last().is_some_and(|applied| *applied > 0))
-    );
 
     // The leader prints one line with the measurement, and each process prints one with its digest
     // (the checksum of the payloads that it applied) when it exits.

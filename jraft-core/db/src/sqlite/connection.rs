@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
-use rusqlite::{CachedStatement, Error, ErrorCode, OpenFlags, Params, Result, Row, ffi};
+use rusqlite::{CachedStatement, Error, OpenFlags, Params, Result, Row, ffi};
 
-use super::rules::Rules;
+use super::rules::{Rules, is_deterministic, reject};
 
 const MAX_IDLE_CONNECTIONS: usize = 4;
 const CACHED_STATEMENTS: usize = 128;
@@ -108,21 +108,6 @@ impl Connection {
     pub(super) fn unrestricted<T>(&self, f: impl FnOnce(&Self) -> T) -> T {
         self.rules.suspended(|| f(self))
     }
-}
-
-/// Returns the error with which a closure of [`Connection::attempt`] rejects its command.
-pub fn reject(reason: impl Into<String>) -> Error {
-    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CONSTRAINT), Some(reason.into()))
-}
-
-pub(super) fn is_deterministic(error: &Error) -> bool {
-    use ErrorCode::{AuthorizationForStatementDenied as Denied, ConstraintViolation as Constraint};
-    use ErrorCode::{TooBig, TypeMismatch, Unknown};
-    // `Unknown` is SQLite's generic error, as for an integer overflow or malformed JSON.
-    matches!(
-        error.sqlite_error_code(),
-        None | Some(Constraint | Denied | TooBig | TypeMismatch | Unknown)
-    )
 }
 
 pub(super) fn io_error(error: Error) -> io::Error {

@@ -59,8 +59,9 @@ pub use rusqlite;
 use rusqlite::OptionalExtension;
 use rusqlite::config::DbConfig;
 
+pub use self::connection::Connection;
 use self::connection::{BUSY_TIMEOUT, Pool, io_error};
-pub use self::connection::{Connection, reject};
+pub use self::rules::reject;
 use crate::files::{DirLock, remove_if_exists};
 
 /// The connection that `apply` and `migrate` receive.
@@ -247,7 +248,7 @@ impl Store for Sqlite {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         let result = migration();
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
-        result.and_then(|()| rules::check_migration(db))
+        result.and_then(|()| check_migration(db))
     }
 
     fn check_conversion(&self, db: &Transaction) -> io::Result<()> {
@@ -283,4 +284,24 @@ fn write_metadata(db: &Connection, change: &MetadataChange) -> rusqlite::Result<
 /// would find the statement already authorized.
 fn pragma(db: &rusqlite::Connection, name: &str) -> rusqlite::Result<i64> {
     db.query_row(&format!("PRAGMA {name}"), [], |row| row.get(0))
+}
+
+/// Checks the foreign keys, and the clauses of the schema that the authorizer does not see.
+fn check_migration(db: &Connection) -> Result<(), ApplyError> {
+    for sql in dump::strings(db, "SELECT upper(sql) FROM sqlite_schema WHERE sql NOT NULL", [])? {
+        let words = sql.split(|it: char| it.is_whitespace() || "(),".contains(it));
+        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+        for pair in words.windows(2) {
+            if let ["INITIALLY", "DEFERRED"] | ["CONFLICT" | "RAISE" | "OR", "ROLLBACK"] = pair {
+                let clause = pair.join(" ");
+                return Err(
+                    format!("not allowed in a replicated database: {clause} in {sql}").into()
+                );
+            }
+        }
+    }
+    match dump::strings(db, "SELECT * FROM pragma_foreign_key_check LIMIT 1", [])?.pop() {
+        Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
+        None => Ok(()),
+    }
 }

@@ -4,16 +4,11 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jraft_core::ApplyError;
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::hooks::{self, AuthAction, AuthContext, Authorization};
 use rusqlite::types::{Value, ValueRef};
-use rusqlite::{Connection, Error, Result, ffi, params_from_iter};
-
-use super::connection::is_deterministic;
-use super::dump::strings;
-use super::reject;
+use rusqlite::{Connection, Error, ErrorCode, Result, ffi, params_from_iter};
 
 const USE_GROUP_TIME: &str = "use `ApplyContext::time`";
 const USE_COMMAND: &str = "put the value into the command";
@@ -112,26 +107,6 @@ impl Rules {
     }
 }
 
-/// Checks the foreign keys, and the clauses of the schema that the authorizer does not see.
-pub(super) fn check_migration(db: &super::Connection) -> Result<(), ApplyError> {
-    for sql in strings(db, "SELECT upper(sql) FROM sqlite_schema WHERE sql NOT NULL", [])? {
-        let words = sql.split(|it: char| it.is_whitespace() || "(),".contains(it));
-        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-        for pair in words.windows(2) {
-            if let ["INITIALLY", "DEFERRED"] | ["CONFLICT" | "RAISE" | "OR", "ROLLBACK"] = pair {
-                let clause = pair.join(" ");
-                return Err(
-                    format!("not allowed in a replicated database: {clause} in {sql}").into()
-                );
-            }
-        }
-    }
-    match strings(db, "SELECT * FROM pragma_foreign_key_check LIMIT 1", [])?.pop() {
-        Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
-        None => Ok(()),
-    }
-}
-
 fn refusal(context: AuthContext<'_>) -> Option<&'static str> {
     use AuthAction as Action;
     Some(match context.action {
@@ -210,4 +185,20 @@ fn refuse(what: &str, remedy: &str) -> Result<Value> {
 
 fn is_any_of(word: &str, words: &[&str]) -> bool {
     words.iter().any(|it| it.eq_ignore_ascii_case(word))
+}
+
+/// Returns the error with which a closure of [`attempt`](super::Connection::attempt) rejects its
+/// command.
+pub fn reject(reason: impl Into<String>) -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CONSTRAINT), Some(reason.into()))
+}
+
+pub(super) fn is_deterministic(error: &Error) -> bool {
+    use ErrorCode::{AuthorizationForStatementDenied as Denied, ConstraintViolation as Constraint};
+    use ErrorCode::{TooBig, TypeMismatch, Unknown};
+    // `Unknown` is SQLite's generic error, as for an integer overflow or malformed JSON.
+    matches!(
+        error.sqlite_error_code(),
+        None | Some(Constraint | Denied | TooBig | TypeMismatch | Unknown)
+    )
 }

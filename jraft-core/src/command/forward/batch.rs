@@ -16,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
 use smol_str::ToSmolStr;
 
-use crate::command::member::Requirements;
+use crate::command::requirements::Requirements;
 use crate::command::wire::{
     MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status,
 };

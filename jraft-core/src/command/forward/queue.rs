@@ -11,7 +11,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use tokio::sync::oneshot;
 
-use crate::command::member::Requirements;
+use crate::command::requirements::Requirements;
 use crate::command::result::AppliedReply;
 use crate::error::Error;
 use crate::node::{Charge, NodeImpl};

@@ -1,0 +1,16 @@
+//! The conditions under which a command may be appended.
+
+/// What the leader checks before it appends a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Requirements {
+    /// The application version that all members must run.
+    pub(crate) version: u32,
+    /// Whether the disks of the databases must have free space.
+    pub(crate) space: bool,
+}
+
+impl Requirements {
+    pub(crate) const fn version(version: u32) -> Self {
+        Self { version, space: false }
+    }
+}
