@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use jraft_core::GroupId;
@@ -15,6 +15,8 @@ use super::file::{FileAccess, FileView};
 const FLUSH_BYTES: usize = 16 << 20;
 /// How often a waiting call checks whether the disk is full.
 const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the disk must be full for such a call to fail. A shorter time must not fail a start.
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Database {
@@ -75,8 +77,12 @@ impl Database {
         Ok(())
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
-        let mut state = self.state.lock();
+    pub(super) fn sync(&self, group: &GroupId) -> io::Result<()> {
+        let mut state = self.wait_until(|_| true)?;
+        // A group must be able to start while the changes of others wait for disk space.
+        if [&state.active, &state.flushing].iter().all(|it| !it.by_group.contains_key(group)) {
+            return Ok(());
+        }
         let commits = state.commits;
         state.requested_commits = commits;
         drop(state);
@@ -101,11 +107,16 @@ impl Database {
 
     fn wait_until(&self, is_ready: impl Fn(&State) -> bool) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state.lock();
+        let mut full_since = None;
         loop {
+            full_since =
+                self.access.is_disk_full().then(|| full_since.unwrap_or_else(Instant::now));
             match &state.failure {
                 Some(failure) => return Err(io::Error::other(failure.clone())),
                 None if is_ready(&state) => return Ok(state),
-                None if self.access.is_disk_full() => return Err(io::ErrorKind::StorageFull.into()),
+                None if full_since.is_some_and(|it| it.elapsed() >= FULL_DISK_TIMEOUT) => {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
                 None => _ = self.progress.wait_for(&mut state, FULL_DISK_CHECK_INTERVAL),
             }
         }

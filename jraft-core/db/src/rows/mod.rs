@@ -93,7 +93,9 @@ impl Rows {
     }
 
     fn delete_destroyed_groups(&self) -> io::Result<()> {
-        self.location.collect_destroyed(|group| self.delete_group(group).and_then(|()| self.sync()))
+        self.location.collect_destroyed(|group| {
+            self.delete_group(group).and_then(|()| self.database().sync(group))
+        })
     }
 
     fn metadata_key(&self, key: u64) -> Bytes {
@@ -143,7 +145,7 @@ impl Store for Rows {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.database().sync()
+        self.database().sync(self.location.group())
     }
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
