@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use jraft_core::client::Client;
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::store::{Location, MetadataChange, Store, TransactionOf};
@@ -17,7 +18,8 @@ use jraft_db::contract::Fixture;
 use jraft_db::sqlite::{Connection, Sqlite};
 use tempfile::tempdir;
 
-use crate::bank::{Bank, Command, OldBank, OldCommand, total};
+use crate::bank::{Bank, Command, InMemory, OldBank, OldCommand, total};
+use crate::processes::ApiOf;
 use crate::simulation::{Buggy, Timers};
 use crate::stores::{OnRows, OnSqlite};
 use crate::support::{assert_contains, wait_until};
@@ -249,6 +251,16 @@ fn older_binary_refuses_migrated_database() {
     let error = block_on(single(&dir).start_stored::<OldBank>()).unwrap_err();
     assert_contains(error, "the database has version 2");
     assert_eq!(block_on(start::<Bank>(single(&dir)).handle().read(total)).unwrap(), 0);
+}
+
+#[test]
+fn client_learns_that_command_needs_more_than_version() {
+    let (dir, runtime) = (tempdir().unwrap(), runtime(&Network::new(), false));
+    let service = start::<Bank<3>>(single(&dir).runtime(&runtime));
+    service.serve::<ApiOf<InMemory>>(|_, _| true, |db, ()| total(db)).unwrap();
+    let client = Client::new(&runtime, "a:1").unwrap().timeout(Duration::from_secs(60));
+    let client = client.group::<ApiOf<InMemory>>("g").unwrap();
+    assert_contains(block_on(client.propose(Command::Reward)).unwrap_err(), "`VERSION` is 2");
 }
 
 #[test]

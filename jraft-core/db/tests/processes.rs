@@ -21,7 +21,7 @@ use crate::support::wait_until;
 /// Makes a test run a member instead: the application, the address, the peers and the directory.
 const MEMBER: &str = "JRAFT_TEST_MEMBER";
 
-struct ApiOf<A>(PhantomData<A>);
+pub(crate) struct ApiOf<A>(PhantomData<A>);
 
 impl<A: Application> Api for ApiOf<A> {
     type Command = A::Command;

@@ -127,3 +127,16 @@ fn corrupt_row_fails_its_read_and_all_later_calls() {
     assert_contains(store.commit(db, &Default::default()).unwrap_err(), "corrupt");
     assert_contains(store.maintain().unwrap_err(), "corrupt");
 }
+
+#[test]
+fn deleted_rows_count_as_free_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let location = location(&dir);
+    let (store, limit) = (Rows::open(&location).unwrap(), || location.disk_space().unwrap());
+    let before = limit().min_free_bytes;
+    commit(&store, |db| db.put("key", vec![0; MIB as usize]));
+    store.sync().unwrap();
+    commit(&store, |db| db.delete("key"));
+    store.sync().unwrap();
+    wait_until(|| limit().min_free_bytes <= before - MIB);
+}

@@ -1,8 +1,11 @@
 //! The store on SQLite.
 
+use std::time::{Duration, Instant};
+
 use jraft_core::store::{MetadataChange, Store};
 use jraft_db::sqlite::{Connection, Sqlite, reject};
 
+use crate::stores::{OnSqlite, fill};
 use crate::support::{assert_contains, commit, create};
 
 fn text(db: &Connection, sql: &str) -> String {
@@ -166,4 +169,17 @@ fn migration_rebuilds_table_without_cascade_and_is_checked() {
     assert_contains(migrate("DELETE FROM p").unwrap_err(), "table c violates");
     let deferred = "CREATE TABLE d(a REFERENCES p deferrable initially\n deferred)";
     assert_contains(migrate(deferred).unwrap_err(), "INITIALLY DEFERRED");
+}
+
+#[test]
+fn maintenance_waits_for_read_that_keeps_log_large() {
+    let (dir, store) = create::<Sqlite>();
+    let view = store.view().unwrap();
+    fill::<OnSqlite>(&store);
+    let started_at = Instant::now();
+    store.maintain().unwrap();
+    assert!(started_at.elapsed() >= Duration::from_millis(900));
+    drop(view);
+    store.maintain().unwrap();
+    assert_eq!(dir.path().join("groups/g/state.sqlite-wal").metadata().unwrap().len(), 0);
 }

@@ -55,9 +55,13 @@ def fill(client):
 
 
 def delete(client, keys):
+    longest = 0
     for key in map(str, keys):
+        started = time.monotonic()
         if client.pipeline([["GET", key], ["DEL", key]]) != [VALUE, 1]:
             raise Failure(f"key {key} is lost")
+        longest = max(longest, time.monotonic() - started)
+    log(f"the slowest of {len(keys)} deletions took {longest:.2f} s")
 
 
 def main():

@@ -107,10 +107,13 @@ impl Maintenance {
             };
             let step = self.read(&reader, indexes, self.copy_budget, min_read_cost);
             self.copy_budget -= step.cost;
+            // This includes the records of new segments, or else copies would cause more copies.
+            let bytes_before = writer.unreported_and_pending_bytes();
+            let result = writer.copy(self.source, number, &step.entries);
             self.unwritten_copy_bytes +=
-                step.entries.iter().map(entry_length).sum::<usize>() as u64;
-            if let Err(error) = writer.copy(self.source, number, &step.entries) {
-                return ignore_full(Err(error));
+                writer.unreported_and_pending_bytes().saturating_sub(bytes_before);
+            if result.is_err() {
+                return ignore_full(result);
             }
             if let Some(error) = step.error
                 && !self.repair_if_closed(writer, &reader, error)

@@ -290,6 +290,11 @@ impl Writer {
         Ok(new_bytes)
     }
 
+    /// Returns the bytes that were buffered since the writes that `run_maintenance` last reported.
+    pub(super) fn unreported_and_pending_bytes(&self) -> u64 {
+        self.unreported_bytes + self.shared.lock().tail.pending_bytes() as u64
+    }
+
     /// Returns whether the segments in use exceed twice the live entries plus two segments. While
     /// the disk is full, a much smaller gain is worth copying for.
     pub(super) fn is_fragmented(&self) -> bool {

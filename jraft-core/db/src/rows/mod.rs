@@ -31,8 +31,9 @@
 //!
 //! New rows reuse the space of deleted ones. Once an eighth of the data and at least 16 MiB has
 //! been deleted, the thread copies the rest to a new file, while commands and reads continue. If
-//! the disk has no room for that copy, the file keeps its size until the disk is almost full. It is
-//! then compacted in place, and commands and reads wait meanwhile.
+//! the disk has no room for that copy, the file keeps its size, and the deleted rows count as free
+//! space. Only if commands are still rejected, as when another program has filled the disk, is the
+//! file compacted in place. That reads all of it, and commands and reads wait meanwhile.
 //!
 //! No space is reused or released while an older [`View`] exists, in any group.
 

@@ -146,21 +146,24 @@ impl Writer {
     }
 
     fn shrink_if_due(&mut self) -> io::Result<()> {
-        let (started_at, space) = (Instant::now(), self.location.disk_space()?);
         let RowFile { live_bytes, peak_bytes, .. } = self.file;
+        let deleted_bytes = peak_bytes - live_bytes;
+        self.location.set_reusable_bytes(deleted_bytes);
+        let (started_at, space) = (Instant::now(), self.location.disk_space()?);
         let file_bytes = self.dir.join(FILE).metadata()?.blocks() * 512;
         let (min_deleted, max_file_bytes) = match space.is_low {
             true => ((peak_bytes / 128).max(1 << 20), 3 * live_bytes + (16 << 20)),
             false => ((peak_bytes / 8).max(16 << 20), 6 * live_bytes + (128 << 20)),
         };
         // The file also grows without deletions while an old view exists.
-        let is_due = peak_bytes - live_bytes >= min_deleted || file_bytes > max_file_bytes;
-        if !is_due || started_at < self.no_shrink_before {
+        let is_oversized = file_bytes > max_file_bytes;
+        if !(is_oversized || deleted_bytes >= min_deleted) || started_at < self.no_shrink_before {
             return Ok(());
         }
+        let is_worth_blocking = is_oversized || deleted_bytes >= space.free_bytes;
         if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
             self.replace_with_copy()?;
-        } else if space.is_low && !self.is_closing() {
+        } else if space.is_low && is_worth_blocking && !self.is_closing() {
             self.compact_in_place()?;
         }
         self.no_shrink_before = Instant::now() + 4 * started_at.elapsed();

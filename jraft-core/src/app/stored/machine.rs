@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::space::{Backoff, export, export_if_room};
+use super::space::{FullDiskRetry, export, export_if_room};
 use super::{MetadataChange, Store, StoredApp, TransactionOf, ViewOf};
 use crate::app::codec::{decode_committed, encode_reply};
 use crate::app::machine::DATABASE_FILE;
@@ -114,8 +114,8 @@ impl<A: StoredApp> StoredMachine<A> {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(&self.node, &self.location)
+    fn full_disk_retry(&self) -> FullDiskRetry {
+        FullDiskRetry::new(&self.node, &self.location)
     }
 
     fn store(&self) -> Arc<DynStore<A>> {
@@ -130,9 +130,9 @@ impl<A: StoredApp> StoredMachine<A> {
         mut write: impl FnMut(&TransactionOf<A>) -> Result<Vec<u8>, ApplyError>,
     ) -> Result<(), ApplyError> {
         let (store, version) = (self.store(), self.schema_version.max(self.group_version));
-        let mut backoff = self.backoff();
+        let mut retry = self.full_disk_retry();
         loop {
-            let transaction = backoff.retry(|| store.begin())?;
+            let transaction = retry.run(|| store.begin())?;
             if let Some(context) = &self.pending_time {
                 start_entry::<A>(&*store, &transaction, context)?;
             }
@@ -151,7 +151,7 @@ impl<A: StoredApp> StoredMachine<A> {
             let delete = 1..self.obsolete_replies.0 + 1;
             match store.commit(transaction, &MetadataChange { delete, put }) {
                 Ok(()) => break,
-                Err(error) => backoff.wait_after(error)?,
+                Err(error) => retry.wait_after(error)?,
             }
         }
         (self.schema_version, self.pending_time) = (version, None);
@@ -209,8 +209,8 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
 
     fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
         (self.obsolete_replies, self.reply_bytes) = (checkpoint, 0);
-        let (store, mut backoff) = (self.store(), self.backoff());
-        SyncState::new(move || Ok(backoff.retry(|| store.sync())?))
+        let (store, mut retry) = (self.store(), self.full_disk_retry());
+        SyncState::new(move || Ok(retry.run(|| store.sync())?))
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
@@ -234,7 +234,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let (store, version) = (self.store(), self.group_version);
         let is_export = snapshot.names().any(|name| name == DATABASE_FILE);
-        self.backoff().retry(|| {
+        self.full_disk_retry().run(|| {
             store.clear()?;
             if is_export { store.import(&mut snapshot.open(DATABASE_FILE)?) } else { Ok(()) }
         })?;

@@ -15,20 +15,20 @@ const MAX_POLLS: u32 = 300;
 /// An increase of the free space that ends the delay.
 const MIN_FREED_BYTES: u64 = 8 << 20;
 
-/// The backoff of one write. Each attempt fills the disk again, and an import may take minutes.
-pub(super) struct Backoff {
+/// The attempts at one write. Each attempt fills the disk again, and an import may take minutes.
+pub(super) struct FullDiskRetry {
     node: Arc<OnceLock<Node>>,
     location: Location,
     polls: u32,
 }
 
-impl Backoff {
+impl FullDiskRetry {
     pub(super) fn new(node: &Arc<OnceLock<Node>>, location: &Location) -> Self {
         Self { node: Arc::clone(node), location: location.clone(), polls: 1 }
     }
 
     /// Repeats `write` while the disk is full.
-    pub(super) fn retry<T>(&mut self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn run<T>(&mut self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
                 Ok(value) => return Ok(value),

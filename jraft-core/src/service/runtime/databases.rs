@@ -1,6 +1,7 @@
 //! The directories in which stores keep their databases, and the task that monitors their disks.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::directories::DirPath;
 use crate::node::{Node, NodeImpl};
 use crate::raft::event::Event;
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// How often the free space is measured.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,12 +30,16 @@ pub struct Location {
     group: GroupId,
 }
 
+/// The database directories of a runtime, by their resolved paths.
+pub(super) type Databases = Mutex<BTreeMap<PathBuf, Arc<Directory>>>;
+
 /// The state that the groups with the same database directory share.
 pub(super) struct Directory {
     files: DatabaseDir,
     options: RuntimeOptions,
     shared_values: Mutex<Vec<Weak<dyn Any + Send + Sync>>>,
     is_low_on_space: AtomicBool,
+    reusable_bytes: AtomicU64,
     /// The running nodes. `None` while the monitor task is not running.
     monitored: Mutex<Option<Vec<Monitored>>>,
 }
@@ -70,7 +75,7 @@ impl Runtime {
     ) -> Option<Location> {
         let path = database_dir.or_else(|| Some(DatabaseDir::in_data_dir(data_dir?).0))?;
         let path = DirPath::new(path);
-        let mut databases = self.inner().directories.databases.lock();
+        let mut databases = self.inner().databases.lock();
         let create = || Directory::new(path.given, self.inner().options.clone());
         let directory = Arc::clone(databases.entry(path.resolved).or_insert_with(create));
         Some(Location { directory, group })
@@ -114,6 +119,12 @@ impl Location {
     /// Fails if the directory does not exist.
     pub fn disk_space(&self) -> io::Result<DiskSpace> {
         self.directory.disk_space()
+    }
+
+    /// Reports how much deleted data the files of a [shared](Self::shared) database have room for
+    /// again. It counts as free space, for up to half of `min_free_disk_bytes`.
+    pub fn set_reusable_bytes(&self, bytes: u64) {
+        self.directory.reusable_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the database of type `T` that all groups of the directory share. If no group holds
@@ -209,6 +220,7 @@ impl Directory {
             options,
             shared_values: Mutex::default(),
             is_low_on_space: AtomicBool::new(false),
+            reusable_bytes: AtomicU64::new(0),
             monitored: Mutex::default(),
         })
     }
@@ -216,7 +228,9 @@ impl Directory {
     fn disk_space(&self) -> io::Result<DiskSpace> {
         let (free_bytes, total_bytes) = self.files.free_and_total_bytes()?;
         let configured = u64::try_from(self.options.min_free_disk_bytes);
-        let min_free_bytes = configured.unwrap_or_else(|_| (total_bytes / 4).min(1 << 30));
+        let limit = configured.unwrap_or_else(|_| (total_bytes / 4).min(1 << 30));
+        // The other half is for the log, which cannot use the space within a database.
+        let min_free_bytes = limit - self.reusable_bytes.load(Ordering::Relaxed).min(limit / 2);
         // The margin keeps the state from changing with every small write.
         let was_low = self.is_low_on_space.load(Ordering::Relaxed);
         let margin = if was_low { (min_free_bytes / 32).min(4 << 20) } else { 0 };

@@ -53,8 +53,6 @@ pub(in crate::service) struct Directories {
     engines: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<DirEngine>>>>>,
     /// The log workers of `engines`, for callers that must not wait for their locks.
     workers: Mutex<BTreeMap<PathBuf, Arc<LogThread>>>,
-    /// The directories of the stores.
-    pub(super) databases: Mutex<BTreeMap<PathBuf, Arc<super::databases::Directory>>>,
 }
 
 /// The engine of a directory, and the address of its groups.
@@ -71,7 +69,6 @@ impl Default for Directories {
             disk: Arc::new(RealDisk::new()),
             engines: Mutex::default(),
             workers: Mutex::default(),
-            databases: Mutex::default(),
         }
     }
 }

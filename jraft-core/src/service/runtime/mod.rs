@@ -57,6 +57,8 @@ pub(super) struct Inner {
     pub(super) options: RuntimeOptions,
     #[cfg(feature = "wal")]
     pub(super) directories: directories::Directories,
+    #[cfg(feature = "wal")]
+    databases: databases::Databases,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     pub(super) members: Arc<Members>,
     pub(super) repeats: Arc<Repeats>,
@@ -254,6 +256,8 @@ impl RuntimeBuilder {
             manager,
             #[cfg(feature = "wal")]
             directories: self.directories,
+            #[cfg(feature = "wal")]
+            databases: databases::Databases::default(),
             user_client: Mutex::new(None),
             members: Arc::default(),
             metrics: self.metrics,
