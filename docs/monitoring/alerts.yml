@@ -277,3 +277,37 @@ groups:
     annotations:
       summary: "Snapshots on {{ $labels.node }} are failing."
       description: "Without snapshots, the Raft log is not compacted and will fill the disk. The error is logged."
+
+- name: jraft-cluster
+  rules:
+  - alert: JraftClusterMachineDown
+    expr: max by (job) (jraft_cluster_machines_down) > 0
+    for: 10m
+    labels: {severity: ticket}
+    annotations:
+      summary: "{{ $value }} machines of the cluster are down."
+      description: "Restart them, or run `cluster drain`."
+
+  - alert: JraftClusterMoveBlocked
+    expr: max by (job) (jraft_cluster_groups_blocked) > 0
+    for: 15m
+    labels: {severity: ticket}
+    annotations:
+      summary: "{{ $value }} groups cannot move on one machine."
+      description: "`cluster status` shows the reason."
+
+  - alert: JraftClusterUnderReplicated
+    expr: max by (job) (jraft_cluster_groups_under_replicated) > 0
+    for: 15m
+    labels: {severity: ticket}
+    annotations:
+      summary: "{{ $value }} groups have too few replicas, or none."
+      description: "Start more machines, and see `cluster status`."
+
+  - alert: JraftClusterQuorumInOneZone
+    expr: max by (job) (jraft_cluster_groups_with_quorum_in_zone) > 0
+    for: 15m
+    labels: {severity: ticket}
+    annotations:
+      summary: "{{ $value }} groups would not survive the loss of a zone."
+      description: "Start machines in at least three zones."

@@ -427,3 +427,20 @@ tests:
     eval_time: 8m
     exp_samples:
     - {labels: '{alertname="JraftAllProcessesDown"}', value: 1}
+
+- name: each problem of a sharded cluster is one alert
+  interval: 30s
+  input_series:
+  - {series: 'jraft_cluster_machines_down{job="jraft",instance="b"}', values: '1x60'}
+  - {series: 'jraft_cluster_machines_down{job="jraft",instance="a"}', values: '1x60'}
+  - {series: 'jraft_cluster_groups_blocked{job="jraft",instance="a"}', values: '1x60'}
+  - {series: 'jraft_cluster_groups_under_replicated{job="jraft",instance="a"}', values: '1x60'}
+  - {series: 'jraft_cluster_groups_with_quorum_in_zone{job="jraft",instance="a"}', values: '1x60'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing",alertname=~"JraftCluster.*"})
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{alertname="JraftClusterMachineDown"}', value: 1}
+    - {labels: '{alertname="JraftClusterMoveBlocked"}', value: 1}
+    - {labels: '{alertname="JraftClusterUnderReplicated"}', value: 1}
+    - {labels: '{alertname="JraftClusterQuorumInOneZone"}', value: 1}

@@ -3,6 +3,7 @@
 use std::slice;
 use std::time::Duration;
 
+use indicatif::ProgressBar;
 use jraft_core::admin::CliService;
 use jraft_core::admin::health::{ClusterHealth, Group, Inventory, Listing};
 use jraft_core::members::Endpoint;
@@ -27,10 +28,16 @@ pub(crate) struct Admin {
     pub(crate) group: Option<GroupId>,
     /// How long `reset-peers` waits for leaders.
     pub(crate) election_wait: Duration,
+    /// How long `cluster` waits for replicas to move.
+    pub(crate) timeout: Duration,
 }
 
 impl Admin {
-    pub(crate) async fn run(&self, command: &Command) -> Result<Output, Failure> {
+    pub(crate) async fn run(
+        &self,
+        command: &Command,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
         let members = self.group.as_ref().map(|group| Members { admin: self, group });
         match command {
             Command::Status => Ok(self.status().await),
@@ -38,6 +45,11 @@ impl Admin {
             Command::Why(args) => self.why(args).await,
             Command::Top { once } => Ok(self.top(*once).await),
             Command::Dashboard { listen } => self.dashboard(listen).await,
+            Command::Cluster(command) => {
+                let seeds = crate::cluster::join(&endpoints(&self.peers));
+                let admin = jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?;
+                command.run(admin.timeout(self.timeout), bar).await
+            }
             Command::OneGroup(command) => {
                 members.expect("the arguments were checked").run(command).await
             }

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
+use jraft_cluster::cli::TlsArgs;
 use jraft_core::members::{Endpoint, ParseError};
-use jraft_core::{Configuration, GroupId, PeerId, Runtime, StartError, TlsFiles};
+use jraft_core::{Configuration, GroupId, PeerId};
+
+use crate::cluster::ClusterCommand;
 
 /// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
 /// ten election timeouts.
@@ -39,22 +42,8 @@ pub(crate) struct Args {
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     wait: u32,
-    /// Connect over TLS with this client certificate (PEM)
-    #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
-    cert: Option<PathBuf>,
-    /// The private key of the client certificate (PEM)
-    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
-    /// The trusted CA certificates (PEM)
-    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
-    ca: Option<PathBuf>,
-    /// Verify server certificates against this name instead of the host name
-    #[arg(long, global = true, value_name = "NAME", requires = "cert")]
-    server_name: Option<String>,
-    /// Connect only to nodes whose certificate contains this name; can be given more than once
-    /// [default: any certificate issued by the CA]
-    #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
-    member_names: Vec<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 impl Args {
@@ -63,6 +52,7 @@ impl Args {
         let args = Self::parse();
         let problem = match (&args.command, &args.group) {
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
+            (Command::Cluster(_), Some(_)) => "this command applies to all shards: omit `--group`",
             (Command::OneGroup(_), None) => {
                 "this command applies to one group: add `--group NAME`; `groups` lists the names"
             }
@@ -82,18 +72,6 @@ impl Args {
     /// Returns how long `reset-peers` waits for a leader.
     pub(crate) fn election_wait(&self) -> Duration {
         self.operation_timeout().min(RESET_LEADER_TIMEOUT)
-    }
-
-    pub(crate) fn runtime(&self) -> Result<Runtime, StartError> {
-        let (Some(cert), Some(key), Some(ca)) = (&self.cert, &self.key, &self.ca) else {
-            return Runtime::new();
-        };
-        let files = TlsFiles::new(cert, key, ca).members(&self.member_names);
-        let files = match &self.server_name {
-            Some(name) => files.server_name(name),
-            None => files,
-        };
-        Runtime::builder().tls(files).build()
     }
 }
 
@@ -121,6 +99,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
         listen: String,
     },
+    /// Create, inspect, shrink, back up and recover a sharded cluster, such as jraft-kv
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
     #[command(flatten)]
     OneGroup(GroupCommand),
     /// Replace a voter, or with --all a process in all of its groups. Safe to retry
@@ -367,6 +348,7 @@ Examples:
   jraft-admin $PEERS status                                   (find an unhealthy member)
   jraft-admin $PEERS why --since 15m                          (explain the last elections)
   jraft-admin $PEERS top
+  jraft-admin $PEERS cluster status                           (a sharded cluster)
   jraft-admin $PEERS groups --unhealthy                       (one line per group)
   jraft-admin $PEERS rebalance                                (after a restart)
   jraft-admin $PEERS snapshot                                 (before a backup)

@@ -3,6 +3,7 @@
 
 mod admin;
 mod args;
+mod cluster;
 mod members;
 mod output;
 mod reset;
@@ -15,13 +16,14 @@ use std::io;
 use std::process::ExitCode;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use jraft_core::Runtime;
 use jraft_core::admin::CliService;
 
 use admin::Admin;
 use args::Args;
 use output::{EXIT_UNKNOWN, Failure, Output, print};
 
-const PROGRESS_TEMPLATE: &str = "{wide_bar} {pos}/{len}, {eta} left";
+const PROGRESS_TEMPLATE: &str = "{bar:30} {eta} left, {pos}/{len} {wide_msg}";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -39,7 +41,8 @@ async fn main() -> ExitCode {
 
 /// Runs the command. Shows a progress bar if standard error is a terminal.
 async fn run(args: &Args) -> Result<Output, Failure> {
-    let runtime = args.runtime().map_err(|error| Failure::invalid(error.to_string()))?;
+    let runtime = args.tls.apply(Runtime::builder()).build();
+    let runtime = runtime.map_err(|error| Failure::invalid(error.to_string()))?;
     let style = ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid");
     // The bar is drawn only once it has received a position.
     let bar = ProgressBar::no_length().with_style(style);
@@ -50,8 +53,15 @@ async fn run(args: &Args) -> Result<Output, Failure> {
         updated_bar.set_position(finished as u64);
     });
     let (peers, group) = (args.peers.clone(), args.group.clone());
-    let admin = Admin { cli, runtime, peers, group, election_wait: args.election_wait() };
-    let result = admin.run(&args.command).await;
+    let admin = Admin {
+        cli,
+        runtime,
+        peers,
+        group,
+        election_wait: args.election_wait(),
+        timeout: args.operation_timeout(),
+    };
+    let result = admin.run(&args.command, &bar).await;
     bar.finish_and_clear();
     result
 }

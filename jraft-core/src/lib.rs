@@ -52,6 +52,7 @@
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
 //! - If the state does not fit in memory, implement [`StoredApp`] to keep it
 //!   [in a database](guide::on_disk). One process can run [many groups](guide::groups).
+//! - The crate `jraft-cluster` shards an application over many machines.
 //! - The crate `jraft-sim` [tests your state machine](guide::testing) under simulated faults.
 //! - [`Node`] provides the status and the administrative operations of a node. [`NodeOptions`] and
 //!   [`RaftOptions`] configure the node.
@@ -192,8 +193,11 @@ pub mod snapshot {
     #[doc(inline)]
     pub use jraft_spi::snapshot::{
         FileChecksum, OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage,
-        SnapshotTable,
+        SnapshotTable, TABLE_NAME,
     };
+    #[cfg(feature = "wal")]
+    #[doc(inline)]
+    pub use jraft_storage::encode_table;
 }
 
 /// The status, health and metrics of a node.
@@ -222,6 +226,9 @@ pub mod storage {
     };
     #[doc(inline)]
     pub use jraft_spi::{EntryType, LogEntry};
+    #[cfg(feature = "wal")]
+    #[doc(inline)]
+    pub use jraft_storage::{Disk, DiskFile, DiskLock};
 }
 
 /// The interface between a [`StoredApp`] and its database.

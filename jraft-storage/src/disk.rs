@@ -573,6 +573,72 @@ pub(crate) fn replace_atomically(
     disk.sync_dir(dir).context("fsync", dir)
 }
 
+/// A callback that receives the number of bytes just freed.
+pub(crate) type OnFreed<'a> = &'a dyn Fn(usize) -> io::Result<()>;
+
+pub(crate) fn remove_tree(
+    disk: &dyn Disk,
+    path: &Path,
+    on_freed: OnFreed<'_>,
+) -> Result<(), StorageError> {
+    if !disk.is_dir(path).context("stat", path)? {
+        return remove_file(disk, path, on_freed).context("remove", path);
+    }
+    for name in disk.list(path).context("list", path)? {
+        remove_tree(disk, &path.join(name), on_freed)?;
+    }
+    disk.remove_dir(path).context("remove", path)
+}
+
+/// Removes a file, freeing its space in steps. Freeing a large file at once stalls WAL writes on
+/// the same disk, for about 250 ms per GiB on ext4.
+///
+/// A file that has other hard links is only unlinked. It may be a live file that the state machine
+/// linked into the snapshot, and truncating it would destroy that data.
+fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
+    // `None` means that the file was unlinked but must not be truncated.
+    let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
+    let mut remaining_bytes = file.size()?;
+    while remaining_bytes > TRUNCATE_STEP_BYTES {
+        remaining_bytes -= TRUNCATE_STEP_BYTES;
+        file.set_len(remaining_bytes)?;
+        file.sync_data()?;
+        on_freed(TRUNCATE_STEP_BYTES as usize)?;
+    }
+    Ok(())
+}
+
+/// Maximum number of bytes to free in one step.
+const TRUNCATE_STEP_BYTES: u64 = 16 << 20;
+
+/// Operations that consist of several calls. They return the first error of those.
+#[allow(clippy::missing_errors_doc, reason = "the block documents them")]
+impl dyn Disk {
+    /// Creates a directory and any missing parents, and persists their entries.
+    pub fn create_dir_durable(&self, dir: &Path) -> Result<(), StorageError> {
+        create_dir_durable(self, dir)
+    }
+
+    /// Reads an entire file. Fails if it is larger than `limit` bytes.
+    pub fn read_file(&self, path: &Path, limit: u64) -> Result<Vec<u8>, StorageError> {
+        read_small_file(self, path, limit)
+    }
+
+    /// Replaces a file atomically and durably.
+    pub fn replace_file(&self, path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
+        replace_atomically(self, path, bytes)
+    }
+
+    /// Durably removes a file, or a directory with its contents, if it exists.
+    pub fn remove_tree(&self, path: &Path) -> Result<(), StorageError> {
+        if !self.exists(path).context("stat", path)? {
+            return Ok(());
+        }
+        remove_tree(self, path, &|_| Ok(()))?;
+        self.sync_dir(parent_dir(path)).context("fsync", parent_dir(path))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,7 +20,8 @@ pub fn program(name: &str) -> PathBuf {
     let dir = DIR.get_or_init(|| {
         // Naming a test selects the features of `cargo test --workspace`, whose libraries are then
         // reused.
-        let output = cargo(&["build", "--workspace", "--bins", "--test", "tidy"]);
+        let output =
+            cargo(&["build", "--workspace", "--bins", "--example=sharded_bank", "--test=tidy"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         profile_dir(&std::env::current_exe().unwrap()).to_owned()
     });

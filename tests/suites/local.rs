@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod builds;
+mod sharded;
 mod stuck_machines;
 
 use std::io::{Read, Write};

@@ -25,7 +25,9 @@ struct Metric {
 /// Returns all metrics. A runtime exports their descriptions even if it runs no node.
 fn metrics() -> Vec<Metric> {
     let log = slog::Logger::root(slog::Discard, slog::o!());
-    let text = Runtime::builder().logger(log).build().unwrap().prometheus_text();
+    let runtime = Runtime::builder().logger(log).build().unwrap();
+    jraft_cluster::describe_metrics(&runtime);
+    let text = runtime.prometheus_text();
     let help_text = |name: &str| {
         let start = format!("# HELP {name} ");
         text.lines().find_map(|line| line.strip_prefix(&start)).unwrap_or_default().to_owned()

@@ -69,7 +69,7 @@ impl Failure {
 }
 
 /// Returns the `jraft-sim` directory inside Cargo's target directory.
-fn report_dir() -> PathBuf {
+pub(crate) fn report_dir() -> PathBuf {
     let executable = std::env::current_exe().unwrap_or_default();
     // Cargo puts this marker file in its target directory.
     let target = executable.ancestors().find(|dir| dir.join("CACHEDIR.TAG").exists());

@@ -64,6 +64,8 @@
 //!
 //! [`Sim::stored`] runs a `StoredApp` on its real database.
 //!
+//! [`ClusterSim`] runs a sharded application on a whole cluster.
+//!
 //! [`Sim::machine`] runs a `StateMachine`, and [`Sim::on_disk`] one that keeps its state in a file.
 //!
 //! [`Sim::upgrade`] runs a rolling upgrade between two versions of your application.
@@ -112,6 +114,7 @@
 mod adapters;
 #[doc(hidden)]
 pub mod checks;
+mod cluster;
 mod failure;
 mod old_commands;
 mod page;
@@ -124,6 +127,7 @@ mod stored;
 #[doc(hidden)]
 pub mod value;
 
+pub use cluster::ClusterSim;
 pub use old_commands::check_old_commands;
 pub use settings::Plan;
 pub use sim::rng::SimRng;

@@ -24,9 +24,7 @@ pub(crate) fn stored_spec<A: StoredApp>(
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     let spec = typed_spec(clients, move |open_file, client| {
-        // An fsync in `/dev/shm` costs nothing.
-        let dir = exempt(|| TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()));
-        let (dir, file) = (dir.expect("cannot create a temporary directory"), open_file());
+        let (dir, file) = (temp_dir(), open_file());
         let location = Location::new(dir.path(), "sim".parse().expect("the name is valid"));
         let app = StandaloneApp::<Stored<A>>::stored(
             location,
@@ -35,6 +33,12 @@ pub(crate) fn stored_spec<A: StoredApp>(
         Box::new(StoredAdapter { app, invariants: Arc::clone(&invariants), client, _dir: dir })
     });
     AppSpec { is_on_disk: true, ..spec }
+}
+
+/// Creates a directory for a real database. An fsync in `/dev/shm` costs nothing.
+pub(crate) fn temp_dir() -> TempDir {
+    let dir = exempt(|| TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()));
+    dir.expect("cannot create a temporary directory")
 }
 
 struct StoredAdapter<A: StoredApp> {

@@ -18,7 +18,7 @@ A round of the default cases takes about five minutes on two CPUs.
 
 examples:
   bench.py --rounds 3 --publish
-  bench.py --systems kv --serve='--shards 8' set:64:16
+  JRAFT_KV_SHARDS=8 bench.py --systems kv set:64:16
 """
 
 import argparse

@@ -24,9 +24,10 @@ ROOT = Path(__file__).resolve().parents[3]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 WORK = TARGET / "kv-scripts"
 ENVIRONMENT = """environment:
-  JRAFT_KV_BIN   the jraft-kv program (default: cargo build --release -p jraft-kv)
-  JRAFT_KV_DATA  where to create the temporary data directories (default: target/kv-scripts)
-  JRAFT_KV_PORT  use the first free ports from this one up (default: 15000)"""
+  JRAFT_KV_BIN     the jraft-kv program, beside which jraft-admin must be (default: build both)
+  JRAFT_KV_SHARDS  the number of shards (default: 64)
+  JRAFT_KV_DATA    where to create the temporary data directories (default: target/kv-scripts)
+  JRAFT_KV_PORT    use the first free ports from this one up (default: 15000)"""
 
 
 class Failure(Exception):
@@ -77,9 +78,9 @@ def binary():
     if program := os.environ.get("JRAFT_KV_BIN"):
         if not shutil.which(program):
             raise Failure(f"JRAFT_KV_BIN is not an executable file: {program}")
-        return program
+        return Path(shutil.which(program))
     need("cargo", "see https://rustup.rs")
-    check_call(["cargo", "build", "--locked", "--release", "-p", "jraft-kv"], cwd=ROOT)
+    check_call("cargo build --locked --release -p jraft-kv -p jraft-admin".split(), cwd=ROOT)
     return TARGET / "release/jraft-kv"
 
 
@@ -164,6 +165,7 @@ class Servers(contextlib.AbstractContextManager):
             for index in range(3):
                 (self.directory / str(index)).mkdir(mode=0o700)
                 self.start(index)
+            self.create()
             self.wait_until("the servers are ready", self.is_ready)
         except BaseException:
             self.__exit__(*sys.exc_info())
@@ -177,6 +179,9 @@ class Servers(contextlib.AbstractContextManager):
                 for line in path.read_text(errors="replace").splitlines()[-8:]:
                     log(f"{path.name}: {line}")
         shutil.rmtree(self.directory)
+
+    def create(self):
+        """Runs once, after the first start of the servers."""
 
     def start(self, index):
         command = [str(argument) for argument in self.command(index)]
@@ -219,29 +224,32 @@ class Cluster(Servers):
         command = [self.program, "serve", "--data", self.directory / str(index)]
         command += ["--listen", f"127.0.0.1:{self.ports[index]}"]
         command += ["--raft", f"127.0.0.1:{self.peer_ports[index]}"]
-        command += ["--peers", addresses(self.peer_ports), *self.serve_arguments]
+        command += ["--seeds", addresses(self.peer_ports), *self.serve_arguments]
         if self.password:
             path = self.directory / f"{index}.password"
             path.write_text(self.password)
             command += ["--password-file", path]
         return command
 
-    def status(self):
-        """Returns `status --json`, or None if a machine is down or a group has no leader."""
-        command = [self.program, "status", "--json", "--peers", addresses(self.peer_ports)]
-        result = subprocess.run(command, capture_output=True)
+    def admin(self, *arguments):
+        """Returns the JSON of `jraft-admin cluster`, or None if the command fails."""
+        command = [self.program.with_name("jraft-admin"), addresses(self.peer_ports), "--json"]
+        result = subprocess.run([*command, "cluster", *arguments], capture_output=True)
         return json.loads(result.stdout) if result.returncode == 0 else None
 
+    def create(self):
+        if not self.admin("init", "--shards", os.environ.get("JRAFT_KV_SHARDS", "64")):
+            raise Failure("`cluster init` failed")
+
     def are_replicas_ready(self):
-        status = self.status()
-        return status and [machine["not_ready"] for machine in status["machines"]] == [0, 0, 0]
+        return self.admin("status") is not None
 
     def are_leaders_spread(self):
-        if not (status := self.status()):
+        if not (status := self.admin("status")):
             return False
         # The balancer also counts the placement group.
         leaders = [
-            machine["leaders"] + (machine["raft"] == status["placement_leader"])
+            machine["leaders"] + (machine["address"] == status["groups"][0]["leader"])
             for machine in status["machines"]
         ]
         return max(leaders) - min(leaders) <= 1

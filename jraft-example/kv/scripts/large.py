@@ -4,7 +4,7 @@
 Fills three processes with incompressible 1 KiB values, and verifies random keys. Then kills one
 process with SIGKILL under load and restarts it, and does the same with all three. The load
 overwrites keys; each acknowledged write must survive. A restart is measured from the start of the
-process until it answers a GET, and until `jraft-kv status` shows all replicas as ready. The page
+process until it answers a GET, and until `cluster status` shows all replicas as ready. The page
 cache is not dropped, so this measures the crash of a process and not of a machine.
 
 Fails if a value is wrong, a process exceeds 768 MiB of resident memory, or a restart exceeds 10 s.

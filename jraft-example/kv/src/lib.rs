@@ -7,19 +7,18 @@
 //! 2. [`router`] batches it with the commands of other connections, and sends it to its shard.
 //! 3. [`shard`] applies it to the database on each replica, once a quorum has persisted it.
 //!
-//! [`placement`] decides which machines store which shards, and [`cli`] assembles the program.
+//! [`jraft_cluster`] decides which machines store which shards, and [`cli`] assembles the program.
 
-pub mod backup;
 pub mod cli;
 pub mod command;
 pub mod frontend;
 pub mod limits;
 pub mod memory;
-pub mod placement;
 pub mod resp;
 pub mod router;
 pub mod shard;
 
+use std::io::Write;
 use std::time::SystemTime;
 
 /// A result whose error is a message for the operator.
@@ -28,4 +27,9 @@ pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + S
 /// Returns the wall clock in Unix milliseconds.
 fn unix_ms() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as i64)
+}
+
+/// Prints a line. Errors are ignored, because a closed pipe must not stop a server.
+fn say(line: impl std::fmt::Display) {
+    drop(writeln!(std::io::stdout(), "{line}"));
 }

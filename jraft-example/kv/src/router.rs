@@ -3,23 +3,19 @@
 //! Each shard has one worker for writes and one for reads. A worker has one batch in flight, and
 //! the operations that arrive meanwhile form the next. So operations take effect in the order in
 //! which they were queued, and those of all connections share a log entry or a read barrier.
-//!
-//! Workers use the library's remote client, even if this process has a replica. The client finds
-//! the leader, and retries on another member without applying a batch twice. A failover and a
-//! moving replica therefore need no code here.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jraft_core::client::GroupClient;
-use jraft_core::{Error, Rejection, Runtime};
-use tokio::sync::{mpsc, oneshot, watch};
+use jraft_cluster::placement::Placement;
+use jraft_cluster::{ClusterClient, Shard};
+use jraft_core::{Error, Rejection};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::memory::Charge;
-use crate::placement::{self, Assignment, Group, Placement};
 use crate::resp::Reply;
-use crate::shard::api::{Answer, Query, Read, ShardApi, Write};
+use crate::shard::api::{Read, ShardApi, Write};
 
 /// The maximum number of operations in a batch, and their size. A larger operation is sent alone.
 const MAX_BATCH_LEN: usize = 1024;
@@ -36,6 +32,9 @@ pub async fn reply(response: &mut Response) -> Reply {
 
 /// The workers of all shards.
 pub struct Router {
+    pub(crate) cluster: ClusterClient<ShardApi>,
+    /// Maps slots to shards, which never changes.
+    first_placement: Arc<Placement>,
     writes: Vec<Queue<Write>>,
     reads: Vec<Queue<Read>>,
 }
@@ -52,22 +51,14 @@ struct Queued<O> {
 
 impl Router {
     /// Spawns the workers. A batch fails if its shard does not respond within `timeout`.
-    ///
-    /// # Errors
-    /// Fails if the placement has an invalid address.
-    pub fn start(
-        runtime: &Runtime,
-        placements: &watch::Receiver<Arc<Placement>>,
-        timeout: Duration,
-    ) -> crate::Result<Self> {
-        let shards = placements.borrow().shards.len();
-        let (mut writes, mut reads) = (Vec::new(), Vec::new());
-        for shard in (0..).take(shards) {
-            let route = || Route::new(runtime, placements.clone(), shard, timeout);
-            writes.push(spawn_worker(route()?));
-            reads.push(spawn_worker(route()?));
+    pub fn start(cluster: &ClusterClient<ShardApi>, timeout: Duration) -> Self {
+        let cluster = cluster.with_timeout(timeout);
+        Self {
+            writes: cluster.shards().into_iter().map(|it| spawn_worker(it, timeout)).collect(),
+            reads: cluster.shards().into_iter().map(|it| spawn_worker(it, timeout)).collect(),
+            first_placement: cluster.topology().placement,
+            cluster,
         }
-        Ok(Self { writes, reads })
     }
 
     /// Returns the number of shards.
@@ -77,7 +68,7 @@ impl Router {
 
     /// Returns the shard that stores a hash slot.
     pub fn shard_of(&self, slot: u16) -> usize {
-        placement::shard_of(slot, self.shards())
+        self.first_placement.shard_of(slot.into())
     }
 
     /// Queues a write. `charge` must cover its size.
@@ -98,13 +89,17 @@ fn enqueue<O>(queue: &Queue<O>, operation: O, charge: Charge) -> Response {
     response
 }
 
-fn spawn_worker<O: Operation>(route: Route) -> Queue<O> {
+fn spawn_worker<O: Operation>(shard: Shard<ShardApi>, timeout: Duration) -> Queue<O> {
     let (queue, receiver) = mpsc::unbounded_channel();
-    tokio::spawn(run_worker(route, receiver));
+    tokio::spawn(run_worker(shard, timeout, receiver));
     queue
 }
 
-async fn run_worker<O: Operation>(mut route: Route, mut queue: mpsc::UnboundedReceiver<Queued<O>>) {
+async fn run_worker<O: Operation>(
+    shard: Shard<ShardApi>,
+    timeout: Duration,
+    mut queue: mpsc::UnboundedReceiver<Queued<O>>,
+) {
     let (mut waiting, mut max_len) = (VecDeque::new(), MAX_BATCH_LEN);
     loop {
         if waiting.is_empty() {
@@ -112,7 +107,7 @@ async fn run_worker<O: Operation>(mut route: Route, mut queue: mpsc::UnboundedRe
             waiting.push_back(first);
         }
         waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(max_len));
-        while let Some(late) = waiting.pop_front_if(|it| it.queued_at.elapsed() >= route.timeout) {
+        while let Some(late) = waiting.pop_front_if(|it| it.queued_at.elapsed() >= timeout) {
             late.complete(not_executed("the shard did not respond to earlier commands"));
         }
         let batch = next_batch(&waiting, max_len);
@@ -120,7 +115,7 @@ async fn run_worker<O: Operation>(mut route: Route, mut queue: mpsc::UnboundedRe
         if len == 0 {
             continue;
         }
-        let replies = O::send(route.client(), batch).await.unwrap_or_else(|error| vec![error; len]);
+        let replies = O::send(&shard, batch).await.unwrap_or_else(|error| vec![error; len]);
         // The rest of a batch that was executed in part is sent again, so keep that rest short.
         max_len =
             (2 * if replies.len() < len { replies.len() } else { max_len }).clamp(1, MAX_BATCH_LEN);
@@ -160,13 +155,13 @@ impl<O> Queued<O> {
 trait Operation: Clone + Send + Sync + 'static {
     /// Returns the replies to a prefix of `batch`, or the error for all of it.
     fn send(
-        client: &GroupClient<ShardApi>,
+        client: &Shard<ShardApi>,
         batch: Vec<Self>,
     ) -> impl Future<Output = Result<Vec<Reply>, Reply>> + Send;
 }
 
 impl Operation for Write {
-    async fn send(client: &GroupClient<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
+    async fn send(client: &Shard<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
         let deletions = batch.iter().enumerate().filter(|(_, write)| write.frees_space());
         let deletions: Vec<_> = deletions.map(|(position, it)| (position, it.clone())).collect();
         let len = batch.len();
@@ -188,7 +183,7 @@ impl Operation for Write {
 /// Sends the deletions of a batch that was rejected for lack of space, each with its position in
 /// `replies`. Returns the replies up to the first deletion that was not executed.
 async fn send_deletions(
-    client: &GroupClient<ShardApi>,
+    client: &Shard<ShardApi>,
     deletions: Vec<(usize, Write)>,
     mut replies: Vec<Reply>,
 ) -> Result<Vec<Reply>, Error> {
@@ -200,57 +195,12 @@ async fn send_deletions(
 }
 
 impl Operation for Read {
-    async fn send(client: &GroupClient<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
-        match client.query(Query::Read(batch)).await.map_err(not_executed)? {
-            Answer::Replies(replies) => Ok(replies),
-            _ => Err(not_executed("unexpected response")),
-        }
+    async fn send(client: &Shard<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
+        client.query(batch).await.map_err(not_executed)
     }
 }
 
 /// Returns the error for a command that is safe to retry. Cluster clients do so by themselves.
 fn not_executed(reason: impl std::fmt::Display) -> Reply {
     Reply::Error(format!("CLUSTERDOWN the command was not executed: {reason}"))
-}
-
-/// The client of one shard.
-struct Route {
-    runtime: Runtime,
-    placements: watch::Receiver<Arc<Placement>>,
-    shard: u16,
-    timeout: Duration,
-    /// The replicas from which `client` started.
-    seeds: Assignment,
-    client: GroupClient<ShardApi>,
-}
-
-impl Route {
-    fn new(
-        runtime: &Runtime,
-        mut placements: watch::Receiver<Arc<Placement>>,
-        shard: u16,
-        timeout: Duration,
-    ) -> crate::Result<Self> {
-        let placement = Arc::clone(&placements.borrow_and_update());
-        let seeds = placement.shards[usize::from(shard)].clone();
-        let name = placement.name(Group::Shard(shard));
-        let client = placement::client(runtime, seeds.hosts())?.timeout(timeout);
-        let client = client.group(name.as_str())?;
-        Ok(Self { runtime: runtime.clone(), placements, shard, timeout, seeds, client })
-    }
-
-    /// Returns the client. It follows a moving shard by itself, but is replaced after a move, in
-    /// case it was cut off while all replicas moved.
-    fn client(&mut self) -> &GroupClient<ShardApi> {
-        let has_moved = self.placements.has_changed().unwrap_or(false)
-            && self.placements.borrow_and_update().shards[usize::from(self.shard)].replicas
-                != self.seeds.replicas;
-        if has_moved
-            && let Ok(route) =
-                Self::new(&self.runtime, self.placements.clone(), self.shard, self.timeout)
-        {
-            *self = route;
-        }
-        &self.client
-    }
 }

@@ -5,6 +5,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Child;
 
+use jraft_cluster::admin::Admin;
+use jraft_core::{Runtime, block_on};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::support::client::{check, info};
@@ -50,8 +52,8 @@ fn demo_prints_working_commands_and_cleans_up_on_interrupt() {
     write!(page, "GET / HTTP/1.1\r\nHost: {}\r\n\r\n", after("http://")).unwrap();
     page.read_exact(&mut response).unwrap();
     assert_eq!(&response, b"HTTP/1.1 200");
-    let status = program().args(["status", "--peers", after("status --peers ")]).output().unwrap();
-    assert!(String::from_utf8_lossy(&status.stdout).contains("64 shards"), "{status:?}");
+    let admin = Admin::new(&Runtime::new().unwrap(), after("--seeds ")).unwrap();
+    assert_eq!(block_on(admin.status()).unwrap().machines.len(), 3);
     let pids = [0, 1, 2].map(|index| info(&mut open(port + index), "process_id"));
     assert_eq!(after("kill -9 "), pids[2].to_string());
 

@@ -11,8 +11,8 @@ use crate::support::{Cluster, Load, SMALL_LOG};
 fn fail_over(signal: Signal) {
     let mut cluster = Cluster::start(3, &[]);
     let status = cluster.wait_until_balanced();
-    let victim =
-        cluster.index_of(&status.machines.iter().max_by_key(|it| it.leaders).unwrap().raft);
+    let victim = cluster
+        .index_of(&status.machines.iter().max_by_key(|it| it.leaders).unwrap().address.to_string());
     let mut load = Load::default();
     (0..3).filter(|index| *index != victim).for_each(|index| load.add_clients(&cluster[index]));
     load.wait_for_progress();
@@ -56,8 +56,8 @@ fn killing_all_machines_loses_no_acknowledged_write() {
 #[test]
 fn machine_restarts_after_sigkill_while_it_creates_its_files() {
     let mut cluster = Cluster::new(1, 1, &[]);
-    let machine = &mut cluster[0];
-    for delay_us in (0..12).map(|step| 200 * step * step) {
+    for delay_us in (0..6).map(|step| 800 * step * step) {
+        let machine = &mut cluster[0];
         machine.spawn();
         // `wait_until` polls too seldom.
         while !machine.data.exists() && machine.exit_status().is_none() {
@@ -65,9 +65,9 @@ fn machine_restarts_after_sigkill_while_it_creates_its_files() {
         }
         sleep(Duration::from_micros(delay_us));
         machine.kill();
-        machine.start();
-        machine.kill();
-        machine.wipe();
+        cluster.start_all();
+        cluster[0].kill();
+        cluster[0].wipe();
     }
 }
 

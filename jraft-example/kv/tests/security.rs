@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use jraft_core::{Runtime, block_on};
 use redis::cluster::ClusterClient;
 
 use crate::support::certificates::{Authority, certificate_params, write_tls_files};
@@ -23,6 +24,12 @@ fn tls_args(dir: &Path, issuer: &Authority, trusted: &str) -> Vec<String> {
     drop(write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted));
     let files = [("cert", "own.pem"), ("key", "own.key"), ("ca", "ca.pem")];
     files.map(|(option, name)| format!("--{option}={}", dir.join(name).display())).into()
+}
+
+fn tls_runtime(dir: &Path, issuer: &Authority, trusted: &str) -> Runtime {
+    fs::create_dir(dir).unwrap();
+    let files = write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted);
+    Runtime::builder().tls(files).build().unwrap()
 }
 
 #[test]
@@ -84,16 +91,7 @@ fn serve_rejects_unprotected_addresses() {
         (remote, remote, &["--insecure"], "cannot listen on 192.0.2.1:1"),
     ] {
         let mut command = program();
-        command.args([
-            "serve",
-            "--exit-on-eof",
-            "--listen",
-            listen,
-            "--raft",
-            raft,
-            "--peers",
-            raft,
-        ]);
+        command.args(["serve", "--exit-on-eof", "--listen", listen, "--raft", raft]);
         let output =
             command.args(args).arg("--data").arg(dir.path().join("data")).output().unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -112,27 +110,22 @@ fn cluster_with_tls_accepts_only_certificates_of_its_ca() {
         machine.args.extend(tls_args(&dir.join(format!("tls{index}")), &ours, &ours.pem()));
         machine.add_args(&["--password-file", &password]);
     }
+    cluster.admin_runtime = tls_runtime(&dir.join("admin"), &ours, &ours.pem());
     cluster.start_all();
-    cluster.admin_args = tls_args(&dir.join("admin"), &ours, &ours.pem());
     cluster.wait_until_balanced();
     let client = ClusterClient::new([format!("redis://:secret@{}", cluster[0].address)]).unwrap();
     check_all(&mut client.get_connection().unwrap(), "SET a 1 => OK\nSET b 2 => OK\nGET a => 1");
 
     let (saved, stolen) = (dir.join("saved"), dir.join("stolen"));
-    let output = cluster.admin(&["backup", saved.to_str().unwrap()]);
-    assert!(output.stdout.starts_with(b"saved 2 keys"), "{output:?}");
-    for args in [
-        Vec::new(),
-        tls_args(&dir.join("foreign certificate"), &theirs, &(ours.pem() + &theirs.pem())),
-        tls_args(&dir.join("foreign ca"), &theirs, &theirs.pem()),
+    block_on(cluster.admin().backup(saved)).unwrap();
+    for runtime in [
+        Runtime::new().unwrap(),
+        tls_runtime(&dir.join("foreign certificate"), &theirs, &(ours.pem() + &theirs.pem())),
+        tls_runtime(&dir.join("foreign ca"), &theirs, &theirs.pem()),
     ] {
-        cluster.admin_args = args;
-        for command in [&["status"][..], &["backup", stolen.to_str().unwrap()]] {
-            let output = cluster.admin(command);
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
-            assert!(stderr.contains("found no cluster") && stderr.contains("TLS"), "{stderr}");
-        }
+        cluster.admin_runtime = runtime;
+        let error = block_on(cluster.admin().backup(&stolen)).unwrap_err().to_string();
+        assert!(error.contains("found no cluster") && error.contains("TLS"), "{error}");
     }
     assert!(!stolen.exists());
 }

@@ -20,7 +20,7 @@ mod published;
 mod recover;
 mod root;
 mod stream;
-mod table;
+pub(crate) mod table;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -4,7 +4,6 @@
 //! until the log is consistent with that snapshot.
 
 use std::ffi::OsString;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,7 +11,9 @@ use jraft_spi::entity::LogIndex;
 use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::storage::StorageError;
 
-use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_atomically};
+use crate::disk::{
+    Context, Disk, OnFreed, create_dir_durable, read_small_file, remove_tree, replace_atomically,
+};
 
 /// Identifies a published snapshot. A greater key is a newer snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,40 +157,6 @@ impl SnapshotRoot {
         self.sync()
     }
 }
-
-/// A callback that receives the number of bytes just freed.
-type OnFreed<'a> = &'a dyn Fn(usize) -> io::Result<()>;
-
-fn remove_tree(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> Result<(), StorageError> {
-    if !disk.is_dir(path).context("stat", path)? {
-        return remove_file(disk, path, on_freed).context("remove", path);
-    }
-    for name in disk.list(path).context("list", path)? {
-        remove_tree(disk, &path.join(name), on_freed)?;
-    }
-    disk.remove_dir(path).context("remove", path)
-}
-
-/// Removes a file, freeing its space in steps. Freeing a large file at once stalls WAL writes on
-/// the same disk, for about 250 ms per GiB on ext4.
-///
-/// A file that has other hard links is only unlinked. It may be a live file that the state machine
-/// linked into the snapshot, and truncating it would destroy that data.
-fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
-    // `None` means that the file was unlinked but must not be truncated.
-    let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
-    let mut remaining_bytes = file.size()?;
-    while remaining_bytes > TRUNCATE_STEP_BYTES {
-        remaining_bytes -= TRUNCATE_STEP_BYTES;
-        file.set_len(remaining_bytes)?;
-        file.sync_data()?;
-        on_freed(TRUNCATE_STEP_BYTES as usize)?;
-    }
-    Ok(())
-}
-
-/// Maximum number of bytes to free in one step.
-const TRUNCATE_STEP_BYTES: u64 = 16 << 20;
 
 /// Name prefix of a published snapshot, followed by its index.
 const PUBLISHED_PREFIX: &str = "snapshot_";

@@ -6,8 +6,11 @@ use jraft_spi::snapshot::SnapshotTable;
 use crate::disk::DiskFile;
 use crate::proto_file;
 
-/// Returns the file content for `table`. Fails if [`read`] would reject it.
-pub(super) fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
+/// Returns the content of the file in which a snapshot directory stores `table`.
+///
+/// # Errors
+/// Fails if the table is invalid or too large to be read again.
+pub fn encode(table: &SnapshotTable) -> Result<Vec<u8>, String> {
     let message = table.encode();
     SnapshotTable::decode(&message).map_err(|error| error.to_string())?;
     if message.len() > MAX_MESSAGE_BYTES {

@@ -1,14 +1,18 @@
-//! Renders the status page of a process with several groups. Its size does not depend on their
+//! Renders the status page of a process with several groups. Its size is limited, whatever their
 //! number.
 
 use jraft_spi::GroupId;
 use maud::{Markup, html};
 
 use super::page::{document, format_count};
-use crate::admin::health::{ClusterHealth, ProcessHealth, SharedProblem};
+use crate::admin::health::{
+    ClusterHealth, GroupHealth, MemberHealth, MemberRole, Membership, ProcessHealth, SharedProblem,
+};
 
 /// The maximum number of groups in the page and in the JSON.
 pub(super) const MAX_LISTED_GROUPS: usize = 50;
+/// The maximum number of replicas and gaps in the grid.
+const MAX_GRID_CELLS: usize = 1024;
 /// The maximum number of problems in the page.
 const MAX_LISTED_PROBLEMS: usize = 20;
 
@@ -34,7 +38,11 @@ pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) 
             ul { @for it in cluster.problems.iter().take(MAX_LISTED_PROBLEMS) { (problem(it)) } }
         }
         (process_table(&cluster.processes))
-        (group_table(cluster, search))
+        @if search.is_empty() && cluster.groups.len() * cluster.processes.len() <= MAX_GRID_CELLS {
+            (grid(cluster))
+        } @else {
+            (group_table(cluster, search))
+        }
     };
     document(&cluster.summary, form, body, auto_refresh)
 }
@@ -69,6 +77,38 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
             } }
         }
     }
+}
+
+/// Renders a row for each process, with a column for each group.
+fn grid(cluster: &ClusterHealth) -> Markup {
+    let mut groups = Vec::from_iter(&cluster.groups);
+    groups.sort_by_key(|it| &it.group);
+    html! {
+        h2 { "Replicas" }
+        div.grid { table aria-label="Replicas" { @for process in &cluster.processes { tr {
+            th scope="row" { (process.address) }
+            @for group in &groups { td {
+                @for member in group.members.iter().filter(|it| *it.peer.endpoint() == process.address) {
+                    (cell(group, member))
+                }
+            } }
+        } } } }
+        p { "A column is a group. ● leader · ○ follower · ◐ lagging · ▼ moving in · △ moved out · ✕ unavailable" }
+    }
+}
+
+fn cell(group: &GroupHealth, member: &MemberHealth) -> Markup {
+    let (symbol, class) = match (member.kind, member.role) {
+        (Membership::NonMember, _) => ("▼", "moving"),
+        (Membership::Removed, _) => ("△", "moving"),
+        (_, MemberRole::Leader) if !member.unhealthy => ("●", ""),
+        _ if !member.unhealthy => ("○", ""),
+        (_, MemberRole::Follower) => ("◐", "bad"),
+        _ => ("✕", "bad"),
+    };
+    let lag = member.describe_lag(format_count).map(|lag| format!(", lag {lag}"));
+    let title = format!("{}: {}{}", group.group, member.label(), lag.unwrap_or_default());
+    html! { a class=(class) href={ "?group=" (group.group) } title=(title) { (symbol) } }
 }
 
 fn group_table(cluster: &ClusterHealth, search: &str) -> Markup {

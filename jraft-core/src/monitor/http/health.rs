@@ -60,6 +60,11 @@ pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Healt
 /// Checks whether the process is ready in all of its groups. A rolling restart waits for this
 /// before it moves on to the next process.
 pub(super) fn check_readiness(runtime: &Runtime) -> Health {
+    if let Some(problems) = runtime.custom_monitoring().readiness {
+        let mut results = Vec::from_iter(problems().into_iter().map(Some));
+        results.resize(results.len().clamp(1, MAX_LISTED_FAILURES), None);
+        return summarize(results.into_iter().map(|it| ("process".to_owned(), it)).collect());
+    }
     let nodes = runtime.nodes();
     let (removed, members): (Vec<_>, Vec<_>) =
         nodes.iter().map(Node::report).partition(|report| report.removed);

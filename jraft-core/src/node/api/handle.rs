@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{
     ApplyTaskMode, Cause, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, ReadOnlyOption,
     Status,
@@ -252,6 +253,19 @@ impl Node {
         self.check_running()?;
         let result = self.inner.snapshot(SnapshotPurpose::Backup).await;
         result.map_err(|status| Error::from_submitted_request(self.inner.rejection(status)))
+    }
+
+    /// Returns the files that [`snapshot`](Self::snapshot) has saved, while the node keeps them.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn backup(&self) -> Option<Arc<dyn SnapshotFiles>> {
+        self.inner.storage.snapshots.as_ref()?.backup().await
+    }
+
+    /// Lets the node delete that snapshot before its hour has passed.
+    pub fn release_backup(&self) {
+        self.inner.inbox.send(Event::ReleaseBackup);
     }
 
     /// Returns this member's estimate of the current [group time](crate::guide::time), or `None`

@@ -72,9 +72,14 @@ impl NodeState {
     }
 
     pub(super) fn release_expired_backup(&mut self, step: &mut Step) {
-        if self.snapshots.backup.take_if(|backup| backup.keep_until <= step.now).is_some() {
-            step.push(Effect::Snapshot(JobId::default(), SnapshotWork::ReleaseBackup));
+        if self.snapshots.backup.is_some_and(|backup| backup.keep_until <= step.now) {
+            self.release_backup(step);
         }
+    }
+
+    pub(in crate::raft) fn release_backup(&mut self, step: &mut Step) {
+        self.snapshots.backup = None;
+        step.push(Effect::Snapshot(JobId::default(), SnapshotWork::ReleaseBackup));
     }
 
     /// Returns the latest checkpoint, unless a newer one can be saved at once. A shutdown does not

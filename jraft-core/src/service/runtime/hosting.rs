@@ -121,6 +121,20 @@ impl Runtime {
         self.inner.listeners.add_shared(Arc::new(processor))
     }
 
+    /// Runs blocking `work` on a worker thread, with the disk that has the data directories. That
+    /// is the file system, except in a simulation. The work continues if the future is dropped.
+    ///
+    /// # Errors
+    /// Fails if `work` panics.
+    #[cfg(feature = "wal")]
+    pub async fn with_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn crate::storage::Disk) -> T + Send + 'static,
+    ) -> Result<T, crate::storage::StorageError> {
+        let disk = Arc::clone(&self.inner.directories.disk);
+        crate::service::engine::run_blocking(&self.env(), "file", move || Ok(work(&*disk))).await
+    }
+
     /// Waits until a node of this runtime has failed, and returns its ID and its error.
     ///
     /// This is [`RaftGroupService::stopped`](crate::RaftGroupService::stopped) for all groups,

@@ -63,6 +63,7 @@ pub(super) struct Inner {
     pub(super) members: Arc<Members>,
     pub(super) repeats: Arc<Repeats>,
     metrics: MetricsLevel,
+    monitoring: Mutex<monitoring::CustomMonitoring>,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.
     log: Option<Arc<LogThread>>,
@@ -261,6 +262,7 @@ impl RuntimeBuilder {
             user_client: Mutex::new(None),
             members: Arc::default(),
             metrics: self.metrics,
+            monitoring: Mutex::default(),
             log,
         };
         Ok(Runtime { inner: Arc::new(inner) })
@@ -466,6 +468,7 @@ mod hosting;
 pub(crate) mod listeners;
 pub(crate) mod loop_watchdog;
 pub(super) mod members;
+mod monitoring;
 pub(crate) mod net;
 pub(crate) mod os_env;
 mod pool;

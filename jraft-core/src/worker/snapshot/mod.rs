@@ -53,6 +53,7 @@ pub(crate) enum SnapshotCommand {
     /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot from this
     /// node, because a snapshot cannot be removed while a peer is reading it.
     Prune,
+    GetBackup(oneshot::Sender<Option<Arc<dyn SnapshotFiles>>>),
     /// Writes the node's flight recorder to a file.
     SaveRecords(RenderRecords),
 }
@@ -118,6 +119,12 @@ impl SnapshotThread {
         self.thread.push(SnapshotCommand::Open(sender));
         let stopped_error = || StorageError::Other("the snapshot worker has stopped".into());
         receiver.await.unwrap_or_else(|_| Err(stopped_error()))
+    }
+
+    pub(crate) async fn backup(&self) -> Option<Arc<dyn SnapshotFiles>> {
+        let (sender, receiver) = oneshot::channel();
+        self.thread.push(SnapshotCommand::GetBackup(sender));
+        receiver.await.ok()?
     }
 
     /// Cancels a download.
@@ -291,6 +298,7 @@ impl Worker for SnapshotWorker {
             SnapshotCommand::Exported(job_id, draft) => self.store_draft(job_id, draft),
             SnapshotCommand::Work(job_id, work) => self.run_step(job_id, work).await,
             SnapshotCommand::Prune => self.prune(),
+            SnapshotCommand::GetBackup(reply) => drop(reply.send(self.backup.clone())),
         }
     }
 

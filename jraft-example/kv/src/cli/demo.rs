@@ -6,15 +6,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use indicatif::ProgressBar;
+use jraft_cluster::admin::{Admin, InitOptions};
+use jraft_cluster::cli::shutdown_signal;
+use jraft_core::Runtime;
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::common::{progress_bar, say, shutdown_signal};
-use crate::Result;
+use crate::{Result, say};
 
 const MACHINES: u16 = 3;
+const SHARDS: usize = 16;
 /// The distance from a machine's port for clients to its Raft port, and from there to its status
 /// port.
 const PORT_STEP: u16 = 100;
@@ -75,7 +77,7 @@ impl Demo {
         let log =
             std::fs::File::options().create(true).append(true).open(self.log_path(machine))?;
         let mut child = Command::new(&self.program)
-            .args(["serve", "--exit-on-eof", "--peers", &peers.join(","), "--data"])
+            .args(["serve", "--exit-on-eof", "--seeds", &peers.join(","), "--data"])
             .arg(self.dir.join((machine + 1).to_string()))
             .args(["--listen", &self.address(machine, 0), "--raft", &self.address(machine, 1)])
             .args(["--status", &self.address(machine, 2)])
@@ -92,20 +94,18 @@ impl Demo {
         Ok((child, stdin))
     }
 
+    async fn create_cluster(&self) -> Result<()> {
+        let bar = ProgressBar::new(SHARDS as u64 + 1);
+        let admin = Admin::new(&Runtime::new()?, &self.address(0, 1))?.timeout(START_TIMEOUT);
+        let admin = admin.on_progress(move |progress| bar.set_position(progress.done as u64));
+        Ok(admin.init(SHARDS, InitOptions::default()).await?)
+    }
+
     async fn supervise(&self, children: &mut [Process]) -> Result<()> {
-        let bar = progress_bar("Starting", "processes", MACHINES.into());
-        for machine in 0..MACHINES {
-            let ready = timeout(START_TIMEOUT, wait_until_serving(self.address(machine, 0)));
-            let failed = tokio::select! {
-                result = ready => result.is_err().then_some(machine),
-                machine = first_exit(children) => Some(machine),
-            };
-            if let Some(machine) = failed {
-                return Err(start_error(&self.log_path(machine)).into());
-            }
-            bar.inc(1);
+        tokio::select! {
+            result = self.create_cluster() => result?,
+            machine = first_exit(children) => return Err(start_error(&self.log_path(machine)).into()),
         }
-        bar.finish_and_clear();
         self.print_instructions(children);
         loop {
             let machine = first_exit(children).await;
@@ -138,10 +138,11 @@ Run a load, and kill a process meanwhile. The client sees no error:
   redis-benchmark -p {port} -t set,get -n 200000 -r 100000 -q
   kill -9 {pid}
 
-Add a machine, watch the shards move, and remove it again:
-  {program} serve --data {dir}/4 --listen {new_clients} --raft {new_raft} --join {raft}
-  {program} status --peers {raft}
-  {program} drain {new_raft} --peers {raft}
+Add a machine, watch the shards move, and remove it again
+(`cargo install --locked --path jraft-core/admin` provides jraft-admin):
+  {program} serve --data {dir}/4 --listen {new_clients} --raft {new_raft} --seeds {raft}
+  jraft-admin {raft} cluster status
+  jraft-admin {raft} cluster drain {new_raft}
 
 Ctrl-C stops the cluster and deletes its data."
         ));
@@ -153,18 +154,6 @@ type Process = (Child, Option<tokio::process::ChildStdin>);
 
 async fn first_exit(children: &mut [Process]) -> u16 {
     select_all(children.iter_mut().map(|(child, _)| Box::pin(child.wait()))).await.1 as u16
-}
-
-/// Waits until the process at `address` can reach all shards.
-async fn wait_until_serving(address: String) {
-    let count_keys = async || {
-        let mut socket = TcpStream::connect(&address).await?;
-        socket.write_all(b"DBSIZE\r\n").await?;
-        socket.read_u8().await
-    };
-    while !matches!(count_keys().await, Ok(b':')) {
-        sleep(Duration::from_millis(100)).await;
-    }
 }
 
 fn start_error(log: &Path) -> String {

@@ -1,9 +1,6 @@
 //! The command line.
 
-mod admin;
-mod common;
 mod demo;
-mod enroll;
 mod options;
 mod serve;
 
@@ -12,7 +9,8 @@ use clap::{Parser, Subcommand};
 /// A sharded, durable key-value server for Redis clients
 ///
 /// A write is acknowledged once a quorum has persisted it, and reads are never stale. It stores
-/// strings, with counters, expiry and locks. Start with `jraft-kv demo`.
+/// strings, with counters, expiry and locks. Start with `jraft-kv demo`. `jraft-admin ADDRESS
+/// cluster` operates a cluster.
 #[derive(Parser)]
 #[command(name = "jraft-kv", version)]
 pub struct Cli {
@@ -24,9 +22,6 @@ pub struct Cli {
 enum Command {
     Demo(demo::Args),
     Serve(Box<options::ServeArgs>),
-    Status(admin::StatusArgs),
-    Drain(admin::DrainArgs),
-    Backup(admin::BackupArgs),
 }
 
 impl Cli {
@@ -38,9 +33,6 @@ impl Cli {
         match self.command {
             Command::Demo(args) => demo::run(args).await,
             Command::Serve(args) => serve::run(*args).await,
-            Command::Status(args) => admin::status(args).await,
-            Command::Drain(args) => admin::drain(args).await,
-            Command::Backup(args) => admin::backup(args).await,
         }
     }
 }

@@ -179,7 +179,7 @@ impl<'a> Connection<'a> {
             }
             (_, Err(error), _) => error,
             (_, _, None) => {
-                Reply::Error("LOADING the cluster is starting or restoring a backup".into())
+                Reply::Error("LOADING this machine is starting, or waits for `cluster init`".into())
             }
             (command, ..) if self.pipeline.conflicts_with(&command) => {
                 return self.held = Some((command, charge));

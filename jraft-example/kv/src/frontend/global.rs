@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::server::{RecentSurvey, Server};
+use super::server::Server;
 use super::session::REDIS_VERSION;
 use super::topology::{Topology, node_id};
 use crate::command::Global;
@@ -20,9 +20,8 @@ const OPERATION_BYTES: usize = 256;
 
 pub(super) async fn execute(server: &Server, router: &Router, command: Global) -> Reply {
     let shards = Shards { server, router };
-    let topology = async |format: fn(&Topology<'_>) -> Reply| {
-        let RecentSurvey { placement, survey, .. } = &*server.survey().await;
-        Ok(format(&Topology::new(placement, survey, &server.directory.me)))
+    let topology = |format: fn(&Topology<'_>) -> Reply| {
+        Ok(format(&Topology::new(&router.cluster.topology(), &server.config.me)))
     };
     match command {
         Global::Scan { cursor, count, pattern } => shards.scan(cursor, count, pattern).await,
@@ -30,11 +29,11 @@ pub(super) async fn execute(server: &Server, router: &Router, command: Global) -
         Global::DbSize => shards.count().await.map(Reply::Integer),
         Global::FlushAll => shards.flush().await,
         Global::Info(sections) => Ok(info(&shards, &sections).await),
-        Global::ClusterMyId => Ok(Reply::string(node_id(&server.directory.me))),
-        Global::ClusterInfo => topology(|it| it.info()).await,
-        Global::ClusterNodes => topology(|it| it.nodes()).await,
-        Global::ClusterShards => topology(|it| it.shards()).await,
-        Global::ClusterSlots => topology(|it| it.slots()).await,
+        Global::ClusterMyId => Ok(Reply::string(node_id(&server.config.me))),
+        Global::ClusterInfo => topology(|it| it.info()),
+        Global::ClusterNodes => topology(|it| it.nodes()),
+        Global::ClusterShards => topology(|it| it.shards()),
+        Global::ClusterSlots => topology(|it| it.slots()),
     }
     .unwrap_or_else(|error| error)
 }

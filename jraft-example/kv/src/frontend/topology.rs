@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use jraft_cluster::placement::{Group, Placement, SLOTS};
 use jraft_core::members::Endpoint;
 use sha2::{Digest, Sha256};
 
-use crate::placement::{Group, Placement, SLOTS, Survey};
 use crate::resp::Reply;
 
 /// Returns the 40 hexadecimal digits that identify a machine.
@@ -19,35 +19,37 @@ pub(super) fn node_id(machine: &Endpoint) -> String {
 
 pub(super) struct Topology<'a> {
     placement: &'a Placement,
-    survey: &'a Survey,
+    cluster: &'a jraft_cluster::Topology,
     me: &'a Endpoint,
     /// The slots of each machine that is up and has any.
     owners: BTreeMap<&'a Endpoint, Vec<RangeInclusive<usize>>>,
 }
 
 impl<'a> Topology<'a> {
-    pub(super) fn new(placement: &'a Placement, survey: &'a Survey, me: &'a Endpoint) -> Self {
+    pub(super) fn new(cluster: &'a jraft_cluster::Topology, me: &'a Endpoint) -> Self {
+        let placement = &*cluster.placement;
         let mut owners = BTreeMap::<_, Vec<_>>::new();
         for (shard, assignment) in (0..).zip(&placement.shards) {
             // Clients fail if a slot has no owner, so name one even during an election.
-            let owner = survey.leaders.get(&Group::Shard(shard));
-            let owner = owner.or_else(|| assignment.hosts().find(|id| survey.is_up(id)));
-            owners.entry(owner.unwrap_or(me)).or_default().push(placement.slots(shard.into()));
+            let owner = cluster.leaders.get(&Group::Shard(shard));
+            let owner = owner.or_else(|| assignment.hosts().find(|id| !cluster.down.contains(*id)));
+            owners.entry(owner.unwrap_or(me)).or_default().push(placement.slots(shard));
         }
         // This machine may just have been drained.
         owners.retain(|id, _| placement.machines.contains_key(*id));
-        Self { placement, survey, me, owners }
+        Self { placement, cluster, me, owners }
     }
 
     fn address(&self, machine: &Endpoint) -> (&str, i32) {
-        let address = &self.placement.machines[machine].address;
-        (address.host().trim_matches(['[', ']']), address.port())
+        let (host, port) =
+            self.placement.machines[machine].metadata.rsplit_once(':').unwrap_or_default();
+        (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
     }
 
     pub(super) fn info(&self) -> Reply {
-        let has_leader = |shard: &u16| self.survey.leaders.contains_key(&Group::Shard(*shard));
+        let has_leader = |shard: &usize| self.cluster.leaders.contains_key(&Group::Shard(*shard));
         let shards = (0..).take(self.placement.shards.len()).filter(has_leader);
-        let ok: usize = shards.map(|shard| self.placement.slots(shard.into()).count()).sum();
+        let ok: usize = shards.map(|shard| self.placement.slots(shard).count()).sum();
         Reply::Text(format!(
             "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\n\
              cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\n\
@@ -56,14 +58,14 @@ impl<'a> Topology<'a> {
             SLOTS - ok,
             self.placement.machines.len(),
             self.owners.len(),
-            self.placement.version,
+            self.placement.version.changes,
         ))
     }
 
     /// Omits the machines that are down, because `redis-benchmark` connects to every master.
     pub(super) fn nodes(&self) -> Reply {
         let line = |id: &Endpoint| {
-            let ((host, port), version) = (self.address(id), self.placement.version);
+            let ((host, port), version) = (self.address(id), self.placement.version.changes);
             let flags = if id == self.me { "myself,master" } else { "master" };
             let ranges = self.owners.get(id).into_iter().flatten();
             let slots: String = ranges.map(|it| format!(" {}-{}", it.start(), it.end())).collect();
@@ -72,7 +74,10 @@ impl<'a> Topology<'a> {
         };
         let machines = self.placement.machines.keys();
         Reply::Text(
-            machines.filter(|id| *id == self.me || self.survey.is_up(id)).map(line).collect(),
+            machines
+                .filter(|id| *id == self.me || !self.cluster.down.contains(*id))
+                .map(line)
+                .collect(),
         )
     }
 

@@ -17,8 +17,8 @@ pub struct ShardApi;
 impl Api for ShardApi {
     type Command = Vec<Write>;
     type Reply = Vec<Reply>;
-    type Query = Query;
-    type Answer = Answer;
+    type Query = Vec<Read>;
+    type Answer = Vec<Reply>;
 }
 
 /// An operation that goes through the log. All its keys belong to one shard.
@@ -145,37 +145,12 @@ pub enum Read {
     Count,
 }
 
-/// A request that is not written to the log.
-#[derive(Serialize, Deserialize)]
-pub enum Query {
-    /// A batch of reads.
-    Read(Vec<Read>),
-    /// The next page of a backup, or the previous one again. Page 0 captures a view on the replica,
-    /// from which all later pages with the same `id` are read.
-    Export { id: u64, page: u64 },
-}
-
-/// The response to a [`Query`].
-#[derive(Serialize, Deserialize)]
-pub enum Answer {
-    /// The replies to a prefix of the reads.
-    Replies(Vec<Reply>),
-    /// A page of a backup. The last page is empty.
-    Page(Vec<Record>),
-    /// This replica does not have the view. The export must start again.
-    ViewLost,
-}
-
-/// A key with its value and expiry, as stored in backups.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record(pub Bytes, pub Bytes, pub Option<Expiry>);
-
 /// When a key expires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
     /// The group time, in milliseconds, from which the key no longer exists.
     pub deadline: u64,
-    /// The same deadline in Unix milliseconds, for `PEXPIRETIME` and for restoring a backup.
+    /// The same deadline in Unix milliseconds, for `PEXPIRETIME`.
     pub unix_ms: i64,
 }
 

@@ -11,4 +11,4 @@ mod view;
 mod write;
 
 pub use self::layout::HASH_BITS;
-pub use self::replica::{Shard, is_trusted, start};
+pub use self::replica::Shard;

@@ -6,13 +6,13 @@ use std::io::Result;
 use bytes::Bytes;
 use jraft_db::rows;
 
-use super::api::{Read, Record};
+use super::api::Read;
 use super::layout::{Header, Item, item_key, items_from, split_row_key};
 use super::pattern;
 use crate::limits::{MAX_EXISTS_BYTES, MAX_MESSAGE_BYTES};
 use crate::resp::Reply;
 
-/// A batch of reads, a page of `SCAN` and a page of records end once they have read this much.
+/// A batch of reads and a page of `SCAN` end once they have read this much.
 const PAGE_BYTES: usize = 1 << 20;
 /// A page of `SCAN` also ends once matching may have taken this many steps.
 const MAX_MATCH_STEPS: usize = 16 << 20;
@@ -26,11 +26,6 @@ pub(super) struct View<'db> {
 impl<'db> View<'db> {
     pub(super) fn new(db: &'db rows::View) -> Result<Self> {
         Ok(Self { db, header: Header::read(db)? })
-    }
-
-    /// Returns all records, including expired ones.
-    pub(super) fn records(&self) -> Records {
-        Records(self.db.range(items_from(0)))
     }
 
     /// Executes a prefix of `batch`. `now` is this replica's estimate of the group time.
@@ -48,25 +43,6 @@ impl<'db> View<'db> {
             }
         }
         Ok((replies, reads.is_outdated.get()))
-    }
-}
-
-/// The records of a [`View`], in the same order on every replica.
-pub(super) struct Records(rows::Scan);
-
-impl Records {
-    /// Reads the next page, which is empty only at the end. This blocks.
-    pub(super) fn next_page(&mut self) -> Result<Vec<Record>> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < PAGE_BYTES
-            && let Some(row) = self.0.next()
-        {
-            let (row_key, row) = row?;
-            bytes += size_of::<Record>() + row_key.len() + row.len();
-            let Item { value, expiry } = Item::decode(row)?;
-            records.push(Record(Bytes::copy_from_slice(split_row_key(&row_key)?.1), value, expiry));
-        }
-        Ok(records)
     }
 }
 

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
-use std::thread::sleep;
+use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
+use jraft_core::block_on;
 use rustix::process::Signal;
 
 use super::clients::CLIENT_TIMEOUT;
 use super::network::Network;
-use crate::support::{Cluster, Drain, SMALL_LOG, connect};
+use crate::support::{Cluster, SMALL_LOG, connect};
 
 /// Short timeouts, so that each fault causes elections and errors.
 const TIMEOUTS: &[&str] = &["--timeout-ms", "1000", "--set", "election_timeout_ms=500"];
@@ -42,7 +43,7 @@ pub(super) struct Injector {
     pub(super) cluster: Cluster,
     network: Network,
     /// The machine that is being drained, and the latest command for it.
-    draining: Option<(usize, Drain)>,
+    draining: Option<(usize, JoinHandle<()>)>,
     pub(super) faults: BTreeMap<Fault, usize>,
     /// The number of machines that have received their shards, and of those that were drained.
     pub(super) joins: usize,
@@ -56,6 +57,7 @@ impl Injector {
         let faults = BTreeMap::new();
         let mut this = Self { cluster, network, draining: None, faults, joins: 0, drains: 0 };
         (0..3).for_each(|index| this.spawn_new(index));
+        this.cluster.init();
         this.cluster.wait_until_balanced();
         this
     }
@@ -122,7 +124,7 @@ impl Injector {
             return;
         }
         let running = self.cluster.running();
-        let status = self.cluster.status();
+        let status = block_on(self.cluster.admin().status());
         if !status.is_ok_and(|it| it.is_balanced && it.machines.len() == running.len()) {
             return;
         }
@@ -132,7 +134,7 @@ impl Injector {
         } else {
             self.joins += 1;
             let index = fastrand::choice(running).unwrap();
-            self.draining = Some((index, self.cluster.drain(index)));
+            self.draining = Some((index, start_drain(&self.cluster, index)));
         }
     }
 
@@ -141,8 +143,8 @@ impl Injector {
         let Some((index, command)) = &mut self.draining else { return true };
         if self.cluster[*index].exit_status().is_none() {
             // The command fails if a fault keeps it from starting the drain.
-            if command.has_failed() {
-                *command = self.cluster.drain(*index);
+            if command.is_finished() {
+                *command = start_drain(&self.cluster, *index);
             }
             return false;
         }
@@ -152,4 +154,9 @@ impl Injector {
         (self.draining, self.drains) = (None, self.drains + 1);
         true
     }
+}
+
+fn start_drain(cluster: &Cluster, index: usize) -> JoinHandle<()> {
+    let (admin, machine) = (cluster.admin(), cluster[index].raft.parse().unwrap());
+    thread::spawn(move || drop(block_on(admin.drain(&[machine]))))
 }

@@ -1,11 +1,13 @@
 //! A cluster of processes in a temporary directory.
 
 use std::ops::{Index, IndexMut};
-use std::process::{Command, Output};
 
+use jraft_cluster::Error;
+use jraft_cluster::admin::{Admin, InitOptions};
+use jraft_core::{Runtime, block_on};
 use tempfile::TempDir;
 
-use super::{Machine, program};
+use super::{Machine, TIMEOUT};
 
 /// The number of lines of each log that a failing test prints.
 const LOG_TAIL_LINES: usize = 25;
@@ -14,8 +16,8 @@ const LOG_TAIL_LINES: usize = 25;
 /// their logs are printed in part, and kept.
 pub(crate) struct Cluster {
     pub(crate) machines: Vec<Machine>,
-    /// Further arguments of `status`, `drain` and `backup`, such as those for TLS.
-    pub(crate) admin_args: Vec<String>,
+    pub(crate) admin_runtime: Runtime,
+    shards: usize,
     /// The arguments that all machines share, including those that join later.
     serve_args: Vec<String>,
     pub(crate) dir: TempDir,
@@ -35,24 +37,31 @@ impl Cluster {
         let dir = tempfile::Builder::new().prefix("jraft-kv-test-").tempdir().unwrap();
         let serve_args = ["--set", "wal_segment_bytes=1048576"].iter().chain(args);
         let serve_args = serve_args.map(|arg| (*arg).to_owned()).collect();
-        let mut cluster = Self { machines: Vec::new(), admin_args: Vec::new(), serve_args, dir };
+        let mut cluster = Self {
+            machines: Vec::new(),
+            admin_runtime: Runtime::new().unwrap(),
+            shards,
+            serve_args,
+            dir,
+        };
         let peers: Vec<_> = (0..machines).map(|_| cluster.push_machine().raft.clone()).collect();
         for machine in &mut cluster.machines {
-            machine.add_args(&["--peers", &peers.join(","), "--shards", &shards.to_string()]);
+            machine.add_args(&["--seeds", &peers.join(",")]);
         }
         cluster
     }
 
-    /// Starts all machines, and waits until they are ready.
+    /// Starts all machines, creates the cluster if necessary, and waits until they are ready.
     pub(crate) fn start_all(&mut self) {
         self.machines.iter_mut().for_each(Machine::spawn);
+        self.init();
         self.machines.iter_mut().for_each(Machine::wait_until_ready);
     }
 
     /// Adds a machine that joins the running ones once it is started. Returns its index.
     pub(crate) fn add_machine(&mut self) -> usize {
         let peers = self.peers();
-        self.push_machine().add_args(&["--join", &peers]);
+        self.push_machine().add_args(&["--seeds", &peers]);
         self.machines.len() - 1
     }
 
@@ -84,16 +93,16 @@ impl Cluster {
         peers.join(",")
     }
 
-    /// Returns `jraft-kv ARGS --peers ...`, for `status`, `drain` or `backup`.
-    pub(crate) fn admin_command(&self, args: &[&str]) -> Command {
-        let mut command = program();
-        command.args(args).args(["--peers", &self.peers()]).args(&self.admin_args);
-        command
+    pub(crate) fn admin(&self) -> Admin {
+        Admin::new(&self.admin_runtime, &self.peers()).unwrap().timeout(TIMEOUT)
     }
 
-    /// Runs [`admin_command`](Self::admin_command) until it exits.
-    pub(crate) fn admin(&self, args: &[&str]) -> Output {
-        self.admin_command(args).output().unwrap()
+    /// Creates the cluster, unless it exists.
+    pub(crate) fn init(&self) {
+        let mut options = InitOptions::default();
+        options.min_machines = Some(self.machines.len());
+        let result = block_on(self.admin().init(self.shards, options));
+        assert!(matches!(result, Ok(()) | Err(Error::Exists)), "{result:?}");
     }
 }
 

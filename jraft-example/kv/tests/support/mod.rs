@@ -21,7 +21,6 @@ pub(crate) use self::cluster::Cluster;
 pub(crate) use self::load::Load;
 pub(crate) use self::machine::Machine;
 pub(crate) use self::port::Port;
-pub(crate) use self::status::Drain;
 
 /// How long a test waits for a condition. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +34,7 @@ pub(crate) const SMALL_LOG: &[&str] =
 pub(crate) fn program() -> Command {
     let path = std::env::var_os("JRAFT_KV_BIN");
     let mut command = Command::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_jraft-kv").into()));
-    command.env_remove("JRAFT_KV_PEERS").env_remove("JRAFT_KV_PASSWORD_FILE");
+    command.env_remove("JRAFT_KV_PASSWORD_FILE");
     command
 }
 
@@ -65,9 +64,4 @@ pub(crate) fn connect(address: &str, timeout: Duration) -> redis::RedisResult<re
     connection.set_read_timeout(Some(timeout))?;
     connection.set_write_timeout(Some(timeout))?;
     Ok(connection)
-}
-
-/// Runs a future that needs Tokio.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }

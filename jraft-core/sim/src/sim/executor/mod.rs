@@ -262,15 +262,17 @@ impl Executor {
         dead_tasks.into_iter().filter_map(|task_id| tasks.by_id.remove(&task_id)?.future).collect()
     }
 
-    /// Removes all tasks and events, to break their reference cycles with the executor. Returns the
-    /// tasks for the caller to drop, and the number of events.
-    pub fn take_all(&self) -> (Vec<BoxFuture<'static, ()>>, usize) {
-        let tasks = std::mem::take(&mut self.tasks.lock().by_id);
-        let events = std::mem::take(&mut *self.events.lock());
-        self.clocks.lock().iter_mut().for_each(NodeClock::clear);
-        let event_count = events.len();
-        drop(events);
-        (tasks.into_values().filter_map(|task| task.future).collect(), event_count)
+    /// Drops all tasks and events, to break their reference cycles with the executor.
+    pub fn clear(&self) {
+        // Dropping a task may create new tasks and events, so repeat until there are none.
+        loop {
+            let tasks = std::mem::take(&mut self.tasks.lock().by_id);
+            let events = std::mem::take(&mut *self.events.lock());
+            self.clocks.lock().iter_mut().for_each(NodeClock::clear);
+            if tasks.is_empty() && events.is_empty() {
+                return;
+            }
+        }
     }
 
     // Processes.

@@ -529,13 +529,7 @@ impl World {
             uplink.clear();
             downlink.clear();
         }
-        // Dropping a task may create new tasks and events, so repeat until there are none.
-        loop {
-            let (tasks, event_count) = self.executor.take_all();
-            if tasks.is_empty() && event_count == 0 {
-                break;
-            }
-        }
+        self.executor.clear();
     }
 
     /// Returns the maximum randomized election timeout.

@@ -1,7 +1,6 @@
 //! The persistent formats. If one of these tests fails, existing data has become unreadable.
 
 use super::*;
-use crate::shard::api::Expiry;
 
 /// Each variant of `Write` and of its fields, as the library's client encodes it.
 #[rustfmt::skip]
@@ -34,14 +33,6 @@ fn encoding_of_writes_is_stable() {
         assert_eq!(Bytes::from(rmp_serde::to_vec_named(&write).unwrap()), bytes, "{write:?}");
         assert_eq!(rmp_serde::from_slice::<Write>(bytes).unwrap(), write);
     }
-}
-
-#[test]
-fn encoding_of_records_is_stable() {
-    let record = |expiry| Record("k".into(), "v".into(), expiry);
-    let records = [record(None), record(Some(Expiry { deadline: 1, unix_ms: 2 }))];
-    let bytes = b"\x92\x93\xc4\x01k\xc4\x01v\xc0\x93\xc4\x01k\xc4\x01v\x92\x01\x02";
-    assert_eq!(rmp_serde::to_vec(&records).unwrap(), bytes);
 }
 
 #[test]

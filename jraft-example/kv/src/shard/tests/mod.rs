@@ -13,8 +13,8 @@ use jraft_db::rows::{self, Rows};
 use tempfile::TempDir;
 
 use super::HASH_BITS;
-use super::api::{Read, Record, Write};
-use super::layout::{expiry_key, items_from, split_row_key};
+use super::api::{Expiry, Read, Write};
+use super::layout::{Item, expiry_key, items_from, split_row_key};
 use super::transaction::Transaction;
 use super::view::View;
 use crate::command::{self, Command};
@@ -85,14 +85,20 @@ fn view(rows: &rows::View) -> View<'_> {
     View::new(rows).unwrap()
 }
 
+/// A key with its value and expiry.
+#[derive(Clone, Debug, PartialEq)]
+struct Record(Bytes, Bytes, Option<Expiry>);
+
 /// Returns all stored records, including expired ones, after comparing them with the count in the
 /// header and with the expiry index.
 fn checked_records(rows: &rows::View) -> Vec<Record> {
-    let (header, mut pages) = (view(rows).header, view(rows).records());
-    let mut records = Vec::<Record>::new();
-    while let page @ [_, ..] = &pages.next_page().unwrap()[..] {
-        records.extend_from_slice(page);
-    }
+    let record = |row: io::Result<(Bytes, Bytes)>| {
+        let (key, row) = row.unwrap();
+        let Item { value, expiry } = Item::decode(row).unwrap();
+        Record(key.slice_ref(split_row_key(&key).unwrap().1), value, expiry)
+    };
+    let (header, records) =
+        (view(rows).header, Vec::from_iter(rows.range(items_from(0)).map(record)));
     assert_eq!(header.count, records.len() as u64);
     let entry = |Record(key, _, expiry): &Record| Some((expiry.as_ref()?.deadline, key.to_vec()));
     let mut expected: Vec<_> = records.iter().filter_map(entry).collect();
@@ -167,7 +173,6 @@ fn batch_of_reads_and_pages_end_at_their_budgets() {
     database.run((0..5).map(|i| format!("setrange k{i} 600000 v")));
     let rows = database.rows();
     assert_eq!(view(&rows).execute_batch(&vec![read("strlen k0"); 9], 0).unwrap().0.len(), 2);
-    assert_eq!(view(&rows).records().next_page().unwrap().len(), 2);
     assert_eq!(checked_records(&rows).len(), 5);
     let (keys, pages) = scan(&view(&rows), u64::MAX, None);
     assert_eq!((keys.len(), pages), (5, 3));

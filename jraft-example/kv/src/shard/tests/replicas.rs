@@ -1,5 +1,6 @@
 //! Replicas of a shard in one process.
 
+use jraft_cluster::Sharded;
 use jraft_core::admin::CliService;
 use jraft_core::client::{Client, GroupClient};
 use jraft_core::memory::Network;
@@ -7,10 +8,11 @@ use jraft_core::{RaftGroupService, Runtime, StoredHandle, block_on};
 use tokio::task::block_in_place;
 
 use super::*;
-use crate::shard::api::{Answer, Query, ShardApi};
+use crate::shard::Shard;
+use crate::shard::api::ShardApi;
 
 struct Replica {
-    service: RaftGroupService<StoredHandle<crate::shard::Shard>>,
+    service: RaftGroupService<StoredHandle<Shard>>,
     /// Contacts only this replica.
     client: GroupClient<ShardApi>,
     _dir: TempDir,
@@ -22,7 +24,11 @@ impl Replica {
         let builder = RaftGroupService::builder("shard", address).initial_conf(members);
         let builder = builder.runtime(runtime).in_memory().database_dir(dir.path());
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let service = crate::shard::start(builder).await.unwrap();
+        let service = Shard::start(builder).await.unwrap();
+        let replica = service.handle().clone();
+        service
+            .serve_async::<ShardApi, _>(Shard::allow, move |it| Shard::query(replica.clone(), it))
+            .unwrap();
         let client = Client::new(runtime, address).unwrap().discovery(false);
         Self { service, client: client.group("shard").unwrap(), _dir: dir }
     }
@@ -33,9 +39,7 @@ impl Replica {
     }
 
     async fn read(&self, read: Read) -> Reply {
-        let answer = self.client.query(Query::Read(vec![read])).await.unwrap();
-        let Answer::Replies(mut replies) = answer else { panic!("unexpected answer") };
-        replies.remove(0)
+        self.client.query(vec![read]).await.unwrap().remove(0)
     }
 
     fn rows(&self) -> rows::View {
@@ -87,7 +91,7 @@ async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
     a.add(&b).await;
     for round in 0..40 {
         a.write(["set k v px 10".into()]).await;
-        let page = view(&a.rows()).records().next_page().unwrap();
+        let page = checked_records(&a.rows());
         let Some(expiry) = page.iter().find_map(|it| it.2) else { continue };
         let (replica, other) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
         loop {

@@ -1,0 +1,308 @@
+//! The commands under `cluster`, for programs that are built on `jraft-cluster`.
+
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use indicatif::{HumanBytes, ProgressBar};
+use jraft_cluster::Error;
+use jraft_cluster::admin::{
+    Admin, BackupInfo, ClusterStatus, InitOptions, MachineStatus, Progress, Recovery,
+};
+use jraft_cluster::placement::Group;
+use jraft_core::members::Endpoint;
+use jraft_core::{RaftError, Status};
+use serde_json::json;
+
+use crate::output::{Failure, Output, align, confirm, or_dash};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum ClusterCommand {
+    /// Create an empty cluster on the machines that wait for one. Run this once
+    Init {
+        /// The number of shards, which can never change. Allow at least four per machine, for the
+        /// largest size of the cluster
+        #[arg(long, value_name = "N")]
+        shards: usize,
+        /// Succeed if a cluster exists already
+        #[arg(long)]
+        if_absent: bool,
+        #[command(flatten)]
+        options: InitArgs,
+    },
+    /// Show the machines and any problems. Exits with 0 only if it is safe to restart any machine
+    Status,
+    /// Move all replicas off machines, and remove them from the cluster
+    ///
+    /// A machine may be up or down. When it runs, it deletes its data and exits. The cluster keeps
+    /// serving, and completes the drain even if this command is interrupted.
+    Drain {
+        /// Raft addresses, as `cluster status` shows them
+        #[arg(required = true, value_delimiter = ',')]
+        machines: Vec<Endpoint>,
+    },
+    /// Drain machines automatically, one at a time, once they have been down for this long
+    ReplaceAfter {
+        /// A duration such as 10m, or `never`
+        time: ReplaceAfter,
+    },
+    /// Save all shards to a local directory, while the cluster keeps serving
+    ///
+    /// Each shard is saved as of one moment, but different shards at different moments.
+    Backup {
+        /// A directory that is empty or does not exist
+        dir: PathBuf,
+    },
+    /// Create a cluster from a backup, in place of `init`
+    ///
+    /// If the cluster exists, this fills only the shards without data: after an interrupted
+    /// restore, or after `recover`. The shards of a backup are from different moments.
+    Restore {
+        /// The directory of `cluster backup`
+        dir: PathBuf,
+        #[command(flatten)]
+        options: InitArgs,
+    },
+    /// Continue without machines that are lost for good. Unsafe: acknowledged writes may be lost
+    ///
+    /// Use this if `cluster status` shows groups without a quorum, and `drain` otherwise. All other
+    /// machines must be up. It shows what may be lost, and asks before it acts. It can be repeated.
+    /// Exits with 1 if some shards have no surviving copy.
+    Recover {
+        /// The Raft addresses of the LOST machines. Omit those that run again with empty disks
+        #[arg(value_delimiter = ',')]
+        lost: Vec<Endpoint>,
+        /// Only show what would be done
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Start the shards of which no copy has survived with EMPTY state. Prefer `restore`
+    Recreate {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct InitArgs {
+    /// The number of replicas of each shard: 3 or 5
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    replicas: usize,
+    /// The number of machines that must be up [default: --replicas]
+    #[arg(long, value_name = "N")]
+    machines: Option<usize>,
+    /// Drain a machine automatically once it has been down for this long, such as 10m
+    #[arg(long, value_name = "TIME", default_value = "never")]
+    replace_after: ReplaceAfter,
+}
+
+impl InitArgs {
+    fn options(&self) -> InitOptions {
+        let mut options = InitOptions::default();
+        options.min_machines = self.machines;
+        options.settings.replicas = self.replicas;
+        options.settings.replace_after = self.replace_after.0;
+        options
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ReplaceAfter(Option<Duration>);
+
+impl std::str::FromStr for ReplaceAfter {
+    type Err = humantime::DurationError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        (text != "never").then(|| humantime::parse_duration(text)).transpose().map(Self)
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Incomplete(message) => Self::unknown(Status::new(RaftError::ETIMEDOUT, message)),
+            other => Self::invalid(other.to_string()),
+        }
+    }
+}
+
+impl ClusterCommand {
+    pub(crate) async fn run(&self, admin: Admin, bar: &ProgressBar) -> Result<Output, Failure> {
+        let admin = admin.on_progress(show_progress(bar.clone()));
+        let files = |action, info: BackupInfo| {
+            Output::new(
+                format!("{action} {} shards ({})", info.shards, HumanBytes(info.bytes)),
+                json!(info),
+            )
+        };
+        Ok(match self {
+            Self::Init { shards, if_absent, options } => {
+                match admin.init(*shards, options.options()).await {
+                    Err(error @ Error::Exists) if *if_absent => {
+                        Output::new(error.to_string(), json!({ "created": false }))
+                    }
+                    result => result.map(|()| {
+                        Output::new(
+                            format!("created a cluster with {shards} shards"),
+                            json!({ "created": true }),
+                        )
+                    })?,
+                }
+            }
+            Self::Status => {
+                let status = admin.status().await?;
+                Output::new(format_status(&status), json!(status)).fail_if(!status.is_healthy())
+            }
+            Self::Drain { machines } => {
+                admin.drain(machines).await?;
+                Output::new(
+                    format!("drained and removed {}", join(machines)),
+                    json!({ "drained": machines }),
+                )
+            }
+            Self::ReplaceAfter { time: ReplaceAfter(time) } => {
+                admin.set_replace_after(*time).await?;
+                Output::new(format_replacement(*time), json!({ "replace_after": time }))
+            }
+            Self::Backup { dir } => files("saved", admin.backup(dir).await?),
+            Self::Restore { dir, options } => {
+                files("restored", admin.restore(dir, options.options()).await?)
+            }
+            Self::Recover { lost, dry_run, yes } => {
+                let plan = admin.plan_recovery(lost).await?;
+                if *dry_run {
+                    return Ok(Output::new(format_recovery(&plan), json!(plan)));
+                }
+                bar.suspend(|| {
+                    eprintln!("{}", format_recovery(&plan));
+                    confirm(*yes || plan == Recovery::default(), "Type yes to continue:")
+                })?;
+                admin.recover(&plan).await.map(|()| recovered(&plan))?
+            }
+            Self::Recreate { yes } => {
+                confirm(
+                    *yes,
+                    "The shards without data start empty, and can no longer be restored. Type yes:",
+                )?;
+                let shards = admin.recreate().await?;
+                Output::new(
+                    format!("recreated {} shards", shards.len()),
+                    json!({ "recreated": shards }),
+                )
+            }
+        })
+    }
+}
+
+/// Updates the bar on a terminal, and otherwise prints a line for each change.
+fn show_progress(bar: ProgressBar) -> impl Fn(Progress<'_>) {
+    let last_line = Mutex::new(String::new());
+    move |Progress { unit, done, total, problem, .. }| {
+        let message =
+            if problem.is_empty() { unit.to_owned() } else { format!("{unit} ({problem})") };
+        let line = format!("{done}/{total} {message}");
+        bar.set_length(total as u64);
+        bar.set_position(done as u64);
+        bar.set_message(message);
+        let is_new = last_line
+            .lock()
+            .is_ok_and(|mut last| std::mem::replace(&mut *last, line.clone()) != line);
+        if is_new && !io::stderr().is_terminal() {
+            eprintln!("{line}");
+        }
+    }
+}
+
+fn format_status(status: &ClusterStatus) -> String {
+    let row = |it: &MachineStatus| {
+        let state = match (it.is_up, it.not_ready.is_empty()) {
+            (false, _) => "down",
+            (true, false) => "not ready",
+            (true, true) => "up",
+        };
+        let state = if it.is_draining { format!("{state}, draining") } else { state.to_owned() };
+        [
+            it.address.to_string(),
+            or_dash(it.zone.as_ref()),
+            it.shards.to_string(),
+            it.leaders.to_string(),
+            state,
+            it.metadata.clone(),
+        ]
+    };
+    let header = ["MACHINE", "ZONE", "SHARDS", "LEADS", "STATE", ""].map(String::from);
+    let rows = Vec::from_iter([header].into_iter().chain(status.machines.iter().map(row)));
+    let mut lines = align(&rows, |column| matches!(column, 2 | 3));
+    let moving = status.groups.iter().filter(|it| !it.joining.is_empty() || !it.leaving.is_empty());
+    let balance = match moving.count() {
+        _ if status.is_balanced => "balanced".to_owned(),
+        0 => "not balanced".to_owned(),
+        count => format!("{count} moving"),
+    };
+    let (shards, settings) = (status.groups.len() - 1, status.settings);
+    lines.push(format!(
+        "\n{}: {shards} shards with {} replicas, {balance}; {}",
+        status.name,
+        settings.replicas,
+        format_replacement(settings.replace_after)
+    ));
+    lines.extend(status.problems.iter().map(|it| format!("problem: {it}")));
+    lines.extend(status.warnings.iter().map(|it| format!("warning: {it}")));
+    lines.join("\n")
+}
+
+fn format_replacement(time: Option<Duration>) -> String {
+    match time.map(humantime::format_duration) {
+        Some(time) => format!("a machine is replaced after {time}"),
+        None => "no automatic replacement".to_owned(),
+    }
+}
+
+fn format_recovery(plan: &Recovery) -> String {
+    let mut lines = Vec::new();
+    if !plan.lost.is_empty() {
+        lines.push(format!(
+            "These machines are removed, and never serve again: {}",
+            join(&plan.lost)
+        ));
+    }
+    lines.push(match (plan.forced.len(), plan.missing.len()) {
+        (0, 0) => "Every shard has a quorum, so no write is lost.".to_owned(),
+        _ => "These shards lose any write that only the lost machines stored:".to_owned(),
+    });
+    for it in &plan.forced {
+        let note = if it.was_voter { "" } else { ", which was no voter and may be FAR BEHIND" };
+        lines.push(format!(
+            "  {}: continues from entry {} on {}{note}",
+            it.group, it.last_index, it.machine
+        ));
+    }
+    if !plan.missing.is_empty() {
+        lines.push(format!("  {}: NO COPY has survived", Group::describe(&plan.missing)));
+    }
+    lines.join("\n")
+}
+
+fn recovered(plan: &Recovery) -> Output {
+    let (text, hint) = match &plan.missing[..] {
+        [] => (
+            "all shards serve".to_owned(),
+            "Start new machines if `cluster status` shows too few replicas.",
+        ),
+        missing => (
+            format!("no data in {}; all others serve", Group::describe(missing)),
+            "Fill them with `cluster restore DIR`, or `cluster recreate`.",
+        ),
+    };
+    Output { hint: Some(hint.to_owned()), ..Output::new(text, json!(plan)) }
+        .fail_if(!plan.missing.is_empty())
+}
+
+pub(crate) fn join(machines: &[Endpoint]) -> String {
+    Vec::from_iter(machines.iter().map(Endpoint::to_string)).join(", ")
+}

@@ -1,0 +1,151 @@
+//! Creates a cluster, and chooses the first replicas of groups.
+
+use std::sync::Arc;
+
+use jraft_core::members::Endpoint;
+
+use super::service::Admin;
+use super::survey::Survey;
+use crate::error::{Error, Result, ensure, failed, list};
+use crate::placement::{
+    Assignment, Availability, Group, MAX_SHARDS, Origin, Placement, Planner, Settings, Source,
+    Version,
+};
+use crate::protocol::Report;
+use crate::sync::random_id;
+
+/// How [`Admin::init`] and [`Admin::restore`] create a cluster.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct InitOptions {
+    /// The settings of the new cluster.
+    pub settings: Settings,
+    /// The number of machines that must be up. Default: the number of replicas.
+    pub min_machines: Option<usize>,
+}
+
+/// A group that one machine is to bootstrap.
+pub(super) struct NewGroup {
+    pub(super) group: Group,
+    pub(super) assignment: Assignment,
+    pub(super) machine: Endpoint,
+    pub(super) directory_id: u64,
+}
+
+impl Admin {
+    /// Creates an empty cluster on the machines that wait for one, and waits until it serves.
+    ///
+    /// `shards` is at most 1,024, and can never change. Allow at least four per machine, for the
+    /// largest size that the cluster may reach.
+    ///
+    /// # Errors
+    /// Returns [`Error::Exists`] if any of the machines knows a cluster. Fails after 20 s if too
+    /// few are up, or if one of their seeds is down, because that might have a cluster.
+    pub async fn init(&self, shards: usize, options: InitOptions) -> Result<()> {
+        let mut placement = self.new_placement(shards, options).await?;
+        let (groups, version) = (placement.groups_where(|_| true), placement.version);
+        self.place(&mut placement, &groups, Source::Empty)?;
+        self.install(placement).await?;
+        self.wait_until_created(version).await
+    }
+
+    /// Returns a placement of the waiting machines, in which all groups are missing.
+    pub(super) async fn new_placement(
+        &self,
+        shards: usize,
+        options: InitOptions,
+    ) -> Result<Placement> {
+        let cluster_id = random_id(&self.directory.env, "cluster") as u32;
+        let mut placement = Placement {
+            name: "unnamed".into(),
+            version: Version { cluster_id, ..Version::default() },
+            settings: options.settings,
+            shards: vec![Assignment::default(); shards.min(MAX_SHARDS + 1)],
+            ..Placement::default()
+        };
+        placement.validate()?;
+        let needed = options.min_machines.unwrap_or(options.settings.replicas).max(1);
+        let reports = self.retry(|| self.waiting_machines(needed)).await?;
+        placement.name.clone_from(&reports[0].name);
+        for Report { address, name, machine, has_data, .. } in reports.iter().map(Arc::as_ref) {
+            ensure!(
+                *name == placement.name,
+                "{address} runs {name}, but {} runs {}",
+                reports[0].address,
+                placement.name
+            );
+            ensure!(!has_data, "the data directory of {address} is not empty");
+            placement.machines.insert(address.clone(), machine.clone());
+        }
+        Ok(placement)
+    }
+
+    async fn waiting_machines(&self, needed: usize) -> Result<Vec<Arc<Report>>> {
+        if self.placement().await.is_ok() {
+            return Err(Error::Exists);
+        }
+        let (mut machines, mut errors) = (Vec::new(), Vec::new());
+        let reports = self.directory.reports();
+        for (address, report) in &reports {
+            match report {
+                Ok(report) if report.address == *address => machines.push(Arc::clone(report)),
+                // A seed may be another name of a machine, whose own address is then probed too.
+                Ok(_) => {}
+                Err(error) => errors.push(error),
+            }
+        }
+        self.report(
+            "machines are up",
+            machines.len(),
+            needed.max(machines.len() + errors.len()),
+            &list(&errors),
+        );
+        ensure!(errors.is_empty(), "all seeds must be up: {}", list(errors));
+        ensure!(machines.len() >= needed, "only {} of {needed} machines are up", machines.len());
+        Ok(machines)
+    }
+
+    /// Gives replicas to `groups`, which must be missing, on the machines that have responded.
+    pub(super) fn place(
+        &self,
+        placement: &mut Placement,
+        groups: &[Group],
+        source: Source,
+    ) -> Result<Vec<NewGroup>> {
+        let availability =
+            Availability { down: self.directory.availability().down, ..Availability::default() };
+        let (mut planner, mut new_groups) =
+            (Planner::new(placement, &availability), Vec::<NewGroup>::new());
+        let needed = placement
+            .machines
+            .values()
+            .filter(|it| !it.is_draining)
+            .count()
+            .min(placement.settings.replicas);
+        for &group in groups {
+            let too_few = || failed(format!("fewer than {needed} machines are up"));
+            let assignment =
+                planner.fill(group).filter(|it| it.replicas.len() >= needed).ok_or_else(too_few)?;
+            // The machine becomes the first leader.
+            let count = |machine: &&Endpoint| {
+                new_groups.iter().filter(|it| it.machine == **machine).count()
+            };
+            let machine = assignment.replicas.iter().min_by_key(count).ok_or_else(too_few)?.clone();
+            let directory_id = self.directory.report(&machine)?.directory_id;
+            assignment.origin = Some(Origin::Bootstrap { directory_id, source });
+            new_groups.push(NewGroup {
+                group,
+                assignment: assignment.clone(),
+                machine,
+                directory_id,
+            });
+        }
+        *placement = planner.placement;
+        Ok(new_groups)
+    }
+
+    pub(super) async fn wait_until_created(&self, version: Version) -> Result<()> {
+        let remaining = |it: &Survey| it.placement.groups_where(Assignment::is_new).len();
+        self.wait(version, "groups created", self.timeout, remaining).await
+    }
+}

@@ -1,0 +1,15 @@
+//! Creates, inspects, shrinks, backs up and recovers a cluster, from any process.
+
+mod backup;
+mod create;
+mod recover;
+mod restore;
+mod service;
+mod status;
+mod survey;
+
+pub use self::backup::BackupInfo;
+pub use self::create::InitOptions;
+pub use self::recover::{ForcedShard, Recovery};
+pub use self::service::{Admin, Progress};
+pub use self::status::{ClusterStatus, GroupStatus, MachineStatus};

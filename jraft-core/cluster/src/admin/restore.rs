@@ -1,0 +1,138 @@
+//! Fills the shards that are missing, from a backup or with empty state.
+
+use std::future::ready;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::backup::{BackupInfo, FORMAT, MANIFEST, Manifest, copy, shard_dir};
+use super::create::{InitOptions, NewGroup};
+use super::service::Admin;
+use crate::error::{Error, Result, ensure, failed};
+use crate::files::DiskPath;
+use crate::placement::{Assignment, Change, Group, Placement, Source, Version};
+use crate::protocol::{FileInfo, Upload, call};
+
+impl Admin {
+    /// Creates a cluster from the backup in `dir`, like [`init`](Self::init), and waits until it
+    /// serves. It has the shards of the backup, and may have other machines.
+    ///
+    /// If the cluster exists, this fills only the shards that have no data: after an interrupted
+    /// restore, or after a recovery that found no copy of them.
+    ///
+    /// # Errors
+    /// Fails without a change if the backup is incomplete or corrupt, or if all shards have data.
+    pub async fn restore(
+        &self,
+        dir: impl Into<PathBuf>,
+        options: InitOptions,
+    ) -> Result<BackupInfo> {
+        let dir = &DiskPath { runtime: self.directory.runtime.clone(), path: dir.into() };
+        let manifest = &self.verify(dir).await?;
+        let placement = &*self.target_of(manifest, options).await?;
+        let missing = placement.groups_where(Assignment::is_missing);
+        let load = |new: NewGroup| async move {
+            let files = self.retry(|| self.upload(dir, manifest, &new)).await?;
+            Ok((files, self.fill(placement, &new).await?))
+        };
+        let groups = self.place(&mut placement.clone(), &missing, Source::Backup(manifest.id))?;
+        let loaded =
+            self.for_shards("shards uploaded", groups.into_iter().map(load).collect()).await;
+        let incomplete =
+            |error| Error::Incomplete(format!("{error}. Run the restore again to continue it"));
+        let (files, versions): (Vec<_>, Vec<_>) = loaded.map_err(incomplete)?.into_iter().unzip();
+        let latest = versions.into_iter().max_by_key(|it| it.changes);
+        self.wait_until_created(latest.unwrap_or(placement.version)).await?;
+        Ok(BackupInfo::new(&files))
+    }
+
+    /// Starts the shards that have no data with **empty** state, and returns them.
+    ///
+    /// # Errors
+    /// Fails if the placement group has no quorum, or too few machines are up.
+    pub async fn recreate(&self) -> Result<Vec<Group>> {
+        let placement = &*self.placement().await?;
+        let (missing, mut version) =
+            (placement.groups_where(Assignment::is_missing), placement.version);
+        for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
+            version = self.fill(placement, &new).await?;
+        }
+        self.wait_until_created(version).await.map(|()| missing)
+    }
+
+    async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {
+        let path = dir.path.display();
+        let incomplete = |error| failed(format!("{path} is not a complete backup: {error}"));
+        let manifest: Manifest = dir.join(MANIFEST).read_json().await.map_err(incomplete)?;
+        ensure!(manifest.format == FORMAT, "{path} has the unknown format {}", manifest.format);
+        ensure!(
+            manifest.shard_count == manifest.shards.len(),
+            "the manifest of {path} lacks shards"
+        );
+        for (shard, files) in manifest.shards.iter().enumerate() {
+            self.report("shards verified", shard, manifest.shard_count, "");
+            for file in files {
+                let path = &shard_dir(dir, shard).join_checked(&file.name)?;
+                copy(file, path, |offset| path.read_chunk(offset), |_, _| ready(Ok(()))).await?;
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Returns the placement of the cluster that receives a backup, and creates it if necessary.
+    async fn target_of(&self, backup: &Manifest, options: InitOptions) -> Result<Arc<Placement>> {
+        match self.new_placement(backup.shard_count, options).await {
+            Ok(mut placement) => {
+                placement.restoring = Some(backup.id);
+                check_target(&placement, backup)?;
+                self.place(&mut placement, &[Group::Placement], Source::Empty)?;
+                let version = placement.version;
+                self.install(placement).await?;
+                self.wait_until_created(version).await?;
+            }
+            Err(Error::Exists) => check_target(&*self.directory.current()?, backup)?,
+            Err(error) => return Err(error),
+        }
+        self.directory.current()
+    }
+
+    async fn upload(
+        &self,
+        dir: &DiskPath,
+        backup: &Manifest,
+        new: &NewGroup,
+    ) -> Result<Vec<FileInfo>> {
+        let Group::Shard(shard) = new.group else { return Err(failed("a backup has only shards")) };
+        for file in &backup.shards[shard] {
+            let path = &shard_dir(dir, shard).join_checked(&file.name)?;
+            let write = |offset, data| async move {
+                let (directory_id, backup_id, file) =
+                    (new.directory_id, backup.id, file.name.clone());
+                let request = Upload { directory_id, backup_id, shard, file, offset, data };
+                call(&self.directory.runtime, &new.machine, &request).await
+            };
+            copy(file, path, |offset| path.read_chunk(offset), write).await?;
+        }
+        Ok(backup.shards[shard].clone())
+    }
+
+    async fn fill(&self, placement: &Placement, new: &NewGroup) -> Result<Version> {
+        self.placement_group
+            .change(placement, Change::Fill(new.group, new.assignment.clone()))
+            .await
+    }
+}
+
+fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
+    ensure!(
+        cluster.shards.iter().any(|it| it.is_missing() || it.is_new()),
+        "the cluster exists, and all its shards have data. A restore goes into a new cluster"
+    );
+    ensure!(
+        cluster.restoring.is_none_or(|id| id == backup.id),
+        "the cluster is restoring another backup"
+    );
+    let [has, needs] = [(&backup.name, backup.shard_count), (&cluster.name, cluster.shards.len())]
+        .map(|(name, shards)| format!("{shards} shards of {name}"));
+    ensure!(has == needs, "the backup has {has}, but the cluster has {needs}");
+    Ok(())
+}

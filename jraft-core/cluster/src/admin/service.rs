@@ -1,0 +1,213 @@
+//! The handle for all operations, and how they wait.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jraft_core::Runtime;
+use jraft_core::members::Endpoint;
+
+use super::status::ClusterStatus;
+use super::survey::Survey;
+use crate::client::{DEFAULT_TIMEOUT, Router};
+use crate::directory::{Directory, parse_addresses};
+use crate::error::{Error, Result, ensure, failed};
+use crate::placement::{Change, Placement, PlacementApp, Version};
+use crate::protocol::{Install, Report, call};
+use crate::sync::timeout;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a step is repeated, which covers an election or the start of a machine.
+pub(super) const RETRY_TIME: Duration = Duration::from_secs(20);
+/// How long a finished operation waits for the machines to learn of it. One may have a full disk.
+const PROPAGATION_TIME: Duration = Duration::from_secs(3);
+
+/// The operations of `jraft-admin cluster`. With TLS, they need an administrator's certificate.
+///
+/// If the future of an operation is dropped, the cluster is left in a valid state, and completes
+/// what it has accepted.
+#[derive(Clone)]
+pub struct Admin {
+    pub(super) directory: Arc<Directory>,
+    pub(super) placement_group: Arc<Router<PlacementApp>>,
+    pub(super) timeout: Duration,
+    on_progress: Arc<dyn Fn(Progress<'_>) + Send + Sync>,
+}
+
+/// The state of a long operation.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Progress<'a> {
+    /// What is counted, such as "replicas moved".
+    pub unit: &'a str,
+    /// The count so far.
+    pub done: usize,
+    /// The count at the end.
+    pub total: usize,
+    /// Why the operation may not advance, or `""`.
+    pub problem: &'a str,
+}
+
+impl Admin {
+    /// Creates a handle for the cluster at `seeds`, a comma-separated list of Raft addresses. One
+    /// machine that is up is enough.
+    ///
+    /// # Errors
+    /// Fails if an address is invalid.
+    pub fn new(runtime: &Runtime, seeds: &str) -> Result<Self> {
+        Ok(Self::with_seeds(runtime, parse_addresses(seeds)?))
+    }
+
+    pub(crate) fn with_seeds(runtime: &Runtime, seeds: BTreeSet<Endpoint>) -> Self {
+        let directory = Directory::new(runtime, seeds, None);
+        let placement_group = Router::new(&directory, DEFAULT_TIMEOUT);
+        Self {
+            directory,
+            placement_group,
+            timeout: Duration::from_secs(86_400),
+            on_progress: Arc::new(|_| {}),
+        }
+    }
+
+    /// Sets how long to wait for replicas to move, before [`Error::Incomplete`]. Default: 24 hours.
+    #[must_use = "this returns the modified handle"]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Sets a callback for the progress of long operations. It must not block.
+    #[must_use = "this returns the modified handle"]
+    pub fn on_progress(self, callback: impl Fn(Progress<'_>) + Send + Sync + 'static) -> Self {
+        Self { on_progress: Arc::new(callback), ..self }
+    }
+
+    /// Returns the state of all machines and groups. This needs no quorum.
+    ///
+    /// # Errors
+    /// Fails if no machine of a cluster responds.
+    pub async fn status(&self) -> Result<ClusterStatus> {
+        Ok(ClusterStatus::new(&Survey::take(&self.directory).await?))
+    }
+
+    /// Moves all replicas off `machines`, and removes them from the cluster.
+    ///
+    /// A machine may be up or down. When it runs, it deletes its data and stops. A drain cannot be
+    /// cancelled, but the machine can join again afterwards.
+    ///
+    /// # Errors
+    /// Fails if fewer machines than replicas would remain, or if the placement group has no quorum.
+    pub async fn drain(&self, machines: &[Endpoint]) -> Result<()> {
+        let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
+        self.wait(version, "replicas moved", self.timeout, |Survey { placement, .. }| {
+            let hosts = placement.groups().flat_map(|(_, it)| it.hosts());
+            // A machine that has joined again is not draining.
+            hosts.filter(|it| machines.contains(it) && !placement.is_active(it)).count()
+        })
+        .await
+    }
+
+    /// Sets [`Settings::replace_after`](crate::placement::Settings::replace_after).
+    ///
+    /// # Errors
+    /// Fails if the placement group has no quorum.
+    pub async fn set_replace_after(&self, time: Option<Duration>) -> Result<()> {
+        let version = self.change(Change::ReplaceAfter(time)).await?;
+        self.wait(version, "changes", self.timeout, |_| 0).await
+    }
+
+    pub(super) async fn placement(&self) -> Result<Arc<Placement>> {
+        self.directory.refresh().await;
+        self.directory.current()
+    }
+
+    async fn change(&self, change: Change) -> Result<Version> {
+        self.placement_group.change(&*self.placement().await?, change).await
+    }
+
+    /// Starts a generation on all its machines.
+    pub(super) async fn install(&self, placement: Placement) -> Result<()> {
+        placement.validate()?;
+        let (request, runtime) = (Install(placement.into()), &self.directory.runtime);
+        let mut machines = request.0.machines.keys();
+        // Of two concurrent creations, only the one that the first machine accepts continues.
+        let first = machines.next().ok_or_else(|| failed("no machine remains"))?;
+        call(runtime, first, &request)
+            .await
+            .map_err(|error| Error::Incomplete(error.to_string()))?;
+        // One that misses this fetches the placement from another.
+        join_all(Vec::from_iter(machines.map(|machine| call(runtime, machine, &request)))).await;
+        self.directory.update(request.0)
+    }
+
+    pub(super) fn report(&self, unit: &str, done: usize, total: usize, problem: &str) {
+        (self.on_progress)(Progress { unit, done, total, problem });
+    }
+
+    /// Repeats `step` for [`RETRY_TIME`] after its first failure.
+    pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
+        &self,
+        step: impl Fn() -> F,
+    ) -> Result<T> {
+        let (env, mut deadline) = (&self.directory.env, None);
+        loop {
+            let (result, now) = (step().await, env.clock.now());
+            let is_late =
+                now >= *deadline.get_or_insert_with(|| now + RETRY_TIME.min(self.timeout));
+            if is_late || matches!(result, Ok(_) | Err(Error::Exists)) {
+                return result;
+            }
+            env.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until all machines that are up have persisted `version`.
+    async fn wait_for_copies(&self, version: Version) {
+        let is_behind = |it: &Arc<Report>| it.version.is_some() && version.supersedes(it.version);
+        while self.directory.reports().values().flatten().any(is_behind) {
+            self.directory.env.sleep(POLL_INTERVAL / 2).await;
+            self.directory.refresh().await;
+        }
+    }
+
+    /// Waits until the placement has reached `version`, and `remaining` returns 0.
+    pub(super) async fn wait(
+        &self,
+        version: Version,
+        unit: &str,
+        limit: Duration,
+        remaining: impl Fn(&Survey) -> usize,
+    ) -> Result<()> {
+        let env = &self.directory.env;
+        let (deadline, mut total) = (env.clock.now() + limit.min(self.timeout), 0);
+        loop {
+            let survey = Survey::take(&self.directory).await?;
+            let (current, remaining) = (survey.placement.version, remaining(&survey));
+            ensure!(
+                current.generation <= version.generation,
+                "the cluster was recovered meanwhile"
+            );
+            if remaining == 0 && !version.supersedes(Some(current)) {
+                timeout(env, PROPAGATION_TIME, self.wait_for_copies(current)).await;
+                return Ok(());
+            }
+            total = total.max(remaining);
+            let (done, problems) =
+                (total - remaining, ClusterStatus::new(&survey).problems.join("; "));
+            self.report(unit, done, total, &problems);
+            if env.clock.now() >= deadline {
+                return Err(Error::Incomplete(format!(
+                    "only {done} of {total} {unit} so far. {problems}"
+                )));
+            }
+            env.sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Admin({:?})", self.directory.addresses())
+    }
+}

@@ -1,0 +1,65 @@
+//! Collects the state of every replica.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use jraft_core::admin::CliService;
+use jraft_core::members::Endpoint;
+use jraft_core::status::NodeReport;
+
+use crate::directory::Directory;
+use crate::error::Result;
+use crate::placement::{Group, Placement};
+use crate::protocol::Report;
+
+/// What the machines reported at about one moment.
+pub(super) struct Survey {
+    /// The newest copy on any machine.
+    pub(super) placement: Arc<Placement>,
+    /// For each machine of the placement, its report or why it is down.
+    pub(super) machines: BTreeMap<Endpoint, Result<Arc<Report>>>,
+    replicas: BTreeMap<Group, BTreeMap<Endpoint, NodeReport>>,
+}
+
+impl Survey {
+    pub(super) async fn take(directory: &Directory) -> Result<Self> {
+        directory.refresh().await;
+        let (placement, cli) = (directory.current()?, &CliService::new(&directory.runtime));
+        let list = |machine: Endpoint| async move {
+            Result::<_>::Ok((directory.report(&machine)?, cli.list_groups(&machine).await?))
+        };
+        let lists = join_all(Vec::from_iter(placement.machines.keys().cloned().map(list))).await;
+        let groups = placement.groups_by_name();
+        let (mut machines, mut replicas) = (BTreeMap::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
+        for (machine, mut list) in placement.machines.keys().zip(lists) {
+            for node in list.iter_mut().flat_map(|(_, nodes)| nodes.drain(..)) {
+                if let Some(group) = groups.get(&node.status.group) {
+                    replicas.entry(*group).or_default().insert(machine.clone(), node);
+                }
+            }
+            machines.insert(machine.clone(), list.map(|(report, _)| report));
+        }
+        Ok(Self { placement, machines, replicas })
+    }
+
+    pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = &NodeReport> {
+        self.replicas.get(&group).into_iter().flat_map(BTreeMap::values)
+    }
+
+    pub(super) fn replica(&self, group: Group, machine: &Endpoint) -> Option<&NodeReport> {
+        self.replicas.get(&group)?.get(machine)
+    }
+
+    /// Returns the leader of a group, if a quorum of the machines that responded follows it.
+    pub(super) fn leader(&self, group: Group) -> Option<&NodeReport> {
+        self.replicas(group).find(|NodeReport { status: leader, .. }| {
+            let follows = |it: &NodeReport| {
+                (it.status.term, &it.status.leader) == (leader.term, &leader.leader)
+                    && !leader.awaiting_readmission.contains(&it.status.id)
+            };
+            leader.is_leader()
+                && leader.is_quorum(|it| self.replica(group, it.endpoint()).is_some_and(follows))
+        })
+    }
+}

@@ -1,0 +1,175 @@
+//! Command-line arguments for a program that runs a machine. The Helm chart passes these.
+
+use std::net::ToSocketAddrs;
+use std::path::PathBuf;
+
+use jraft_core::members::Endpoint;
+use jraft_core::status::{MetricsLevel, StatusPort};
+use jraft_core::{NodeOptions, Runtime, RuntimeBuilder, TlsFiles};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::app::Sharded;
+use crate::error::{Error, Result, ensure, failed};
+use crate::machine::{Cluster, ClusterBuilder};
+use crate::sync::until;
+
+/// Run one machine of a cluster
+///
+/// Always start a machine with the same command. Without data, it joins the cluster of its seeds,
+/// or waits for `jraft-admin ADDRESS cluster init`.
+#[derive(Clone, Debug, clap::Parser)]
+#[non_exhaustive]
+pub struct MachineArgs {
+    /// Data directory; each process needs its own
+    #[arg(long, value_name = "DIR")]
+    pub data: PathBuf,
+    /// Address for the other machines, which also identifies this one. Any but a loopback address
+    /// needs TLS
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081")]
+    pub raft: Endpoint,
+    /// Bind the Raft port to this address instead, such as 0.0.0.0:8081 in a container
+    #[arg(long, value_name = "HOST:PORT")]
+    pub raft_listen: Option<Endpoint>,
+    /// Raft addresses of some machines of the cluster, which may include this one
+    #[arg(long, value_name = "A,B,C")]
+    pub seeds: Option<String>,
+    /// Failure domain, such as a rack. The replicas of a shard are spread over zones
+    #[arg(long, value_name = "NAME")]
+    pub zone: Option<String>,
+    /// For development: without data, create a cluster of this machine with this many shards
+    #[arg(long, value_name = "SHARDS", conflicts_with = "seeds")]
+    pub dev: Option<usize>,
+    /// Serve the status page, Prometheus metrics and health probes. With TLS, this uses HTTPS
+    #[arg(long, value_name = "HOST:PORT")]
+    pub status: Option<String>,
+    /// Set an option of the Raft library, such as election_timeout_ms=2000; may be repeated
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub set: Vec<String>,
+    /// Listen on other than loopback addresses without authentication
+    #[arg(long)]
+    pub insecure: bool,
+    /// The certificates.
+    #[command(flatten)]
+    pub tls: TlsArgs,
+}
+
+impl MachineArgs {
+    /// Runs a machine of the cluster `name` until SIGTERM, Ctrl-C or its drain. Needs Tokio.
+    ///
+    /// # Errors
+    /// Fails if the machine cannot start, or stops for another reason.
+    pub async fn run<S: Sharded>(&self, name: &str) -> Result<()> {
+        let mut signal = std::pin::pin!(shutdown_signal()?);
+        let (builder, _status) =
+            self.builder(name, Runtime::builder(), NodeOptions::default()).await?;
+        let Some(cluster) = until(&mut signal, builder.start::<S>()).await.transpose()? else {
+            return Ok(());
+        };
+        until(signal, cluster.stopped()).await;
+        cluster
+            .shutdown()
+            .await
+            .or_else(|error| if error == Error::Drained { Ok(()) } else { Err(error) })
+    }
+
+    /// Applies the arguments to `runtime` and `options`, for a program that does more than
+    /// [`run`](Self::run). Also returns the status port, which stays open until it is dropped.
+    ///
+    /// # Errors
+    /// Fails if an argument is invalid, or if the Raft port would be open to anyone.
+    pub async fn builder(
+        &self,
+        name: &str,
+        runtime: RuntimeBuilder,
+        mut options: NodeOptions,
+    ) -> Result<(ClusterBuilder, Option<StatusPort>)> {
+        let listen = self.raft_listen.as_ref().unwrap_or(&self.raft);
+        ensure!(
+            self.insecure || self.tls.cert.is_some() || is_loopback(listen)?,
+            "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or --insecure"
+        );
+        self.set.iter().try_for_each(|pair| options.set_pair(pair).map(drop)).map_err(failed)?;
+        let runtime = self
+            .tls
+            .apply(runtime)
+            .options(options.runtime.clone())
+            .metrics(MetricsLevel::Totals)
+            .build()?;
+        // A machine must not look ready while it opens its data directory.
+        runtime.set_readiness_check(|| vec!["this machine is starting".into()]);
+        let status = match &self.status {
+            Some(address) if self.tls.cert.is_some() => {
+                Some(runtime.serve_status_with_tls(address).await?)
+            }
+            Some(address) => Some(runtime.serve_status(address).await?),
+            None => None,
+        };
+        let builder = Cluster::builder(name, &self.raft.to_string())
+            .listen(&listen.to_string())
+            .seeds(self.seeds.as_deref().unwrap_or_default())
+            .zone(self.zone.as_deref().unwrap_or_default())
+            .data_dir(&self.data)
+            .options(options)
+            .runtime(&runtime);
+        let builder = self.dev.into_iter().fold(builder, ClusterBuilder::create_for_development);
+        Ok((
+            builder,
+            status.map(|it| it.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])),
+        ))
+    }
+}
+
+/// Mutual TLS between processes.
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "TLS", about = None, long_about = None)]
+pub struct TlsArgs {
+    /// Use TLS with this certificate (PEM). That of a machine must be valid for servers and clients
+    #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
+    cert: Option<PathBuf>,
+    /// The private key of the certificate (PEM)
+    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// The trusted CA certificates (PEM)
+    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
+    ca: Option<PathBuf>,
+    /// Verify server certificates against this name instead of the host name
+    #[arg(long, global = true, value_name = "NAME", requires = "cert")]
+    server_name: Option<String>,
+    /// Accept only certificates with this name as those of machines; may be repeated. By default,
+    /// every certificate of the CA has full access
+    #[arg(long = "member", global = true, value_name = "NAME", requires = "cert")]
+    member_names: Vec<String>,
+}
+
+impl TlsArgs {
+    /// Enables TLS, if a certificate was given.
+    pub fn apply(&self, runtime: RuntimeBuilder) -> RuntimeBuilder {
+        let (Some(cert), Some(key), Some(ca)) = (&self.cert, &self.key, &self.ca) else {
+            return runtime;
+        };
+        let files = TlsFiles::new(cert, key, ca).members(&self.member_names);
+        runtime.tls(self.server_name.iter().fold(files, |files, name| files.server_name(name)))
+    }
+}
+
+/// Returns whether only this host can reach `address`. Resolving a name blocks.
+///
+/// # Errors
+/// Fails if the name cannot be resolved.
+pub fn is_loopback(address: &Endpoint) -> Result<bool> {
+    let resolved = address.to_string().to_socket_addrs();
+    let mut resolved =
+        resolved.map_err(|error| failed(format!("cannot resolve {address}: {error}")))?;
+    Ok(resolved.all(|it| it.ip().is_loopback()))
+}
+
+/// Returns a future that resolves on Ctrl-C, SIGTERM or SIGHUP. Needs Tokio.
+///
+/// # Errors
+/// Fails if the signal handlers cannot be installed.
+pub fn shutdown_signal() -> Result<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut hang_up = signal(SignalKind::hangup())?;
+    Ok(async move { _ = until(interrupt.recv(), until(terminate.recv(), hang_up.recv())).await })
+}

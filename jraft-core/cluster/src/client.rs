@@ -1,0 +1,262 @@
+//! Routes calls to shards, on machines and in other programs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::members::Endpoint;
+use jraft_core::{Error, RaftError, Rejection, RequestId, Runtime, Status};
+use parking_lot::Mutex;
+
+use crate::directory::{Directory, parse_addresses};
+use crate::error::{ensure, failed};
+use crate::placement::{Assignment, Change, Group, Placement, PlacementApp, Version};
+use crate::sync::{TaskGuard, guarded, timeout};
+
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time without a leader after which calls fail at once. It spans several probes.
+const MIN_LEADERLESS_TIME: Duration = Duration::from_secs(3);
+
+/// Calls the shards of a cluster. Cloning is cheap.
+///
+/// It follows the placement by probing each machine once a second, so it keeps working after the
+/// machines of its initial addresses are gone.
+pub struct ClusterClient<P> {
+    router: Arc<Router<P>>,
+    _probes: Option<Arc<TaskGuard>>,
+}
+
+/// The cluster as a client has last seen it, typically within a second.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Topology {
+    /// The machines and their replicas.
+    pub placement: Arc<Placement>,
+    /// The leader of each group that has one.
+    pub leaders: BTreeMap<Group, Endpoint>,
+    /// The machines that do not respond.
+    pub down: BTreeSet<Endpoint>,
+}
+
+impl<P: Api> ClusterClient<P> {
+    /// Connects without TLS to the cluster at `seeds`, a comma-separated list of Raft addresses.
+    /// One machine that is up is enough.
+    ///
+    /// # Errors
+    /// Fails if an address is invalid, or if no machine of a cluster responds within 10 s.
+    pub async fn connect(seeds: &str) -> crate::Result<Self> {
+        Self::connect_with(&Runtime::new()?, seeds).await
+    }
+
+    /// Like [`connect`](Self::connect), with the transport and TLS settings of `runtime`.
+    ///
+    /// # Errors
+    /// As for `connect`.
+    pub async fn connect_with(runtime: &Runtime, seeds: &str) -> crate::Result<Self> {
+        let directory = Directory::new(runtime, parse_addresses(seeds)?, None);
+        ensure!(!directory.addresses().is_empty(), "no address of a machine was given");
+        let followed = Arc::clone(&directory);
+        let (guard, probes) = guarded(async move { followed.follow(PROBE_INTERVAL).await });
+        directory.env.spawn_on_loop("cluster probes", probes);
+        timeout(&directory.env, DEFAULT_TIMEOUT, directory.placement.wait_for(|it| it)).await;
+        directory.current()?;
+        Ok(Self { _probes: Some(guard.into()), ..Self::new(&directory) })
+    }
+
+    /// The directory must have a placement before the client is used.
+    pub(crate) fn new(directory: &Arc<Directory>) -> Self {
+        Self { router: Router::new(directory, DEFAULT_TIMEOUT), _probes: None }
+    }
+
+    /// Returns a client whose calls may take this long, including all retries. Default: 10 s.
+    ///
+    /// Once a shard has had no leader for that time, and for at least 3 s, its calls fail at once.
+    #[must_use = "this returns the modified client"]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { router: Router::new(&self.router.directory, timeout), ..self.clone() }
+    }
+
+    /// Returns the shard that stores `key`. Its hash slot is its CRC-32, modulo
+    /// [`SLOTS`](crate::placement::SLOTS).
+    pub fn shard_for(&self, key: impl AsRef<[u8]>) -> Shard<P> {
+        self.shard(self.placement().shard_of(crc32fast::hash(key.as_ref()) as usize))
+    }
+
+    /// Returns a shard by its number. If there is no such shard, its calls fail.
+    pub fn shard(&self, number: usize) -> Shard<P> {
+        Shard { cluster: self.clone(), number }
+    }
+
+    /// Returns all shards in order.
+    pub fn shards(&self) -> Vec<Shard<P>> {
+        (0..self.placement().shards.len()).map(|number| self.shard(number)).collect()
+    }
+
+    /// Returns the machines, their replicas and the leaders, without an RPC.
+    pub fn topology(&self) -> Topology {
+        let directory = &self.router.directory;
+        let down = directory.availability().down.into_keys().collect();
+        Topology { placement: self.placement(), leaders: directory.leaders(), down }
+    }
+
+    fn placement(&self) -> Arc<Placement> {
+        self.router.directory.placement.get().expect("a client starts with a placement")
+    }
+}
+
+impl<P> Clone for ClusterClient<P> {
+    fn clone(&self) -> Self {
+        Self { router: Arc::clone(&self.router), _probes: self._probes.clone() }
+    }
+}
+
+impl<P> fmt::Debug for ClusterClient<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClusterClient({:?})", self.router.directory.version())
+    }
+}
+
+/// Calls one shard, wherever its replicas are. A replica in this process is called without an RPC.
+///
+/// The methods have the guarantees and errors of those of [`GroupClient`]. In addition, they fail
+/// at once with [`Rejection::Failed`] (`EHOSTDOWN`) if the shard is known to have no quorum or no
+/// data.
+#[derive(Debug)]
+pub struct Shard<P> {
+    cluster: ClusterClient<P>,
+    number: usize,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the type documents them")]
+impl<P: Api> Shard<P> {
+    /// Returns the number of the shard, from 0.
+    pub const fn number(&self) -> usize {
+        self.number
+    }
+
+    /// Proposes a command, and returns its reply. Retries never apply it twice.
+    pub async fn propose(&self, command: P::Command) -> Result<P::Reply, Error> {
+        self.observe(self.client().await?.propose(command).await)
+    }
+
+    /// Proposes a command with an idempotency key, for retries that outlive this call.
+    pub async fn propose_once(
+        &self,
+        id: RequestId,
+        command: P::Command,
+    ) -> Result<P::Reply, Error> {
+        self.observe(self.client().await?.propose_once(id, command).await)
+    }
+
+    /// Fetches a new idempotency key from this shard.
+    pub async fn new_request_id(&self) -> Result<RequestId, Rejection> {
+        self.client().await?.new_request_id().await
+    }
+
+    /// Runs a linearizable query.
+    pub async fn query(&self, query: P::Query) -> Result<P::Answer, Rejection> {
+        self.observe(self.client().await?.query(query).await)
+    }
+
+    async fn client(&self) -> Result<GroupClient<P>, Rejection> {
+        let (router, group) = (&self.cluster.router, Group::Shard(self.number));
+        let directory = &router.directory;
+        let is_new = |it: &Placement| it.assignment(group).is_some_and(Assignment::is_new);
+        let is_down = || directory.leaderless_for(group) > router.timeout.max(MIN_LEADERLESS_TIME);
+        if is_new(&self.cluster.placement()) && !is_down() {
+            let created = directory.placement.wait_for(|it| it.filter(|it| !is_new(it)));
+            timeout(&directory.env, router.timeout, created).await;
+        }
+        if let Some(reason) = directory.closed.get() {
+            return Err(Rejection::ShuttingDown(Status::new(
+                RaftError::ESHUTDOWN,
+                reason.to_string(),
+            )));
+        }
+        let placement = self.cluster.placement();
+        let problem = match placement.assignment(group) {
+            None => "does not exist",
+            Some(it) if it.is_missing() => "has no data until it is restored",
+            Some(it) if it.is_new() => "is being created",
+            Some(_) if is_down() => "has no quorum",
+            Some(it) => return router.client(&placement, group, it),
+        };
+        Err(Rejection::Failed(Status::new(RaftError::EHOSTDOWN, format!("{group} {problem}"))))
+    }
+
+    fn observe<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
+        result.inspect(|_| self.cluster.router.directory.on_success(Group::Shard(self.number)))
+    }
+}
+
+/// The clients of the groups that have been called.
+pub(crate) struct Router<P> {
+    directory: Arc<Directory>,
+    timeout: Duration,
+    clients: Mutex<BTreeMap<Group, Route<P>>>,
+}
+
+/// A client, and the generation and epoch from whose replicas it started.
+type Route<P> = (GroupClient<P>, (u64, u64));
+
+impl<P: Api> Router<P> {
+    pub(crate) fn new(directory: &Arc<Directory>, timeout: Duration) -> Arc<Self> {
+        Arc::new(Self { directory: Arc::clone(directory), timeout, clients: Mutex::default() })
+    }
+
+    /// Returns the client of a group. It follows a move by itself, but is replaced after one, in
+    /// case it was cut off while all replicas moved.
+    fn client(
+        &self,
+        placement: &Placement,
+        group: Group,
+        assignment: &Assignment,
+    ) -> Result<GroupClient<P>, Rejection> {
+        let (mut clients, epoch) =
+            (self.clients.lock(), (placement.version.generation, assignment.epoch));
+        if let Some((client, _)) = clients.get(&group).filter(|(_, known)| *known >= epoch) {
+            return Ok(client.clone());
+        }
+        // The placement may be outdated, so the other machines follow as a last resort.
+        let mut addresses = Vec::from_iter(placement.machines.keys());
+        addresses.sort_by_cached_key(|it| {
+            let is_down = self.directory.report(it).is_err();
+            (
+                !assignment.is_hosted_on(it),
+                is_down,
+                !assignment.relies_on(it),
+                Some(*it) != self.directory.me(),
+            )
+        });
+        let addresses = Vec::from_iter(addresses.into_iter().map(Endpoint::to_string)).join(",");
+        let client = Client::new(&self.directory.runtime, &addresses)
+            .and_then(|it| it.timeout(self.timeout).group(placement.group_name(group).as_str()))
+            .map_err(|error| {
+                Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
+            })?;
+        clients.insert(group, (client.clone(), epoch));
+        Ok(client)
+    }
+}
+
+impl Router<PlacementApp> {
+    /// Returns a client of the placement group in the generation of `placement`, or a later one.
+    pub(crate) fn group(&self, placement: &Placement) -> crate::Result<GroupClient<PlacementApp>> {
+        Ok(self.client(placement, Group::Placement, &placement.placement_group)?)
+    }
+
+    /// Applies a change that is based on `placement`, and returns the resulting version.
+    pub(crate) async fn change(
+        &self,
+        placement: &Placement,
+        change: Change,
+    ) -> crate::Result<Version> {
+        let client = self.group(placement)?;
+        let generation = self.directory.current()?.version.generation;
+        ensure!(generation == placement.version.generation, "the cluster was recovered meanwhile");
+        client.propose(change).await?.map_err(failed)
+    }
+}

@@ -1,0 +1,93 @@
+//! File I/O on worker threads, through the disk of a runtime.
+
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use bytes::Bytes;
+use jraft_core::Runtime;
+use jraft_core::storage::Disk;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::{Result, ensure, failed};
+use crate::protocol::CHUNK_BYTES;
+
+const MAX_JSON_BYTES: u64 = 64 << 20;
+
+/// A file or a directory. Each change is durable when its method returns.
+#[derive(Clone)]
+pub(crate) struct DiskPath {
+    pub(crate) runtime: Runtime,
+    pub(crate) path: PathBuf,
+}
+
+impl DiskPath {
+    pub(crate) fn join(&self, name: impl AsRef<Path>) -> Self {
+        Self { runtime: self.runtime.clone(), path: self.path.join(name) }
+    }
+
+    /// Like `join`, for a name from the network or from a manifest.
+    pub(crate) fn join_checked(&self, name: &str) -> Result<Self> {
+        let is_inside = Path::new(name).components().all(|it| matches!(it, Component::Normal(_)));
+        ensure!(is_inside && !name.is_empty(), "{name:?} is not a valid file name");
+        Ok(self.join(name))
+    }
+
+    /// Runs `work` on a worker thread, and adds the path to its error.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk, &Path) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let path = self.path.clone();
+        let result = self.runtime.with_disk(move |disk| work(disk, &path)).await?;
+        result.map_err(|error| failed(format!("{}: {error}", self.path.display())))
+    }
+
+    pub(crate) async fn exists(&self) -> Result<bool> {
+        self.run(|disk, path| Ok(disk.exists(path)?)).await
+    }
+
+    pub(crate) async fn remove(&self) -> Result<()> {
+        self.run(|disk, path| Ok(disk.remove_tree(path)?)).await
+    }
+
+    pub(crate) async fn read_json<T: DeserializeOwned + Send + 'static>(&self) -> Result<T> {
+        self.run(|disk, path| {
+            serde_json::from_slice(&disk.read_file(path, MAX_JSON_BYTES)?).map_err(failed)
+        })
+        .await
+    }
+
+    /// Replaces the file atomically.
+    pub(crate) async fn write_json(&self, value: impl Serialize + Send + 'static) -> Result<()> {
+        self.run(move |disk, path| {
+            Ok(disk.replace_file(path, &serde_json::to_vec(&value).map_err(failed)?)?)
+        })
+        .await
+    }
+
+    pub(crate) async fn read_chunk(&self, offset: u64) -> Result<Bytes> {
+        self.run(move |disk, path| read_chunk(|buffer| disk.open(path)?.read_at(offset, buffer)))
+            .await
+    }
+
+    /// Writes `data` at `offset`. Offset 0 creates the file and its directory.
+    pub(crate) async fn write_chunk(&self, offset: u64, data: Bytes) -> Result<()> {
+        self.run(move |disk, path| {
+            if let Some(dir) = path.parent().filter(|_| offset == 0) {
+                disk.create_dir_durable(dir)?;
+                disk.create(path).and_then(|_| disk.sync_dir(dir))?;
+            }
+            let file = disk.open(path)?;
+            ensure!(offset <= file.size()?, "the data before offset {offset} is missing");
+            Ok(file.write_at(offset, &data).and_then(|()| file.sync_data())?)
+        })
+        .await
+    }
+}
+
+pub(crate) fn read_chunk(read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> Result<Bytes> {
+    let mut buffer = vec![0; CHUNK_BYTES];
+    let len = read(&mut buffer)?;
+    Ok(Bytes::from(buffer).slice(..len))
+}

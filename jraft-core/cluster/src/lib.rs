@@ -1,0 +1,20 @@
+#![doc = include_str!("guide.md")]
+#![warn(missing_debug_implementations)]
+
+pub mod admin;
+mod app;
+#[cfg(feature = "cli")]
+pub mod cli;
+mod client;
+mod directory;
+mod error;
+mod files;
+mod machine;
+pub mod placement;
+mod protocol;
+mod sync;
+
+pub use crate::app::{BoxError, Leader, Sharded};
+pub use crate::client::{ClusterClient, Shard, Topology};
+pub use crate::error::{Error, Result};
+pub use crate::machine::{Cluster, ClusterBuilder, describe_metrics};

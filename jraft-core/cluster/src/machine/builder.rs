@@ -1,0 +1,266 @@
+//! Configures and starts a machine.
+
+use std::fmt;
+use std::ops::Deref;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jraft_core::members::Endpoint;
+use jraft_core::status::MetricsLevel;
+use jraft_core::{GroupId, NodeOptions, Runtime};
+use parking_lot::Mutex;
+
+use super::data_dir::{DataDir, Membership};
+use super::host::{Host, INTERVAL};
+use super::{handlers, lifecycle, monitor, services};
+use crate::admin::{Admin, InitOptions};
+use crate::app::Sharded;
+use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
+use crate::directory::{Directory, parse_addresses};
+use crate::error::{Error, Result, ensure, failed};
+use crate::files::DiskPath;
+use crate::placement::Machine;
+use crate::protocol::Report;
+use crate::sync::{TaskGuard, Watch, random_id, until};
+
+/// A running machine of a cluster. It dereferences to a [`ClusterClient`], which calls any shard.
+///
+/// Dropping it shuts the machine down in the background.
+#[must_use = "dropping the cluster stops this machine"]
+pub struct Cluster<P = ()> {
+    client: ClusterClient<P>,
+    host: Arc<Host>,
+    running: TaskGuard,
+    /// Set once the machine has stopped.
+    outcome: Arc<Watch<Option<Result<()>>>>,
+}
+
+impl Cluster {
+    /// Returns a builder for the machine at `me`, in the cluster `name`.
+    ///
+    /// `me` is the `host:port` at which others reach this machine. It identifies the machine, and
+    /// cannot change. `name` has letters, digits, `-` and `_`, and is the same on all machines.
+    pub fn builder(name: &str, me: &str) -> ClusterBuilder {
+        ClusterBuilder { name: name.into(), me: me.into(), ..ClusterBuilder::default() }
+    }
+}
+
+impl<P> Cluster<P> {
+    /// Returns a client that can outlive this borrow. Its calls fail once the machine has stopped.
+    pub fn client(&self) -> ClusterClient<P> {
+        self.client.clone()
+    }
+
+    /// Returns the operations of `jraft-admin cluster`.
+    pub fn admin(&self) -> Admin {
+        Admin::with_seeds(&self.host.runtime, [self.host.me.clone()].into())
+    }
+
+    /// Returns why `/readyz` fails, or nothing if this machine serves, and counts toward the quorum
+    /// of each of its groups.
+    pub fn readiness_problems(&self) -> Vec<String> {
+        monitor::readiness_problems(&self.host)
+    }
+
+    /// Waits until the machine has stopped by itself: it was [drained](Error::Drained) or
+    /// [declared lost](Error::Lost), or its storage has failed. This method is cancel safe.
+    pub async fn stopped(&self) -> Error {
+        self.outcome.wait_for(|outcome| outcome?.err()).await
+    }
+
+    /// Transfers this machine's leaderships, and shuts down its runtime.
+    ///
+    /// # Errors
+    /// Fails if a replica does not stop in time, or with the error of [`stopped`](Self::stopped).
+    pub async fn shutdown(self) -> Result<()> {
+        drop(self.running);
+        self.outcome.wait_for(|outcome| outcome).await
+    }
+}
+
+impl<P> Deref for Cluster<P> {
+    type Target = ClusterClient<P>;
+
+    fn deref(&self) -> &ClusterClient<P> {
+        &self.client
+    }
+}
+
+impl<P> fmt::Debug for Cluster<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Cluster({})", self.host.me)
+    }
+}
+
+/// Configures and starts a machine. Invalid values are reported by [`start`](Self::start).
+#[derive(Debug, Default)]
+#[must_use = "a builder does nothing until it is started"]
+pub struct ClusterBuilder {
+    name: String,
+    me: String,
+    listen: Option<String>,
+    seeds: String,
+    data_dir: PathBuf,
+    machine: Machine,
+    options: NodeOptions,
+    runtime: Option<Runtime>,
+    development_shards: Option<usize>,
+}
+
+impl ClusterBuilder {
+    /// Sets the addresses at which a machine without data looks for its cluster, separated by
+    /// commas. One that is up is enough, and the list may include this machine.
+    pub fn seeds(mut self, seeds: &str) -> Self {
+        self.seeds = seeds.into();
+        self
+    }
+
+    /// Sets the directory for all data of this machine. Required.
+    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.data_dir = path.into();
+        self
+    }
+
+    /// Sets the local address to bind, such as `0.0.0.0:8081`. Default: the machine's address.
+    pub fn listen(mut self, address: &str) -> Self {
+        self.listen = Some(address.into());
+        self
+    }
+
+    /// Sets the failure domain, such as a rack or an availability zone. The replicas of each group
+    /// are spread over as many zones as possible. Default: none, which `""` also means.
+    pub fn zone(mut self, zone: &str) -> Self {
+        self.machine.zone = (!zone.is_empty()).then(|| zone.into());
+        self
+    }
+
+    /// Attaches up to 1,024 bytes to this machine, such as its address for clients. Others find
+    /// them in the [topology](ClusterClient::topology).
+    pub fn metadata(mut self, metadata: &str) -> Self {
+        self.machine.metadata = metadata.into();
+        self
+    }
+
+    /// Sets the options of all replicas.
+    pub fn options(mut self, options: NodeOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Runs the machine on `runtime`, for TLS, a logger or a status port. The machine needs it for
+    /// itself, and shuts it down at the end. By default, it creates one without TLS.
+    pub fn runtime(mut self, runtime: &Runtime) -> Self {
+        self.runtime = Some(runtime.clone());
+        self
+    }
+
+    /// Creates a cluster on this machine alone, unless it finds one. Others can join it later.
+    ///
+    /// **Not for production:** after the loss of its disk, the machine may create an empty cluster.
+    pub const fn create_for_development(mut self, shards: usize) -> Self {
+        self.development_shards = Some(shards);
+        self
+    }
+
+    /// Starts the machine, and waits until it is part of a cluster.
+    ///
+    /// A machine without data waits for [`Admin::init`], or joins the cluster of its seeds. Any
+    /// other starts even if it reaches no machine. Dropping the future stops the machine.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid, if the port or the data directory cannot be opened or belongs
+    /// to another machine, or if this machine was [declared lost](Error::Lost).
+    pub async fn start<S: Sharded>(self) -> Result<Cluster<S::Api>> {
+        let development_shards = self.development_shards;
+        let (host, membership) = self.open().await?;
+        handlers::register::<S>(&host)?;
+        monitor::register(&host);
+        let (client, (running, stop)) =
+            (ClusterClient::new(&host.directory), tokio::sync::oneshot::channel());
+        let task = lifecycle::run(
+            Arc::clone(&host),
+            membership,
+            services::shards::<S>(&host, &client),
+            stop,
+        );
+        let cluster = Cluster { client, host: Arc::clone(&host), running, outcome: Arc::default() };
+        let outcome = Arc::clone(&cluster.outcome);
+        host.env.spawn_on_loop("machine", async move { outcome.set(Some(task.await)) });
+        let joined =
+            async {
+                let joined = || host.wait_until(|_| true);
+                // The machines of an existing cluster get time to contact this one.
+                if let Some(shards) = development_shards
+                    && until(joined(), host.env.sleep(4 * INTERVAL)).await.is_some()
+                {
+                    let options = InitOptions { min_machines: Some(1), ..InitOptions::default() };
+                    cluster.admin().init(shards, options).await.or_else(|error| {
+                        if error == Error::Exists { Ok(()) } else { Err(error) }
+                    })?;
+                }
+                joined().await;
+                Ok(())
+            };
+        tokio::select! {
+            biased;
+            result = joined => result,
+            error = cluster.stopped() => Err(error),
+        }
+        .map(|()| cluster)
+    }
+
+    async fn open(self) -> Result<(Arc<Host>, Option<Membership>)> {
+        let Self { name, machine, options, .. } = self;
+        let me = self.me.parse::<Endpoint>()?.validate_port()?;
+        let listen = self.listen.unwrap_or(self.me).parse()?;
+        let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&me.host());
+        ensure!(!is_wildcard, "other machines cannot connect to {me}: use it only to listen");
+        ensure!(!self.data_dir.as_os_str().is_empty(), "a machine needs a data directory");
+        name.parse::<GroupId>()?;
+        machine.validate()?;
+        options.validate().map_err(failed)?;
+        let new_runtime = || {
+            Runtime::builder()
+                .options(options.runtime.clone())
+                .metrics(MetricsLevel::Totals)
+                .build()
+        };
+        let runtime = self.runtime.map_or_else(new_runtime, Ok)?;
+        let directory = Directory::new(
+            &runtime,
+            parse_addresses(&self.seeds)?,
+            Some((name.clone(), me.clone())),
+        );
+        let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
+        let (data, membership) = DataDir::open(root, &me).await?;
+        membership.iter().try_for_each(|it| directory.update(Arc::clone(&it.placement)))?;
+        let report = Report {
+            name,
+            address: me.clone(),
+            process_id: random_id(&runtime.env(), "process"),
+            directory_id: data.id,
+            machine: Machine { id: data.id, ..machine },
+            has_data: membership.is_some() || !runtime.stored_groups(data.raft()).await?.is_empty(),
+            version: None,
+            peers: directory.addresses(),
+            replicas: [].into(),
+            is_low_on_space: false,
+            problems: [].into(),
+        };
+        let host = Host {
+            env: runtime.env(),
+            runtime,
+            me,
+            listen,
+            options,
+            data,
+            placement_group: Router::new(&directory, DEFAULT_TIMEOUT / 2),
+            directory,
+            placement: Watch::default(),
+            replicas: Mutex::default(),
+            problems: Mutex::default(),
+            report: Mutex::new(report.into()),
+        };
+        Ok((host.into(), membership))
+    }
+}

@@ -1,0 +1,125 @@
+//! The data directory of a machine.
+//!
+//! ```text
+//! machine.json   its identity, and its copy of the placement
+//! LOST           exists once it was declared lost
+//! raft/          the logs, snapshots and databases of its replicas
+//! restore/       the backups of shards that it is to bootstrap
+//! ```
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use jraft_core::members::Endpoint;
+use jraft_core::storage::DiskLock;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result, ensure, failed};
+use crate::files::DiskPath;
+use crate::placement::Placement;
+use crate::sync::random_id;
+
+const FILE: &str = "machine.json";
+const FORMAT: u32 = 1;
+const LOST_MARKER: &str = "LOST";
+
+/// The content of [`FILE`].
+#[derive(Clone, Serialize, Deserialize)]
+struct Stored {
+    format: u32,
+    address: Endpoint,
+    directory_id: u64,
+    membership: Option<Membership>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Membership {
+    /// The ID of this machine in the placement.
+    pub(super) id: u64,
+    pub(super) placement: Arc<Placement>,
+}
+
+pub(super) struct DataDir {
+    root: DiskPath,
+    address: Endpoint,
+    /// A random number that is lost with the directory.
+    pub(super) id: u64,
+    lock: Mutex<Option<Box<dyn DiskLock>>>,
+}
+
+impl DataDir {
+    /// Locks the directory of the machine at `address`, and creates it if necessary.
+    pub(super) async fn open(
+        root: DiskPath,
+        address: &Endpoint,
+    ) -> Result<(Self, Option<Membership>)> {
+        let lock = root.run(|disk, path| {
+            disk.create_dir_durable(path)?;
+            Ok(disk.lock(&path.join("LOCK"))?)
+        });
+        let (lock, file) = (Mutex::new(Some(lock.await?)), root.join(FILE));
+        if root.join(LOST_MARKER).exists().await? {
+            return Err(Error::Lost);
+        }
+        let id = random_id(&root.runtime.env(), "data directory");
+        let dir = Self { root, address: address.clone(), id, lock };
+        if !file.exists().await? {
+            return dir.save(None).await.map(|()| (dir, None));
+        }
+        let invalid = |error| failed(format!("{error}. Delete this file to fetch a new copy"));
+        let Stored { format, address: owner, directory_id, membership } =
+            file.read_json().await.map_err(invalid)?;
+        let path = file.path.display();
+        ensure!(format == FORMAT, "{path} has the unknown format {format}");
+        ensure!(owner == *address, "{path} belongs to the machine {owner}, but this is {address}");
+        Ok((Self { id: directory_id, ..dir }, membership))
+    }
+
+    pub(super) async fn save(&self, membership: Option<Membership>) -> Result<()> {
+        let address = self.address.clone();
+        self.root
+            .join(FILE)
+            .write_json(Stored { format: FORMAT, address, directory_id: self.id, membership })
+            .await
+    }
+
+    /// Keeps the machine from starting again, even if it cannot reach any other.
+    pub(super) async fn mark_lost(&self) -> Result<()> {
+        // An empty file also fits on a full disk.
+        self.root.join(LOST_MARKER).write_chunk(0, "".into()).await
+    }
+
+    pub(super) fn raft(&self) -> PathBuf {
+        self.root.path.join("raft")
+    }
+
+    pub(super) fn uploads(&self) -> DiskPath {
+        self.root.join("restore")
+    }
+
+    pub(super) fn upload(&self, backup_id: u64, shard: usize) -> DiskPath {
+        self.uploads().join(format!("{backup_id}/{shard}"))
+    }
+
+    /// Deletes the log and the databases, whose files still have the contents of deleted replicas.
+    pub(super) async fn delete_data(&self) -> Result<()> {
+        let raft = self.raft();
+        self.uploads().remove().await?;
+        self.root
+            .run(move |disk, root| {
+                // A crash must not leave a part of the directory for the next start.
+                let deleted = root.join("deleted");
+                disk.remove_tree(&deleted)?;
+                if disk.exists(&raft)? {
+                    disk.rename(&raft, &deleted).and_then(|()| disk.sync_dir(root))?;
+                }
+                Ok(disk.remove_tree(&deleted)?)
+            })
+            .await
+    }
+
+    pub(super) fn unlock(&self) {
+        self.lock.lock().take();
+    }
+}

@@ -1,0 +1,129 @@
+//! Serves the requests of `protocol`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jraft_core::client::Request;
+use jraft_core::rpc::Identity;
+use jraft_core::snapshot::{SnapshotFile, SnapshotFiles, SnapshotTable, encode_table};
+use jraft_core::{LogIndex, Node, RaftError, Status};
+
+use super::host::Host;
+use super::membership::confirm_removal;
+use crate::app::Sharded;
+use crate::error::{Result, ensure, failed};
+use crate::files::read_chunk;
+use crate::protocol::{
+    FileInfo, Install, Probe, ProbeResponse, ReadSnapshot, ReleaseSnapshot, Rpc,
+};
+use crate::protocol::{SaveSnapshot, SavedSnapshot, Upload, encode, is_trusted};
+use crate::sync::timeout;
+
+type Sender = Option<Arc<Identity>>;
+
+pub(super) fn register<S: Sharded>(host: &Arc<Host>) -> Result<()> {
+    serve(host, probe::<S>)?;
+    serve(host, |host, request, _| async move { confirm_removal(&host, request).await })?;
+    serve(host, install)?;
+    serve(host, save_snapshot)?;
+    serve(host, read_snapshot)?;
+    serve(host, release_snapshot)?;
+    serve(host, upload)
+}
+
+fn serve<R: Rpc, F>(host: &Arc<Host>, handler: fn(Arc<Host>, R, Sender) -> F) -> Result<()>
+where
+    F: Future<Output = Result<R::Response>> + Send + 'static,
+{
+    let weak = Arc::downgrade(host);
+    Ok(host.runtime.on_request(R::NAME, R::ACCESS, move |_, request| {
+        let host = weak.upgrade().filter(|host| host.directory.closed.get().is_none());
+        let respond = async move {
+            let host = host.ok_or_else(|| failed("it is shutting down"))?;
+            let body = rmp_serde::from_slice(&request.body).map_err(failed)?;
+            encode::<R>(&handler(host, body, request.identity).await?)
+        };
+        async { respond.await.map_err(|error| Status::new(RaftError::EINVAL, error.to_string())) }
+    })?)
+}
+
+async fn probe<S: Sharded>(
+    host: Arc<Host>,
+    request: Probe,
+    sender: Sender,
+) -> Result<ProbeResponse> {
+    let is_trusted = is_trusted(sender.as_deref());
+    ensure!(is_trusted || S::allow(sender.as_deref(), Request::Connect), "access is denied");
+    let own = host.directory.version();
+    let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));
+    if let Some(address) = request.sender.filter(|_| is_trusted && may_know_more) {
+        host.directory.add_hint(address);
+    }
+    let placement =
+        host.directory.placement.get().filter(|it| it.version.supersedes(request.known));
+    Ok(ProbeResponse { report: host.report(), placement })
+}
+
+async fn install(host: Arc<Host>, Install(placement): Install, _: Sender) -> Result<()> {
+    let generation = (placement.version.cluster_id, placement.version.generation);
+    let is_installed = |it: &crate::placement::Placement| {
+        (it.version.cluster_id, it.version.generation) == generation
+    };
+    host.directory.update(placement)?;
+    ensure!(
+        is_installed(&*host.directory.current()?),
+        "it has another cluster, or a later recovery"
+    );
+    let persisted = timeout(&host.env, Install::TIMEOUT / 2, host.wait_until(is_installed)).await;
+    persisted.map(drop).ok_or_else(|| failed("it has not persisted the placement"))
+}
+
+async fn save_snapshot(
+    host: Arc<Host>,
+    SaveSnapshot(group): SaveSnapshot,
+    _: Sender,
+) -> Result<SavedSnapshot> {
+    let node = host.node(&group)?;
+    node.read(|| ()).await?;
+    let index = node.snapshot().await?.index;
+    // The shard has another name in the cluster that restores it.
+    let table = SnapshotTable { group: None, ..saved(&node, index).await?.table().clone() };
+    let info = |file: &SnapshotFile| {
+        let (bytes, crc32) = file.size_and_crc.ok_or_else(|| failed("a file has no checksum"))?;
+        Ok(FileInfo { name: file.name.clone(), bytes, crc32 })
+    };
+    let files = table.files.iter().map(info).collect::<Result<_>>()?;
+    Ok(SavedSnapshot { index, table: encode_table(&table).map_err(failed)?.into(), files })
+}
+
+async fn saved(node: &Node, index: LogIndex) -> Result<Arc<dyn SnapshotFiles>> {
+    let files = node.backup().await.filter(|it| it.table().last.id.index == index);
+    files.ok_or_else(|| failed("a restart or another backup has replaced the snapshot"))
+}
+
+async fn read_snapshot(host: Arc<Host>, request: ReadSnapshot, _: Sender) -> Result<Bytes> {
+    let ReadSnapshot { group, index, file, offset } = request;
+    let files = saved(&host.node(&group)?, index).await?;
+    host.runtime
+        .with_disk(move |_| read_chunk(|buffer| files.read_at(&file, offset, buffer)))
+        .await?
+}
+
+async fn release_snapshot(
+    host: Arc<Host>,
+    ReleaseSnapshot(group, index): ReleaseSnapshot,
+    _: Sender,
+) -> Result<()> {
+    let node = host.node(&group)?;
+    saved(&node, index).await?;
+    node.release_backup();
+    Ok(())
+}
+
+async fn upload(host: Arc<Host>, request: Upload, _: Sender) -> Result<()> {
+    let Upload { directory_id, backup_id, shard, file, offset, data } = request;
+    ensure!(directory_id == host.data.id, "it has lost its data directory meanwhile");
+    let is_missing = host.placement()?.shards.get(shard).is_some_and(|it| it.is_missing());
+    ensure!(is_missing, "shard {shard} has replicas");
+    host.data.upload(backup_id, shard).join_checked(&file)?.write_chunk(offset, data).await
+}

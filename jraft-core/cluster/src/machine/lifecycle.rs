@@ -1,0 +1,265 @@
+//! The main task of a machine: it joins, runs the replicas that it should, and leaves.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use slog::{info, warn};
+
+use super::data_dir::Membership;
+use super::host::{Host, INTERVAL};
+use super::replica;
+use super::services::StartShard;
+use crate::error::{Error, Result, ensure, failed};
+use crate::placement::{Change, Machine, Placement};
+use crate::protocol::{Probe, call};
+use crate::sync::until;
+
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a machine logs why it is still waiting, in attempts.
+const ATTEMPTS_PER_LOG_LINE: u32 = 120;
+
+/// Runs the machine until `stop` resolves or it must stop, and shuts it down.
+pub(super) async fn run(
+    host: Arc<Host>,
+    membership: Option<Membership>,
+    start_shard: StartShard,
+    stop: impl Future,
+) -> Result<()> {
+    let result = until(stop, serve(&host, membership, &start_shard)).await.unwrap_or(Ok(()));
+    let reason = result.clone().err().unwrap_or_else(|| failed("this machine has shut down"));
+    host.directory.closed.set(Some(reason.clone()));
+    host.replicas.lock().clear();
+    if reason == Error::Lost
+        && let Err(error) = host.data.mark_lost().await
+    {
+        warn!(host.env.log, "cannot record that this machine is lost"; "error" => %error);
+    }
+    let mut cleanup = host.runtime.shutdown().await.map_err(Error::from);
+    if reason == Error::Drained && cleanup.is_ok() {
+        cleanup = host.data.delete_data().await;
+    }
+    host.data.unlock();
+    if reason == Error::Drained { cleanup.and(result) } else { result.and(cleanup) }
+}
+
+async fn serve(
+    host: &Arc<Host>,
+    membership: Option<Membership>,
+    start_shard: &StartShard,
+) -> Result<()> {
+    host.runtime.listen(host.listen.to_string()).await?;
+    // A machine that is lost or a duplicate should find that out before it starts a replica.
+    tokio::join!(biased; check_address(host), host.directory.refresh()).0?;
+    let as_member = async {
+        let membership = match membership {
+            Some(membership) => membership,
+            None => join(host).await?,
+        };
+        let id = membership.id;
+        tokio::select! {
+            biased;
+            () = wait_until_lost(host, id) => Err(Error::Lost),
+            result = run_replicas(host, membership, start_shard) => result,
+            never = keep_registered(host, id) => never,
+        }
+    };
+    tokio::select! {
+        biased;
+        result = as_member => result,
+        error = watch_address(host) => Err(error),
+        never = host.directory.follow(INTERVAL) => never,
+        never = update_reports(host) => never,
+    }
+}
+
+/// Fails if the other machines reach another process at this one's address.
+async fn check_address(host: &Host) -> Result<()> {
+    let request = Probe { sender: None, known: host.directory.version() };
+    // Behind NAT, or until DNS is updated, a machine may not reach its own address.
+    let Ok(response) = call(&host.runtime, &host.me, &request).await else { return Ok(()) };
+    let is_duplicate = response.report.address == host.me
+        && response.report.process_id != host.report().process_id;
+    ensure!(
+        !is_duplicate,
+        "another process runs as {}: each machine needs its own address",
+        host.me
+    );
+    Ok(())
+}
+
+async fn watch_address(host: &Host) -> Error {
+    loop {
+        host.env.sleep(ADDRESS_CHECK_INTERVAL).await;
+        if let Err(error) = check_address(host).await {
+            return error;
+        }
+    }
+}
+
+async fn update_reports(host: &Host) -> ! {
+    loop {
+        host.update_report();
+        host.env.sleep(INTERVAL).await;
+    }
+}
+
+/// Waits until a placement lists this machine, and asks to be added if necessary.
+async fn join(host: &Host) -> Result<Membership> {
+    let report = host.report();
+    let mut attempts = 0;
+    loop {
+        // A machine that has lost its disk is still listed, and needs no quorum to start.
+        let result = match host.directory.current() {
+            Ok(placement) if placement.machines.contains_key(&host.me) => {
+                find_stored_replicas(host, &placement).await?;
+                let membership = Membership { id: placement.machines[&host.me].id, placement };
+                return host.data.save(Some(membership.clone())).await.map(|()| membership);
+            }
+            Ok(_) if report.has_data => return Err(Error::Lost),
+            Ok(placement) => {
+                let change = Change::Register(host.me.clone(), report.machine.clone());
+                host.placement_group.change(&placement, change).await
+            }
+            Err(error) => Err(error),
+        };
+        attempts += 1;
+        if let Err(error) = result
+            && attempts % ATTEMPTS_PER_LOG_LINE == 8
+        {
+            warn!(host.env.log, "waiting for `jraft-admin {} cluster init`, or to join", host.me; "reason" => %error);
+        }
+        host.env.sleep(INTERVAL).await;
+    }
+}
+
+fn is_member(host: &Host, placement: &Placement, id: u64) -> bool {
+    placement.machines.get(&host.me).is_some_and(|it| it.id == id)
+}
+
+fn is_drained(host: &Host, placement: &Placement, id: u64) -> bool {
+    placement.drained.contains(&(host.me.clone(), id))
+}
+
+/// Returns whether the placement neither lists this machine nor records its drain.
+fn is_lost(host: &Host, placement: &Placement, id: u64) -> bool {
+    !is_member(host, placement, id) && !is_drained(host, placement, id)
+}
+
+async fn wait_until_lost(host: &Host, id: u64) {
+    host.directory.placement.wait_for(|it| it.filter(|it| is_lost(host, it, id))).await;
+}
+
+/// Updates this machine's zone and metadata in the placement.
+async fn keep_registered(host: &Host, id: u64) -> ! {
+    let own = Machine { id, ..host.report().machine.clone() };
+    let is_outdated =
+        |it: &Machine| it.id == id && (&it.zone, &it.metadata) != (&own.zone, &own.metadata);
+    loop {
+        let placement =
+            host.wait_until(|it| it.machines.get(&host.me).is_some_and(is_outdated)).await;
+        let change = Change::Register(host.me.clone(), own.clone());
+        drop(host.placement_group.change(&placement, change).await);
+        host.env.sleep(4 * INTERVAL).await;
+    }
+}
+
+/// Records the replicas in the data directory. They run until their groups confirm their removal.
+async fn find_stored_replicas(host: &Host, placement: &Placement) -> Result<()> {
+    let groups = placement.groups_by_name();
+    for name in host.runtime.stored_groups(host.data.raft()).await? {
+        if let Some(group) = groups.get(&name) {
+            host.replicas.lock().insert(*group, None);
+            continue;
+        }
+        let is_old_generation =
+            name.as_str().starts_with(&(placement.name_prefix() + "placement-"));
+        ensure!(is_old_generation, "the data directory has the group {name} of another cluster");
+        host.runtime.destroy_stored_group(host.data.raft(), &name).await?;
+    }
+    Ok(())
+}
+
+/// Runs the replicas. Returns only an error, such as [`Error::Drained`].
+async fn run_replicas(
+    host: &Arc<Host>,
+    Membership { id, mut placement }: Membership,
+    start_shard: &StartShard,
+) -> Result<()> {
+    // On a full disk, the stored placement must do.
+    if let Some(newer) = host.directory.placement.get().filter(|it| it.version != placement.version)
+    {
+        placement = persist(host, id, newer).await.unwrap_or(placement);
+    }
+    find_stored_replicas(host, &placement).await?;
+    info!(host.env.log, "this machine is part of the cluster {}", placement.name);
+    host.placement.set(Some(placement));
+    tokio::select! {
+        biased;
+        never = follow_placement(host, id) => never,
+        result = supervise(host, id, start_shard) => result,
+    }
+}
+
+/// Starts a task for each replica that is assigned or stored.
+async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Result<()> {
+    let (mut tasks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        let placement = host.placement()?;
+        let mut groups = placement.groups_where(|it| it.is_hosted_on(&host.me));
+        groups.extend(host.replicas.lock().keys());
+        if is_drained(host, &placement, id) {
+            ensure!(
+                !placement.machines.contains_key(&host.me),
+                "this machine was drained, and another has joined with its address"
+            );
+            if groups.is_empty() {
+                return Err(Error::Drained);
+            }
+        }
+        for group in groups.into_iter().filter(|group| running.insert(*group)) {
+            host.replicas.lock().insert(group, None);
+            tasks.push(async move { replica::run(host, group, start_shard).await.map(|()| group) });
+        }
+        tokio::select! {
+            biased;
+            Some(deleted) = tasks.next() => {
+                let group = deleted?;
+                running.remove(&group);
+                host.replicas.lock().remove(&group);
+                host.problems.lock().remove(&group);
+            }
+            _ = host.wait_until(|it| it.version != placement.version) => {}
+        }
+    }
+}
+
+/// Persists each new placement, and then passes it to the replicas.
+async fn follow_placement(host: &Host, id: u64) -> ! {
+    let mut has_failed = false;
+    loop {
+        let known = host.placement.get().map(|it| it.version);
+        let newer =
+            host.directory.placement.wait_for(|it| it.filter(|it| it.version.supersedes(known)));
+        let result = persist(host, id, newer.await).await;
+        let is_first_failure = !std::mem::replace(&mut has_failed, result.is_err());
+        match result {
+            Ok(placement) => host.placement.set(Some(placement)),
+            Err(error) if is_first_failure => {
+                warn!(host.env.log, "cannot save the placement"; "error" => %error)
+            }
+            Err(_) => host.env.sleep(INTERVAL).await,
+        }
+    }
+}
+
+async fn persist(host: &Host, id: u64, placement: Arc<Placement>) -> Result<Arc<Placement>> {
+    ensure!(!is_lost(host, &placement, id), "it does not list this machine");
+    host.data.save(Some(Membership { id, placement: Arc::clone(&placement) })).await?;
+    if !placement.shards.iter().any(|it| it.is_missing() || it.is_new()) {
+        host.data.uploads().remove().await?;
+    }
+    Ok(placement)
+}

@@ -1,0 +1,71 @@
+//! Makes the members of a group equal to its desired replicas.
+//!
+//! Only the group's own leader changes its members, so changes never compete. It compares them
+//! continually, and thereby also undoes a change that a former leader made on outdated information.
+
+use std::collections::BTreeSet;
+
+use jraft_core::members::{ConfigurationChange, Endpoint};
+use jraft_core::{Configuration, Node, PeerId};
+
+use super::host::Host;
+use crate::error::{Result, ensure};
+use crate::placement::{Assignment, Change, Group, Placement};
+use crate::protocol::ConfirmRemoval;
+use crate::sync::until;
+
+pub(super) async fn reconcile(
+    host: &Host,
+    placement: &Placement,
+    group: Group,
+    node: &Node,
+) -> Result<()> {
+    let members = node.members()?;
+    let needs_change = |it: &&Assignment| !it.is_settled() || it.replicas != voters(&members);
+    let Some(desired) = placement.assignment(group).filter(needs_change) else { return Ok(()) };
+    // An outdated copy could move the group back to machines that have deleted their replicas.
+    let current = host.placement_group.group(placement)?.query(group).await?;
+    ensure!(current.as_ref() == Some(desired), "this machine's placement is outdated");
+    let superseded = host.wait_until(|it| it.assignment(group) != Some(desired));
+    match until(superseded, commit_members(node, members, &desired.replicas)).await {
+        Some(result) => result?,
+        None => return Ok(node.cancel_change().await?),
+    }
+    if !desired.is_settled() {
+        host.placement_group.change(placement, Change::Settle(group, desired.epoch)).await?;
+    }
+    Ok(())
+}
+
+/// Succeeds if the group's committed configuration excludes the sender, and its log includes all
+/// that may have been committed in the sender's.
+pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Result<()> {
+    let node = host.node(&request.group)?;
+    let (members, id) = (node.members()?, node.status().cluster_id);
+    let voters = voters(&members);
+    ensure!(!voters.contains(&request.machine), "{} is still a member", request.machine);
+    ensure!(
+        request.history == id.current || request.last_log <= id.fork,
+        "the replica has entries that the group has lost in a recovery"
+    );
+    commit_members(&node, members, &voters).await
+}
+
+/// Changes the members from `old` to `new`, which may be equal, and waits until that is committed.
+async fn commit_members(node: &Node, old: Configuration, new: &BTreeSet<Endpoint>) -> Result<()> {
+    let term = node.status().term;
+    node.change_members(ConfigurationChange::set_peers(peers(new)).only_if(old)).await?;
+    // A deposed leader may have outdated members. One that has removed itself fails here, and
+    // leaves the rest to its successor.
+    node.read_index().await?;
+    ensure!(node.is_leader() && node.status().term == term, "the leader has changed");
+    Ok(())
+}
+
+pub(super) fn peers(machines: &BTreeSet<Endpoint>) -> Vec<PeerId> {
+    machines.iter().cloned().map(PeerId::from).collect()
+}
+
+fn voters(members: &Configuration) -> BTreeSet<Endpoint> {
+    members.peers().iter().map(|peer| peer.endpoint().clone()).collect()
+}

@@ -1,0 +1,25 @@
+//! One machine of a cluster.
+//!
+//! | module | topic |
+//! | - | - |
+//! | `builder` | the public handle, and the start |
+//! | `lifecycle` | joining, following the placement, and leaving |
+//! | `replica` | starting and deleting one replica, with the applications in `services` |
+//! | `membership` | how the leader of a group changes its members |
+//! | `controller` | the tasks of the placement group's leader |
+//! | `handlers`, `monitor` | requests of other processes; readiness and metrics |
+//! | `host`, `data_dir` | the state that these share, in memory and on disk |
+
+mod builder;
+mod controller;
+mod data_dir;
+mod handlers;
+mod host;
+mod lifecycle;
+mod membership;
+mod monitor;
+mod replica;
+mod services;
+
+pub use self::builder::{Cluster, ClusterBuilder};
+pub use self::monitor::describe_metrics;

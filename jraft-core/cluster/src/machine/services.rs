@@ -1,0 +1,102 @@
+//! Starts the application of a replica: that of the user, or the placement.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use jraft_core::env::{BoxFuture, SpawnTarget};
+use jraft_core::task::Application;
+use jraft_core::{AppHandle, Node, RaftGroupBuilder, RaftGroupService};
+use tokio::runtime::Handle;
+
+use super::controller;
+use super::host::Host;
+use crate::app::{Leader, Sharded};
+use crate::client::ClusterClient;
+use crate::error::Result;
+use crate::placement::PlacementApp;
+use crate::protocol::is_trusted;
+use crate::sync::guarded;
+
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// A running replica, without the type of its application.
+pub(super) struct Service {
+    pub(super) node: Node,
+    /// What runs beside the node.
+    pub(super) tasks: BoxFuture<'static, Infallible>,
+    /// Deletes the replica if it is awaited, and only stops it if it is dropped.
+    pub(super) destroy: BoxFuture<'static, Result<()>>,
+}
+
+impl Service {
+    fn new<A: Application>(
+        service: RaftGroupService<AppHandle<A>>,
+        tasks: impl Future + Send + 'static,
+    ) -> Self {
+        Self {
+            node: service.node().clone(),
+            tasks: tasks.then(|_| pending()).boxed(),
+            destroy: async move { Ok(service.destroy().await?) }.boxed(),
+        }
+    }
+}
+
+pub(super) type StartShard =
+    Box<dyn Fn(RaftGroupBuilder, usize) -> BoxFuture<'static, Result<Service>> + Send + Sync>;
+
+pub(super) fn shards<S: Sharded>(host: &Arc<Host>, cluster: &ClusterClient<S::Api>) -> StartShard {
+    let shared = (Arc::clone(host), cluster.clone(), Handle::try_current().ok());
+    Box::new(move |builder, shard| {
+        let (host, cluster, tokio) = shared.clone();
+        Box::pin(async move {
+            let service = S::start(builder).await?;
+            let replica = service.handle().clone();
+            let leader =
+                Leader::<S> { shard, replica: replica.clone(), cluster, env: host.env.clone() };
+            service.serve_async::<S::Api, _>(S::allow, move |it| S::query(replica.clone(), it))?;
+            Ok(Service::new(service, run_leader_task(host, leader, tokio)))
+        })
+    })
+}
+
+async fn run_leader_task<S: Sharded>(host: Arc<Host>, leader: Leader<S>, tokio: Option<Handle>) {
+    // Until then, a write would be acknowledged by one replica alone.
+    host.wait_until(|it| it.shards.get(leader.shard).is_some_and(|it| !it.is_new())).await;
+    let (mut guard, task) =
+        guarded(async move { leader.replica.while_leading(|_| lead(&leader)).await });
+    // On the event loop, a task that blocks would stall all groups.
+    match tokio {
+        Some(tokio) => drop(tokio.spawn(task)),
+        None => host.env.spawn.spawn("leader task", &SpawnTarget::Pool, task.boxed()),
+    }
+    guard.closed().await;
+}
+
+async fn lead<S: Sharded>(leader: &Leader<S>) {
+    for failures in 1_u64.. {
+        let result = AssertUnwindSafe(async { S::lead(leader).await }).catch_unwind().await;
+        let Err(error) = result.unwrap_or_else(|_| Err("it has panicked".into())) else { return };
+        if failures.is_power_of_two() {
+            slog::warn!(leader.env.log, "restarting the task of a leader";
+                "shard" => leader.shard, "failures" => failures, "error" => %error);
+        }
+        leader.sleep(RESTART_DELAY).await;
+    }
+}
+
+pub(super) async fn start_placement(
+    host: &Arc<Host>,
+    builder: RaftGroupBuilder,
+) -> Result<Service> {
+    let service = builder.start_app(PlacementApp::default()).await?;
+    service.serve::<PlacementApp>(
+        |sender, _| is_trusted(sender),
+        |state, group| state.0.as_ref()?.assignment(group).cloned(),
+    )?;
+    let tasks = controller::run(Arc::clone(host), service.handle().clone());
+    Ok(Service::new(service, tasks))
+}

@@ -1,0 +1,130 @@
+//! The state machine of the placement group.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::App;
+use jraft_core::client::Api;
+use jraft_core::members::Endpoint;
+use serde::{Deserialize, Serialize};
+
+use super::state::{Assignment, Group, MAX_MACHINES, Machine, Placement, Version};
+use crate::error::{Result, ensure, failed, list};
+
+/// A command of the placement group. Each is safe to repeat.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    /// Sets the first placement of a generation.
+    Start(Arc<Placement>),
+    /// Adds a machine, or updates its zone and metadata.
+    Register(Endpoint, Machine),
+    Drain(BTreeSet<Endpoint>),
+    ReplaceAfter(Option<Duration>),
+    /// Changes the desired replicas of some groups.
+    Assign(Vec<(Group, BTreeSet<Endpoint>)>),
+    /// Gives replicas to a shard that is missing.
+    Fill(Group, Assignment),
+    /// Reports that the members of a group are the desired replicas of this epoch.
+    Settle(Group, u64),
+    /// Applies a change only if the placement still has this version.
+    OnlyAt(Version, Box<Self>),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct PlacementApp(pub(crate) Option<Arc<Placement>>);
+
+impl App for PlacementApp {
+    type Command = Change;
+    type Reply = Result<Version, String>;
+
+    fn apply(&mut self, change: Change) -> Self::Reply {
+        let mut next = match (&self.0, &change) {
+            (Some(current), _) | (None, Change::Start(current)) => Placement::clone(current),
+            (None, _) => return Err("the placement group is starting".into()),
+        };
+        next.apply(change).and_then(|()| next.validate()).map_err(|error| error.to_string())?;
+        next.remove_drained_machines();
+        next.version.changes += 1;
+        Ok(self.0.insert(next.into()).version)
+    }
+}
+
+impl Api for PlacementApp {
+    type Command = Change;
+    type Reply = Result<Version, String>;
+    type Query = Group;
+    type Answer = Option<Assignment>;
+}
+
+impl Placement {
+    fn apply(&mut self, change: Change) -> Result<()> {
+        match change {
+            Change::Start(_) => {}
+            Change::Register(address, machine) => self.register(address, machine)?,
+            Change::Drain(machines) => self.drain(&machines)?,
+            Change::ReplaceAfter(time) => self.settings.replace_after = time,
+            Change::Assign(moves) => {
+                for (group, replicas) in moves {
+                    self.existing(group)?.set_replicas(replicas);
+                }
+            }
+            Change::Fill(group, new) => {
+                let old = self.existing(group)?;
+                ensure!(old.is_missing(), "{group} has replicas");
+                *old = Assignment { epoch: old.epoch + 1, ..new };
+            }
+            Change::Settle(group, epoch) => {
+                let it = self.existing(group)?;
+                ensure!(it.epoch == epoch, "the replicas of {group} have changed again");
+                (it.joining, it.leaving, it.origin) = Default::default();
+                if !self.shards.iter().any(|it| it.is_missing() || it.is_new()) {
+                    self.restoring = None;
+                }
+            }
+            Change::OnlyAt(version, change) => {
+                ensure!(version == self.version, "the placement has changed");
+                self.apply(*change)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn existing(&mut self, group: Group) -> Result<&mut Assignment> {
+        self.assignment_mut(group).ok_or_else(|| failed(format!("there is no {group}")))
+    }
+
+    fn register(&mut self, address: Endpoint, machine: Machine) -> Result<()> {
+        ensure!(!self.drained.contains(&(address.clone(), machine.id)), "{address} is drained");
+        let entry = self.machines.entry(address).or_insert_with(|| machine.clone());
+        ensure!(entry.id == machine.id, "another machine has joined with this address");
+        *entry = Machine { is_draining: entry.is_draining, ..machine };
+        Ok(())
+    }
+
+    fn drain(&mut self, machines: &BTreeSet<Endpoint>) -> Result<()> {
+        for address in machines {
+            match self.machines.get_mut(address) {
+                Some(machine) => machine.is_draining = true,
+                None if self.drained.iter().any(|(drained, _)| drained == address) => {}
+                None => return Err(failed(format!("{address} is not a machine of this cluster"))),
+            }
+        }
+        let remaining = self.machines.values().filter(|it| !it.is_draining).count();
+        ensure!(
+            remaining >= self.settings.replicas,
+            "draining {} would leave {remaining} machines for {} replicas: first start more",
+            list(machines),
+            self.settings.replicas
+        );
+        Ok(())
+    }
+
+    fn remove_drained_machines(&mut self) {
+        let used: BTreeSet<_> = self.groups().flat_map(|(_, it)| it.hosts()).cloned().collect();
+        let drained = self.machines.extract_if(.., |id, it| it.is_draining && !used.contains(id));
+        self.drained.extend(drained.map(|(address, machine)| (address, machine.id)));
+        // A machine whose record is gone takes itself for lost, and keeps its files.
+        self.drained.drain(..self.drained.len().saturating_sub(MAX_MACHINES));
+    }
+}

@@ -1,0 +1,297 @@
+//! The placement, and what follows from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use jraft_core::GroupId;
+use jraft_core::members::Endpoint;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Result, ensure};
+
+/// The number of hash slots, as in Redis Cluster. Each shard has a range of them.
+pub const SLOTS: usize = 16_384;
+pub(crate) const MAX_SHARDS: usize = 1024;
+pub(crate) const MAX_MACHINES: usize = 256;
+
+/// A Raft group of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Group {
+    /// The group that stores the [`Placement`].
+    Placement,
+    /// A shard, numbered from 0.
+    Shard(usize),
+}
+
+impl fmt::Display for Group {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Placement => f.write_str("placement"),
+            Self::Shard(shard) => write!(f, "shard {shard}"),
+        }
+    }
+}
+
+/// The settings that all machines of a cluster share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The number of replicas of each group: 3 (the default) or 5. A cluster with fewer machines
+    /// has one on each.
+    pub replicas: usize,
+    /// How long a machine must be down until it is drained automatically. Default: never.
+    pub replace_after: Option<Duration>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { replicas: 3, replace_after: None }
+    }
+}
+
+/// Orders the placements of one cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Version {
+    /// A random number that distinguishes clusters which use the same addresses.
+    pub cluster_id: u32,
+    /// 0, or the time of the last recovery in Unix milliseconds. Each recovery increases it.
+    pub generation: u64,
+    /// The number of changes.
+    pub changes: u64,
+}
+
+impl Version {
+    /// Returns whether this is a later version of the same cluster than `known`, if there is one.
+    pub(crate) fn supersedes(self, known: Option<Self>) -> bool {
+        known.is_none_or(|known| {
+            self.cluster_id == known.cluster_id
+                && (self.generation, self.changes) > (known.generation, known.changes)
+        })
+    }
+}
+
+/// The machines of a cluster, and their replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placement {
+    /// The name with which the machines were started.
+    pub name: String,
+    /// The version of this copy.
+    pub version: Version,
+    /// The settings of the cluster.
+    pub settings: Settings,
+    /// The machines by their Raft address, including those that are being drained.
+    pub machines: BTreeMap<Endpoint, Machine>,
+    /// The replicas of the placement group.
+    pub placement_group: Assignment,
+    /// The replicas of each shard.
+    pub shards: Vec<Assignment>,
+    /// The addresses and IDs of the machines that were drained most recently.
+    pub(crate) drained: Vec<(Endpoint, u64)>,
+    /// The ID of the backup that is being restored into a new cluster.
+    pub(crate) restoring: Option<u64>,
+}
+
+/// One process of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    /// Distinguishes it from the removed machines that had its address.
+    pub(crate) id: u64,
+    /// Its failure domain. A machine without one fails independently of all others.
+    pub zone: Option<String>,
+    /// The value of [`ClusterBuilder::metadata`](crate::ClusterBuilder::metadata).
+    pub metadata: String,
+    /// Whether it is removed once it has no replicas.
+    pub is_draining: bool,
+}
+
+impl Machine {
+    pub(crate) fn validate(&self) -> Result<()> {
+        ensure!(self.zone.iter().all(|it| it.len() <= 128), "a zone may have at most 128 bytes");
+        ensure!(self.metadata.len() <= 1024, "the metadata may have at most 1,024 bytes");
+        Ok(())
+    }
+}
+
+/// The replicas of one group. A shard without any is *missing*, until a restore fills it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Assignment {
+    /// The number of times that `replicas` has changed.
+    pub(crate) epoch: u64,
+    /// The desired members.
+    pub replicas: BTreeSet<Endpoint>,
+    /// The replicas that may not be members yet.
+    pub joining: BTreeSet<Endpoint>,
+    /// The other machines that may still be members.
+    pub leaving: BTreeSet<Endpoint>,
+    /// Set until the group has settled after its creation or a recovery.
+    pub(crate) origin: Option<Origin>,
+}
+
+/// How a group gets its first leader. Any other replica starts empty, and waits to be added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Origin {
+    /// One data directory bootstraps the group. Naming the directory and not the machine keeps
+    /// a wiped machine with an outdated placement from doing so again.
+    Bootstrap { directory_id: u64, source: Source },
+    /// Each of `voters` forces them as the members, while its log still has this cluster ID.
+    Forced { voters: BTreeSet<Endpoint>, history: u64 },
+}
+
+/// The first state of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Source {
+    Empty,
+    /// Empty, but with higher terms and fencing tokens than the lost shard that it replaces.
+    Recreated,
+    /// The upload of the backup with this ID.
+    Backup(u64),
+}
+
+impl Placement {
+    /// Returns all groups with their replicas.
+    pub fn groups(&self) -> impl Iterator<Item = (Group, &Assignment)> {
+        let shards = (0..).map(Group::Shard).zip(&self.shards);
+        [(Group::Placement, &self.placement_group)].into_iter().chain(shards)
+    }
+
+    /// Returns the replicas of a group, or `None` if there is no such shard.
+    pub fn assignment(&self, group: Group) -> Option<&Assignment> {
+        match group {
+            Group::Placement => Some(&self.placement_group),
+            Group::Shard(shard) => self.shards.get(shard),
+        }
+    }
+
+    pub(crate) fn assignment_mut(&mut self, group: Group) -> Option<&mut Assignment> {
+        match group {
+            Group::Placement => Some(&mut self.placement_group),
+            Group::Shard(shard) => self.shards.get_mut(shard),
+        }
+    }
+
+    /// Returns the Raft name of a group. Names differ between clusters, so that one which reuses an
+    /// address can neither fill an empty replica nor receive commands.
+    ///
+    /// # Panics
+    /// Panics if the caller has replaced the name of the cluster with an invalid one.
+    pub fn group_name(&self, group: Group) -> GroupId {
+        let suffix = match group {
+            Group::Placement => format!("placement-{}", self.version.generation),
+            Group::Shard(shard) => format!("{shard:03}"),
+        };
+        (self.name_prefix() + &suffix).parse().expect("the name of the cluster is valid")
+    }
+
+    pub(crate) fn name_prefix(&self) -> String {
+        format!("{}-{:08x}-", self.name, self.version.cluster_id)
+    }
+
+    pub(crate) fn groups_by_name(&self) -> BTreeMap<GroupId, Group> {
+        self.groups().map(|(group, _)| (self.group_name(group), group)).collect()
+    }
+
+    /// Returns the shard that stores a hash slot.
+    pub const fn shard_of(&self, slot: usize) -> usize {
+        slot % SLOTS * self.shards.len() / SLOTS
+    }
+
+    /// Returns the hash slots of a shard.
+    pub fn slots(&self, shard: usize) -> RangeInclusive<usize> {
+        let first = |shard: usize| (shard * SLOTS).div_ceil(self.shards.len());
+        first(shard)..=first(shard + 1) - 1
+    }
+
+    /// Returns the groups whose assignment satisfies `condition`.
+    pub(crate) fn groups_where(&self, condition: impl Fn(&Assignment) -> bool) -> Vec<Group> {
+        self.groups().filter(|(_, it)| condition(it)).map(|(group, _)| group).collect()
+    }
+
+    pub(crate) fn is_active(&self, machine: &Endpoint) -> bool {
+        self.machines.get(machine).is_some_and(|it| !it.is_draining)
+    }
+
+    pub(crate) fn zone(&self, machine: &Endpoint) -> Option<&str> {
+        self.machines.get(machine)?.zone.as_deref()
+    }
+
+    /// Returns how many of `machines` are in the zone of `machine`.
+    pub(crate) fn count_in_zone_of(
+        &self,
+        machine: &Endpoint,
+        machines: &BTreeSet<Endpoint>,
+    ) -> usize {
+        let zone = self.zone(machine);
+        machines.iter().filter(|other| zone.is_some() && self.zone(other) == zone).count()
+    }
+
+    /// Returns the zone that holds a quorum of the replicas, if one does.
+    pub(crate) fn zone_with_quorum(
+        &self,
+        Assignment { replicas, .. }: &Assignment,
+    ) -> Option<&str> {
+        self.zone(
+            replicas.iter().find(|it| 2 * self.count_in_zone_of(it, replicas) > replicas.len())?,
+        )
+    }
+
+    /// Checks a placement from the network or from a file.
+    pub(crate) fn validate(&self) -> Result<()> {
+        self.name.parse::<GroupId>()?;
+        ensure!(self.name.len() <= 64, "the name of a cluster may have at most 64 bytes");
+        ensure!(
+            (1..=MAX_SHARDS).contains(&self.shards.len()),
+            "a cluster has 1 to {MAX_SHARDS} shards"
+        );
+        ensure!([3, 5].contains(&self.settings.replicas), "a shard has 3 or 5 replicas");
+        ensure!(
+            self.machines.len() <= MAX_MACHINES,
+            "a cluster has at most {MAX_MACHINES} machines"
+        );
+        for host in self.groups().flat_map(|(_, it)| it.hosts()) {
+            ensure!(self.machines.contains_key(host), "{host} is not a machine of this cluster");
+        }
+        self.machines.values().try_for_each(Machine::validate)
+    }
+}
+
+impl Assignment {
+    /// Returns the machines that must run a replica.
+    pub fn hosts(&self) -> impl Iterator<Item = &Endpoint> {
+        self.replicas.iter().chain(&self.leaving)
+    }
+
+    pub(crate) fn is_hosted_on(&self, machine: &Endpoint) -> bool {
+        self.replicas.contains(machine) || self.leaving.contains(machine)
+    }
+
+    /// Returns whether `machine` is a member that is to remain one.
+    pub(crate) fn relies_on(&self, machine: &Endpoint) -> bool {
+        self.replicas.contains(machine) && !self.joining.contains(machine)
+    }
+
+    /// Returns whether no replica is moving.
+    pub fn is_settled(&self) -> bool {
+        self.joining.is_empty() && self.leaving.is_empty() && self.origin.is_none()
+    }
+
+    /// Returns whether no machine stores the shard.
+    pub fn is_missing(&self) -> bool {
+        self.replicas.is_empty()
+    }
+
+    /// Returns whether the group is being created. It receives no calls until it has all replicas.
+    pub(crate) const fn is_new(&self) -> bool {
+        matches!(self.origin, Some(Origin::Bootstrap { .. }))
+    }
+
+    pub(crate) fn set_replicas(&mut self, replicas: BTreeSet<Endpoint>) {
+        self.epoch += 1;
+        self.joining = &replicas - &(&self.replicas - &self.joining);
+        self.leaving = &(&self.replicas | &self.leaving) - &replicas;
+        self.replicas = replicas;
+    }
+}

@@ -1,0 +1,171 @@
+//! The placement and the planner, with groups that do at once what they are told.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::App;
+use jraft_core::members::Endpoint;
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn address(number: usize) -> Endpoint {
+    Endpoint::new(format!("m{number:02}"), 1)
+}
+
+struct Model {
+    app: PlacementApp,
+    availability: Availability,
+}
+
+impl Model {
+    /// Grows a cluster from one machine. Each letter is the zone of a machine, and `-` is none.
+    fn new(zones: &str, shards: usize, replicas: usize) -> Self {
+        let first = Assignment { replicas: [address(0)].into(), ..Assignment::default() };
+        let placement = Placement {
+            name: "test".into(),
+            settings: Settings { replicas, replace_after: None },
+            machines: [(address(0), Machine::default())].into(),
+            shards: vec![first.clone(); shards],
+            placement_group: first,
+            ..Placement::default()
+        };
+        let mut model = Self {
+            app: PlacementApp(Some(placement.into())),
+            availability: Availability::default(),
+        };
+        zones.chars().enumerate().for_each(|(number, zone)| model.join(number, zone));
+        model.converge();
+        model
+    }
+
+    fn placement(&self) -> Arc<Placement> {
+        self.app.0.clone().unwrap()
+    }
+
+    fn join(&mut self, number: usize, zone: char) {
+        let machine = Machine { zone: (zone != '-').then(|| zone.into()), ..Machine::default() };
+        self.app.apply(Change::Register(address(number), machine)).unwrap();
+    }
+
+    fn drain(&mut self, number: usize) -> Result<Version, String> {
+        self.app.apply(Change::Drain([address(number)].into()))
+    }
+
+    fn plan(&mut self) -> bool {
+        let change = Planner::new(&self.placement(), &self.availability).next_change();
+        change.map(|change| self.app.apply(change).unwrap()).is_some()
+    }
+
+    /// Plans and settles until nothing changes. Returns the number of replicas that have moved.
+    fn converge(&mut self) -> usize {
+        let mut moves = 0;
+        while self.plan() {
+            let placement = self.placement();
+            assert!(
+                moves < 10_000
+                    && placement.machines.values().filter(|it| it.is_draining).count() <= 1
+            );
+            for (group, it) in placement.groups().filter(|(_, it)| !it.is_settled()) {
+                assert!(it.joining.iter().all(|it| !self.availability.down.contains_key(it)));
+                moves += it.joining.len();
+                self.app.apply(Change::Settle(group, it.epoch)).unwrap();
+            }
+        }
+        moves
+    }
+
+    fn loads(&self) -> Vec<usize> {
+        let placement = self.placement();
+        let load = |machine| placement.shards.iter().filter(|it| it.relies_on(machine)).count();
+        placement.machines.keys().map(load).collect()
+    }
+}
+
+#[test]
+fn new_machine_gets_its_share_with_fewest_moves() {
+    let mut model = Model::new("---", 20, 3);
+    for (number, share) in [(3, 15), (4, 12), (5, 10)] {
+        model.join(number, '-');
+        assert_eq!((model.converge(), model.loads()), (share, vec![share; number + 1]));
+    }
+}
+
+#[test]
+fn zone_holds_quorum_only_if_there_are_too_few() {
+    for (zones, replicas, exposed) in
+        [("aaabbc", 3, 0), ("aaabbbc", 5, 0), ("aaa--", 3, 0), ("aabb", 3, 13)]
+    {
+        let placement = Model::new(zones, 12, replicas).placement();
+        assert!(
+            placement.is_balanced()
+                && placement.groups().all(|(_, it)| it.replicas.len() == replicas)
+        );
+        assert_eq!(
+            placement.groups_where(|it| placement.zone_with_quorum(it).is_some()).len(),
+            exposed
+        );
+    }
+    assert_eq!(Model::new("aaabbc", 12, 3).loads(), [4, 4, 4, 6, 6, 12]);
+}
+
+#[test]
+fn dead_machines_are_replaced_one_at_a_time_and_only_with_quorums() {
+    let mut model = Model::new("------", 8, 3);
+    model.availability.down = [0, 1].map(|it| (address(it), HOUR)).into();
+    for time in [None, Some(2 * HOUR)] {
+        model.app.apply(Change::ReplaceAfter(time)).unwrap();
+        assert!(!model.plan());
+    }
+    model.app.apply(Change::ReplaceAfter(Some(HOUR))).unwrap();
+    model.availability.leaderless = (0..8).map(Group::Shard).collect();
+    assert!(!model.plan());
+    model.availability.leaderless.clear();
+    model.converge();
+    assert_eq!(model.placement().drained, [0, 1].map(|it| (address(it), 0)));
+}
+
+#[test]
+fn move_to_dead_or_full_machine_is_undone() {
+    for is_dead in [true, false] {
+        let mut model = Model::new("---", 8, 3);
+        model.join(3, '-');
+        assert!(model.plan());
+        model.availability.down.extend(is_dead.then_some((address(3), HOUR)));
+        model.availability.low_on_space.extend((!is_dead).then_some(address(3)));
+        model.converge();
+        assert_eq!(model.loads(), [8, 8, 8, 0]);
+    }
+}
+
+#[test]
+fn rejected_change_has_no_effect() {
+    let mut model = Model::new("---", 1, 3);
+    let before = model.placement();
+    assert!(model.drain(0).unwrap_err().contains("would leave 2 machines"));
+    assert!(model.drain(7).unwrap_err().contains("not a machine"));
+    for change in [
+        Change::Settle(Group::Shard(0), 0),
+        Change::Assign(vec![(Group::Shard(1), BTreeSet::new())]),
+        Change::Assign(vec![(Group::Shard(0), [address(7)].into())]),
+        Change::Fill(Group::Shard(0), Assignment::default()),
+        Change::Register(address(0), Machine { id: 9, ..Machine::default() }),
+        Change::OnlyAt(Version::default(), Change::ReplaceAfter(None).into()),
+    ] {
+        model.app.apply(change).unwrap_err();
+    }
+    assert_eq!(model.placement(), before);
+}
+
+#[test]
+fn slots_of_shards_cover_all_slots() {
+    for shards in [1, 3, 1000] {
+        let placement =
+            Placement { shards: vec![Assignment::default(); shards], ..Placement::default() };
+        let owners =
+            (0..shards).flat_map(|shard| placement.slots(shard).map(move |slot| (slot, shard)));
+        assert!(owners.eq((0..SLOTS).map(|slot| (slot, placement.shard_of(slot)))));
+    }
+}

@@ -1,0 +1,170 @@
+//! The requests that machines serve on their Raft port, as MessagePack with field names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jraft_core::members::Endpoint;
+use jraft_core::rpc::{Access, Identity, RpcError, UserMessage};
+use jraft_core::{GroupId, LogId, LogIndex, RaftError, Runtime};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Result, failed};
+use crate::placement::{Group, Machine, Placement, Version};
+
+/// The size of the parts in which files are transferred.
+pub(crate) const CHUNK_BYTES: usize = 512 << 10;
+
+pub(crate) trait Rpc: Serialize + DeserializeOwned + Send + Sync + 'static {
+    type Response: Serialize + DeserializeOwned;
+    const NAME: &str;
+    const ACCESS: Access;
+    const TIMEOUT: Duration;
+}
+
+macro_rules! rpcs {
+    ($($request:ident -> $response:ty, $access:ident, $seconds:literal s;)+) => {$(
+        impl Rpc for $request {
+            type Response = $response;
+            const NAME: &str = concat!("jraft.cluster.", stringify!($request));
+            const ACCESS: Access = Access::$access;
+            const TIMEOUT: Duration = Duration::from_secs($seconds);
+        }
+    )+};
+}
+
+rpcs! {
+    Probe -> ProbeResponse, Anyone, 2 s;
+    ConfirmRemoval -> (), MemberOrAdmin, 5 s;
+    Install -> (), Admin, 10 s;
+    SaveSnapshot -> SavedSnapshot, Admin, 86_400 s;
+    ReadSnapshot -> Bytes, Admin, 30 s;
+    ReleaseSnapshot -> (), Admin, 2 s;
+    Upload -> (), Admin, 30 s;
+}
+
+pub(crate) async fn call<R: Rpc>(
+    runtime: &Runtime,
+    to: &Endpoint,
+    request: &R,
+) -> Result<R::Response> {
+    match runtime.user_client().invoke(to, encode::<R>(request)?, R::TIMEOUT).await {
+        Ok(response) => rmp_serde::from_slice(&response.body).map_err(failed),
+        Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
+            Err(failed(format!("{to} is not a machine of a sharded cluster")))
+        }
+        Err(RpcError::Remote(status)) => Err(failed(format!("{to}: {}", status.message()))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(crate) fn encode<R: Rpc>(body: &impl Serialize) -> Result<UserMessage> {
+    Ok(UserMessage::new(R::NAME, rmp_serde::to_vec_named(body).map_err(failed)?))
+}
+
+/// Returns whether a sender is a machine or an administrator. Without TLS, anyone is.
+pub(crate) fn is_trusted(sender: Option<&Identity>) -> bool {
+    sender.is_none_or(|sender| sender.has_access(Access::MemberOrAdmin))
+}
+
+/// Asks for a machine's report, and for its placement if that is newer than `known`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// Set by a machine, so that the receiver can fetch its placement in turn.
+    pub(crate) sender: Option<Endpoint>,
+    pub(crate) known: Option<Version>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProbeResponse {
+    pub(crate) report: Arc<Report>,
+    pub(crate) placement: Option<Arc<Placement>>,
+}
+
+/// What a machine says about itself.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) name: String,
+    pub(crate) address: Endpoint,
+    /// Differs after each start.
+    pub(crate) process_id: u64,
+    pub(crate) directory_id: u64,
+    /// The entry with which it would join.
+    pub(crate) machine: Machine,
+    /// Whether it stored any group when it started.
+    pub(crate) has_data: bool,
+    /// The placement on which it acts, once it is a member.
+    pub(crate) version: Option<Version>,
+    /// Until then, its seeds and the machines that have probed it.
+    pub(crate) peers: BTreeSet<Endpoint>,
+    pub(crate) replicas: BTreeMap<Group, ReplicaState>,
+    pub(crate) is_low_on_space: bool,
+    /// Why some of its replicas cannot start, move or be deleted.
+    pub(crate) problems: BTreeMap<Group, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum ReplicaState {
+    Starting,
+    Leaderless,
+    Follower,
+    Leader,
+}
+
+/// Asks the leader of a group to confirm that it no longer needs the sender's replica.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfirmRemoval {
+    pub(crate) group: GroupId,
+    pub(crate) machine: Endpoint,
+    /// The cluster ID in the replica's log, and its last entry.
+    pub(crate) history: u64,
+    pub(crate) last_log: LogId,
+}
+
+/// Starts a generation. The response follows once the machine has persisted it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Install(pub(crate) Arc<Placement>);
+
+/// Saves a snapshot that has all writes which were acknowledged before the request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SaveSnapshot(pub(crate) GroupId);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedSnapshot {
+    pub(crate) index: LogIndex,
+    /// The file that lists the others.
+    pub(crate) table: Bytes,
+    pub(crate) files: Vec<FileInfo>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct FileInfo {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) crc32: u32,
+}
+
+/// Reads one chunk of a saved snapshot.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadSnapshot {
+    pub(crate) group: GroupId,
+    pub(crate) index: LogIndex,
+    pub(crate) file: String,
+    pub(crate) offset: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReleaseSnapshot(pub(crate) GroupId, pub(crate) LogIndex);
+
+/// Persists one chunk of the backup of a missing shard.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Upload {
+    pub(crate) directory_id: u64,
+    pub(crate) backup_id: u64,
+    pub(crate) shard: usize,
+    pub(crate) file: String,
+    pub(crate) offset: u64,
+    pub(crate) data: Bytes,
+}

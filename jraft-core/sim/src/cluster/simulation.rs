@@ -1,0 +1,106 @@
+//! The public builder of a cluster's simulation.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use jraft_cluster::{BoxError, ClusterClient, Sharded};
+
+use super::world::{Check, Workload, World};
+use crate::SimRng;
+use crate::failure::{report_dir, test_name};
+
+/// Tests a [`Sharded`] application on a simulated cluster.
+///
+/// A run has several *episodes*. Machines join, are drained, wiped, replaced and lost, while others
+/// crash or are cut off. An operator takes backups and recovers the cluster, and lost machines
+/// return. After each episode, the cluster must become healthy, and the invariants must hold.
+///
+/// The guide of `jraft-cluster` has an example. Use [`Sim`](crate::Sim) as well: only it checks
+/// that the state machine is deterministic, and makes a database lose its unsynced transactions.
+#[must_use = "call `run`"]
+pub struct ClusterSim<S: Sharded> {
+    pub(super) workload: Workload<S::Api>,
+    seeds: Range<u64>,
+}
+
+impl<S: Sharded> ClusterSim<S> {
+    /// Creates a simulation in which each machine and one remote program call `client` repeatedly.
+    /// Its calls may fail. It must not use Tokio's timers or tasks.
+    pub fn new<F>(
+        client: impl Fn(ClusterClient<S::Api>, SimRng) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let client = Arc::new(move |cluster, rng| client(cluster, rng).boxed());
+        Self { workload: Workload { client, invariants: Vec::new() }, seeds: 1..5 }
+    }
+
+    /// Adds an invariant over all shards. After each episode, the clients pause, and it must return
+    /// `true` within a simulated minute, which gives the tasks of leaders time to finish.
+    ///
+    /// It is not checked once a recovery may have lost writes.
+    pub fn invariant<F>(
+        mut self,
+        name: &'static str,
+        check: impl Fn(ClusterClient<S::Api>) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<bool, BoxError>> + Send + 'static,
+    {
+        let check = move |cluster, losses: Vec<_>| match losses.is_empty() {
+            true => check(cluster).boxed(),
+            false => async { Ok(true) }.boxed(),
+        };
+        self.workload.invariants.push((name, Arc::new(check)));
+        self
+    }
+
+    /// Sets the seeds. Default: `1..5`. The variable `JRAFT_SIM_SEEDS` overrides them.
+    pub const fn seeds(mut self, seeds: Range<u64>) -> Self {
+        self.seeds = seeds;
+        self
+    }
+
+    /// Runs each seed.
+    ///
+    /// # Panics
+    /// Panics on the first violation, with the seed and the operator's steps. The log of all
+    /// machines is in `target/jraft-sim`.
+    #[track_caller]
+    pub fn run(self) {
+        for seed in crate::settings::seeds().unwrap_or_else(|| self.seeds.clone()) {
+            self.run_script(seed, World::run_episodes);
+        }
+    }
+
+    /// Runs `script`, and returns the simulated seconds and the digest of the run.
+    #[track_caller]
+    pub(super) fn run_script(&self, seed: u64, script: fn(&mut World<S>) -> Check) -> (u64, u64) {
+        let test = test_name();
+        let run = || {
+            jraft_tripwire::seed_hash_maps(seed);
+            let mut world = World::<S>::new(seed, self.workload.clone());
+            let result = script(&mut world)
+                .map_err(|violation| (violation, world.steps.join("\n"), world.log()));
+            result.map(|()| (world.now().as_secs(), world.executor.digest()))
+        };
+        // A new thread has neither a Tokio runtime nor keys for its hash maps.
+        let result = std::thread::scope(|scope| scope.spawn(run).join());
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).unwrap_or_else(|(violation, steps, log)| {
+            let path = report_dir().join(test.replace("::", "-") + ".log");
+            drop(std::fs::create_dir_all(report_dir()).and_then(|()| std::fs::write(&path, log)));
+            panic!(
+                "{violation}\n\nSteps:\n{steps}\n\nLog: {}\nTo reproduce: JRAFT_SIM_SEEDS={seed}..{} cargo test {test}",
+                path.display(), seed + 1
+            )
+        })
+    }
+}
+
+impl<S: Sharded> std::fmt::Debug for ClusterSim<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "ClusterSim({:?})", self.seeds)
+    }
+}

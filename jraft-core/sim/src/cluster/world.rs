@@ -1,0 +1,353 @@
+//! The machines, the operator's host and the network of one run.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use jraft_cluster::placement::Settings;
+use jraft_cluster::{BoxError, Cluster, ClusterClient, Error, Sharded};
+use jraft_core::env::{BoxFuture, SpawnTarget, Spawner};
+use jraft_core::members::Endpoint;
+use jraft_core::{LogId, NodeOptions, PeerId, Runtime};
+use jraft_storage::sim_disk::{Crash, SimDisk};
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::sync::RwLock;
+
+use super::observer::Observer;
+use crate::SimRng;
+use crate::checks::time_rate::START_WALL_NANOS;
+use crate::sim::executor::env::process_env;
+use crate::sim::executor::scheduler::Policy;
+use crate::sim::executor::{Executor, panics};
+use crate::sim::net::links::{Links, NetProfile};
+use crate::sim::net::message::MessageNet;
+use crate::sim::timeline::Timeline;
+
+/// The number of addresses for machines. It is also the index of the operator's host.
+pub(super) const MACHINES: usize = 10;
+const TICK: Duration = Duration::from_millis(100);
+
+/// The error is a violation.
+pub(super) type Check<T = ()> = Result<T, String>;
+type Callback<P, A, R> = Arc<dyn Fn(ClusterClient<P>, A) -> BoxFuture<'static, R> + Send + Sync>;
+type Invariant<P> = (&'static str, Callback<P, Vec<Loss>, Result<bool, BoxError>>);
+
+/// A shard, and the range of its entries that a recovery was allowed to lose.
+pub(super) type Loss = (usize, std::ops::Range<LogId>);
+
+pub(super) struct Workload<P> {
+    pub(super) client: Callback<P, SimRng, ()>,
+    pub(super) invariants: Vec<Invariant<P>>,
+}
+
+impl<P> Clone for Workload<P> {
+    fn clone(&self) -> Self {
+        Self { client: Arc::clone(&self.client), invariants: self.invariants.clone() }
+    }
+}
+
+pub(super) struct Machine {
+    pub(super) disk: SimDisk,
+    /// The path of the data directory on `disk`. A database is in the real directory.
+    dir: TempDir,
+    pub(super) runtime: Option<Runtime>,
+    /// Why its latest process has ended by itself.
+    pub(super) exit: Arc<Mutex<Option<Error>>>,
+    /// The only reason for which it may.
+    pub(super) expected_exit: Option<Error>,
+}
+
+impl Machine {
+    pub(super) fn new(seed: u64) -> Self {
+        let (disk, dir) = (SimDisk::new(seed), crate::stored::temp_dir());
+        Self { disk, dir, runtime: None, exit: Arc::default(), expected_exit: None }
+    }
+}
+
+pub(super) struct World<S: Sharded> {
+    pub(super) executor: Arc<Executor>,
+    net: Arc<MessageNet>,
+    timeline: Timeline,
+    pub(super) rng: SimRng,
+    pub(super) machines: Vec<Machine>,
+    /// The machines of which the operator wants the cluster to consist.
+    pub(super) members: Vec<usize>,
+    pub(super) zones: usize,
+    pub(super) settings: Settings,
+    pub(super) workload: Workload<S::Api>,
+    /// A write guard pauses the clients.
+    pub(super) clients: Arc<RwLock<()>>,
+    pub(super) remote_client: Option<ClusterClient<S::Api>>,
+    pub(super) observer: Observer,
+    pub(super) losses: Vec<Loss>,
+    pub(super) steps: Vec<String>,
+    /// Until when single members crash, pause or are cut off.
+    pub(super) faults_until: Duration,
+    faulty: Option<usize>,
+}
+
+pub(super) fn address(machine: usize) -> Endpoint {
+    Endpoint::new(format!("m{machine}"), 1)
+}
+
+pub(super) fn seeds(machines: &[usize]) -> String {
+    Vec::from_iter(machines.iter().map(|it| address(*it).to_string())).join(",")
+}
+
+impl<S: Sharded> World<S> {
+    pub(super) fn new(seed: u64, workload: Workload<S::Api>) -> Self {
+        panics::install_hook();
+        let mut rng = SimRng::new(seed, "cluster");
+        let peers = Vec::from_iter((0..=MACHINES).map(address).map(PeerId::from));
+        let executor = Executor::new(seed, peers.len(), Policy::Uniform);
+        for node in 0..peers.len() {
+            executor
+                .with_clock(Some(node), |clock, now| clock.set_wall_time(now, START_WALL_NANOS));
+        }
+        let profile = NetProfile {
+            delay: (100, rng.choose(&[1000, 20_000])),
+            reports_loss: rng.chance(500),
+            ..NetProfile::default()
+        };
+        let links = Arc::new(Mutex::new(Links::new(seed, peers.len(), profile)));
+        let mut world = Self {
+            timeline: Timeline::new(&peers),
+            net: MessageNet::new(&executor, peers, links),
+            executor,
+            machines: (0..=MACHINES).map(|_| Machine::new(rng.below(u64::MAX))).collect(),
+            rng,
+            members: Vec::new(),
+            zones: 0,
+            settings: Settings::default(),
+            workload,
+            clients: Arc::default(),
+            remote_client: None,
+            observer: Observer::default(),
+            losses: Vec::new(),
+            steps: Vec::new(),
+            faults_until: Duration::ZERO,
+            faulty: None,
+        };
+        world.start_runtime(MACHINES);
+        world
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        Duration::from_nanos(self.executor.now())
+    }
+
+    pub(super) fn note(&mut self, step: impl std::fmt::Display) {
+        self.steps.push(format!("{:8.1} s  {step}", self.now().as_secs_f64()));
+    }
+
+    pub(super) fn log(&self) -> String {
+        let lines = self.timeline.lines().1.into_iter();
+        lines
+            .map(|it| {
+                format!("{:8.3} m{} {}\n", it.at as f64 / 1e9, it.node.unwrap_or(MACHINES), it.text)
+            })
+            .collect()
+    }
+
+    fn start_runtime(&mut self, node: usize) -> Runtime {
+        let pid = self.executor.start(node);
+        let mut env = process_env(&self.executor, pid, self.timeline.logger(&self.executor, node));
+        env.spawn = Arc::new(ExemptSpawner(env.spawn));
+        let builder =
+            Runtime::builder().options(options().runtime).rpc_factory(self.net.factory(pid, &env));
+        let disk = Arc::new(self.machines[node].disk.current_handle());
+        let runtime = builder.env(env).disk(disk).build().expect("the options are valid");
+        self.machines[node].runtime.insert(runtime).clone()
+    }
+
+    pub(super) fn operator(&self) -> Runtime {
+        self.machines[MACHINES].runtime.clone().expect("the operator's host never stops")
+    }
+
+    /// Starts a machine, unless it is running.
+    pub(super) fn start(&mut self, node: usize) {
+        if self.machines[node].runtime.is_some() {
+            return;
+        }
+        self.note(format_args!("start m{node}"));
+        let (runtime, run_client) = (self.start_runtime(node), self.client_task());
+        let machine = &mut self.machines[node];
+        machine.exit = Arc::default();
+        let builder = Cluster::builder("sim", &address(node).to_string())
+            .seeds(&seeds(&self.members))
+            .zone(&node.checked_rem(self.zones).map_or_else(String::new, |zone| format!("z{zone}")))
+            .data_dir(machine.dir.path())
+            .options(options())
+            .runtime(&runtime);
+        let exit = Arc::clone(&machine.exit);
+        let observe =
+            self.observer.watch_deletions(address(node), &runtime, machine.dir.path().join("raft"));
+        runtime.env().spawn_on_loop("boot", async move {
+            let error = match builder.start::<S>().await {
+                Ok(cluster) => tokio::select! {
+                    biased;
+                    error = cluster.stopped() => error,
+                    _ = futures_util::future::join(run_client(cluster.client()), observe) => unreachable!(),
+                },
+                Err(error) => error,
+            };
+            *exit.lock() = Some(error);
+        });
+    }
+
+    /// Returns a function that runs a client forever.
+    pub(super) fn client_task(
+        &mut self,
+    ) -> impl FnOnce(ClusterClient<S::Api>) -> BoxFuture<'static, ()> + use<S> {
+        let (client, pause) = (Arc::clone(&self.workload.client), Arc::clone(&self.clients));
+        let (executor, mut rng) =
+            (Arc::clone(&self.executor), SimRng::new(self.rng.below(u64::MAX), "client"));
+        move |cluster| {
+            Box::pin(async move {
+                loop {
+                    executor.sleep(None, Duration::from_millis(rng.below(1000))).await;
+                    let _running = pause.read().await;
+                    client(cluster.clone(), SimRng::new(rng.below(u64::MAX), "call")).await;
+                }
+            })
+        }
+    }
+
+    /// Cuts the power of a machine.
+    pub(super) fn crash(&mut self, node: usize) {
+        if self.executor.stop(node) {
+            self.note(format_args!("stop m{node}"));
+            self.machines[node].disk.crash(Crash::LoseUnsynced);
+            drop((
+                self.machines[node].runtime.take(),
+                self.executor.take_tasks_of_dead_processes(),
+            ));
+        }
+    }
+
+    /// Gives a machine an empty disk, and returns the old one.
+    pub(super) fn wipe(&mut self, node: usize) -> Machine {
+        self.crash(node);
+        self.note(format_args!("wipe m{node}"));
+        std::mem::replace(&mut self.machines[node], Machine::new(self.rng.below(u64::MAX)))
+    }
+
+    /// Cuts or restores the links between `side` and all other hosts.
+    pub(super) fn set_partition(&mut self, side: &[usize], is_cut: bool) {
+        self.note(format_args!("{} {side:?}", if is_cut { "cut off" } else { "reconnect" }));
+        let mut links = self.net.links.lock();
+        for other in (0..=MACHINES).filter(|it| !side.contains(it)) {
+            for node in side {
+                links.set_cut(*node, other, is_cut);
+                links.set_cut(other, *node, is_cut);
+            }
+        }
+    }
+
+    /// Ends the current fault, or injects the next one.
+    fn change_fault(&mut self) {
+        if let Some(node) = self.faulty.take() {
+            self.executor.resume(node);
+            if self.net.links.lock().is_cut(node, MACHINES) {
+                self.set_partition(&[node], false);
+            }
+            return self.start(node);
+        }
+        if self.now() < self.faults_until {
+            let node = *self.faulty.insert(self.rng.choose(&self.members));
+            match self.rng.below(4) {
+                0 => self.set_partition(&[node], true),
+                1 => (self.note(format_args!("pause m{node}")), self.executor.pause(node)).1,
+                _ => self.crash(node),
+            }
+        }
+    }
+
+    pub(super) fn end_faults(&mut self) {
+        self.faults_until = Duration::ZERO;
+        self.change_fault();
+    }
+
+    fn tick(&mut self) -> Check {
+        let end = (self.now() + TICK).as_nanos() as u64;
+        while self.executor.now() < end {
+            self.executor.step(end);
+        }
+        if self.rng.chance(50) || self.now() >= self.faults_until {
+            self.change_fault();
+        }
+        for node in 0..MACHINES {
+            let exit = self.machines[node].exit.lock().clone();
+            match exit {
+                Some(error) if Some(&error) != self.machines[node].expected_exit.as_ref() => {
+                    return Err(format!("machine_exit: m{node} has stopped: {error}"));
+                }
+                Some(_) => self.crash(node),
+                None => {}
+            }
+        }
+        let nodes = self.machines.iter().flat_map(|it| &it.runtime).flat_map(Runtime::nodes);
+        self.observer.check(nodes.map(|node| node.status()), Duration::from_nanos(end))?;
+        self.executor.violation().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn sleep_ms(&mut self, min: u64, max: u64) -> Check {
+        (0..self.rng.within(min, max) / TICK.as_millis() as u64).try_for_each(|_| self.tick())
+    }
+
+    /// Runs `task` on the operator's host.
+    pub(super) fn block_on<T: Send + 'static>(
+        &mut self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Check<T> {
+        let (sender, mut receiver) = tokio::sync::oneshot::channel();
+        self.operator().env().spawn_on_loop("operator", task.map(|it| drop(sender.send(it))));
+        self.eventually("progress: a call must end", 300, |_| Ok(receiver.try_recv()))
+    }
+
+    /// Repeats `attempt` until its inner result is a success. After `seconds`, `rule` is violated.
+    pub(super) fn eventually<T, E: std::fmt::Display>(
+        &mut self,
+        rule: &str,
+        seconds: u64,
+        mut attempt: impl FnMut(&mut Self) -> Check<Result<T, E>>,
+    ) -> Check<T> {
+        let deadline = self.now() + Duration::from_secs(seconds);
+        loop {
+            self.tick()?;
+            match attempt(self)? {
+                Ok(value) => return Ok(value),
+                Err(error) if self.now() > deadline => return Err(format!("{rule}: {error}")),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl<S: Sharded> Drop for World<S> {
+    fn drop(&mut self) {
+        (0..=MACHINES).for_each(|node| self.crash(node));
+        self.executor.clear();
+    }
+}
+
+fn options() -> NodeOptions {
+    let mut options = NodeOptions::default();
+    // Fewer heartbeats make a run faster, and a short log makes replicas need snapshots.
+    options.raft.election_heartbeat_factor = 3;
+    (options.raft.snapshot_log_bytes, options.raft.log_retention_bytes) = (8000, 0);
+    (options.runtime.wal_segment_bytes, options.runtime.min_free_disk_bytes) = (256 << 10, 0);
+    options
+}
+
+/// Lets tasks use a real database, which reads the clock.
+struct ExemptSpawner(Arc<dyn Spawner>);
+
+impl Spawner for ExemptSpawner {
+    fn spawn(&self, name: &'static str, target: &SpawnTarget, mut task: BoxFuture<'static, ()>) {
+        let task = poll_fn(move |context| jraft_tripwire::exempt(|| task.poll_unpin(context)));
+        self.0.spawn(name, target, task.boxed());
+    }
+}

@@ -1,0 +1,178 @@
+//! A bank on SQLite, sharded over any number of machines. Start three, each in its own terminal:
+//!
+//! ```sh
+//! cargo run --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8081 --data data/b1
+//! cargo run --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8082 --data data/b2
+//! cargo run --example sharded_bank -- serve --seeds 127.0.0.1:8081 --raft 127.0.0.1:8083 --data data/b3
+//! cargo run -p jraft-admin -- 127.0.0.1:8081 cluster init --shards 16
+//! cargo run --example sharded_bank -- transfer 127.0.0.1:8081 cash ann 100
+//! cargo run --example sharded_bank -- balance 127.0.0.1:8081 ann
+//! ```
+//!
+//! There are no transactions across shards. A transfer debits one account and adds a row to an
+//! *outbox*, in one transaction. The leader of that shard delivers the row until it is confirmed,
+//! and the receiver ignores repetitions. Once the outboxes are empty, all balances add up to zero.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
+
+use clap::Parser;
+use futures_util::future::join_all;
+use jraft_cluster::{BoxError, ClusterClient, Leader, Shard, Sharded, cli::MachineArgs};
+use jraft_core::{ApplyContext, ApplyError, StoredApp, StoredHandle, client::Api, store::Stored};
+use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StartError};
+use jraft_db::sqlite::{Sqlite, Transaction, View, rusqlite};
+use serde::{Deserialize, Serialize};
+
+const SCHEMA: &str = "
+    CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT CHECK(balance >= 0 OR name = 'cash'));
+    CREATE TABLE outbox(shard INT, id INT, name TEXT, amount INT, PRIMARY KEY(shard, id));
+    CREATE TABLE received(shard INTEGER PRIMARY KEY, last_id INT)";
+
+pub(crate) struct Bank;
+
+/// An ID that grows within the sending shard, an account and an amount.
+type Credit = (i64, String, u32);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Transfer { from: String, to: String, to_shard: u32, amount: u32 },
+    Receive { from_shard: u32, credits: Vec<Credit> },
+    Confirm { to_shard: u32, last_id: i64 },
+}
+
+impl StoredApp for Bank {
+    type Store = Sqlite;
+    type Command = Command;
+    type Reply = Result<(), String>;
+
+    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
+        Ok(db.execute_batch(SCHEMA)?)
+    }
+
+    fn apply(db: &Transaction, at: &ApplyContext, it: Command) -> Result<Self::Reply, ApplyError> {
+        Ok(db.attempt(|| execute(db, at.id.fencing_token().cast_signed(), it))?)
+    }
+}
+
+fn execute(db: &Transaction, id: i64, command: Command) -> rusqlite::Result<()> {
+    let add = |name: &str, amount: i64| {
+        db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, 0)", [name])?;
+        db.execute("UPDATE accounts SET balance = balance + ?2 WHERE name = ?1", (name, amount))
+    };
+    match command {
+        Command::Transfer { from, to, to_shard, amount } => {
+            add(&from, -i64::from(amount))?;
+            db.execute("INSERT INTO outbox VALUES(?1, ?2, ?3, ?4)", (to_shard, id, to, amount))?;
+        }
+        Command::Receive { from_shard, credits } => {
+            let advance = "INSERT INTO received VALUES(?1, ?2)
+                           ON CONFLICT DO UPDATE SET last_id = ?2 WHERE last_id < ?2";
+            for (id, name, amount) in credits {
+                if db.execute(advance, (from_shard, id))? == 1 {
+                    add(&name, amount.into())?;
+                }
+            }
+        }
+        Command::Confirm { to_shard, last_id } => {
+            db.execute("DELETE FROM outbox WHERE shard = ?1 AND id <= ?2", (to_shard, last_id))?;
+        }
+    }
+    Ok(())
+}
+
+impl Api for Bank {
+    type Command = Command;
+    type Reply = Result<(), String>;
+    type Query = String; // a pattern for the names of accounts, such as `ann` or `*`
+    type Answer = Result<i64, String>; // the sum of their balances
+}
+
+type Replica = StoredHandle<Bank>;
+
+impl Sharded for Bank {
+    type App = Stored<Self>;
+    type Api = Self;
+
+    async fn start(builder: RaftGroupBuilder) -> Result<RaftGroupService<Replica>, StartError> {
+        builder.start_stored().await
+    }
+
+    async fn query(replica: Replica, pattern: String) -> Result<Result<i64, String>, Rejection> {
+        let sql = "SELECT ifnull(sum(balance), 0) FROM accounts WHERE name GLOB ?1";
+        let sum = replica.read_local(|db| db.query_row(sql, [pattern], |row| row.get(0))).await?;
+        Ok(sum.map_err(|error| error.to_string()))
+    }
+
+    async fn lead(leader: &Leader<Self>) -> Result<(), BoxError> {
+        let shards = leader.cluster.shards();
+        loop {
+            let is_pending = |db: &View| db.query_row("SELECT 1 FROM outbox", [], |_| Ok(())).ok();
+            leader.replica.wait_for(is_pending).await?;
+            // A shard that is down fails at once, and does not hold up the others.
+            let results = join_all(shards.iter().map(|to| deliver(leader, to))).await;
+            results.into_iter().collect::<Result<(), _>>()?;
+        }
+    }
+}
+
+async fn deliver(leader: &Leader<Bank>, to: &Shard<Bank>) -> Result<(), BoxError> {
+    let (from_shard, to_shard) = (leader.shard as u32, to.number() as u32);
+    let sql = "SELECT id, name, amount FROM outbox WHERE shard = ?1 ORDER BY id LIMIT 1000";
+    let read = move |db: &View| -> rusqlite::Result<Vec<Credit>> {
+        db.prepare(sql)?.query_map([to_shard], |row| row.try_into())?.collect()
+    };
+    let credits = leader.replica.read_local(read).await??;
+    let Some(&(last_id, ..)) = credits.last() else { return Ok(()) };
+    to.propose(Command::Receive { from_shard, credits }).await??;
+    Ok(leader.replica.propose(Command::Confirm { to_shard, last_id }).await??)
+}
+
+pub(crate) async fn transfer(
+    bank: &ClusterClient<Bank>,
+    from: &str,
+    to: &str,
+    amount: u32,
+) -> Result<(), BoxError> {
+    let to_shard = bank.shard_for(to).number() as u32;
+    let command = Command::Transfer { from: from.into(), to: to.into(), to_shard, amount };
+    Ok(bank.shard_for(from).propose(command).await??)
+}
+
+pub(crate) async fn balance(bank: &ClusterClient<Bank>, pattern: &str) -> Result<i64, BoxError> {
+    let mut sum = 0;
+    for shard in bank.shards() {
+        sum += shard.query(pattern.into()).await??;
+    }
+    Ok(sum)
+}
+
+/// A sharded bank
+#[derive(Parser)]
+enum Cli {
+    Serve(Box<MachineArgs>),
+    /// Move money. Only the account `cash` can be overdrawn
+    Transfer {
+        machine: String,
+        from: String,
+        to: String,
+        amount: u32,
+    },
+    /// Print the sum of the accounts that match a pattern, such as `ann` or `*`
+    Balance {
+        machine: String,
+        pattern: String,
+    },
+}
+
+#[tokio::main]
+async fn main() -> Result<(), BoxError> {
+    match Cli::parse() {
+        Cli::Serve(args) => args.run::<Bank>("bank").await?,
+        Cli::Transfer { machine, from, to, amount } => {
+            transfer(&ClusterClient::connect(&machine).await?, &from, &to, amount).await?;
+        }
+        Cli::Balance { machine, pattern } => {
+            println!("{}", balance(&ClusterClient::connect(&machine).await?, &pattern).await?);
+        }
+    }
+    Ok(())
+}

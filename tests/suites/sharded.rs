@@ -1,0 +1,353 @@
+//! The example `sharded_bank`: in the simulator, and as processes that `jraft-admin` operates.
+#![allow(clippy::disallowed_methods, reason = "real processes run in real time")]
+
+#[allow(dead_code, reason = "the tests do not use its `main`")]
+#[path = "../../jraft-example/examples/sharded_bank.rs"]
+mod bank;
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use jraft_cluster::ClusterClient;
+use jraft_core::block_on;
+use jraft_sim::ClusterSim;
+use jraft_tests::programs::{free_addresses, program, run};
+use jraft_tests::{until, until_some};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use self::bank::{Bank, balance, transfer};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[test]
+#[ignore = "slow"]
+fn simulated_bank_conserves_money() {
+    let sim = ClusterSim::<Bank>::new(async |bank, mut rng| {
+        let [from, to] = [(); 2].map(|()| rng.choose(&["cash", "ann", "bob", "eve"]));
+        drop(transfer(&bank, from, to, rng.within(1, 9) as u32).await);
+    });
+    sim.invariant("money is conserved", async |bank| Ok(balance(&bank, "*").await? == 0))
+        .seeds(1..2)
+        .run();
+}
+
+struct Machine {
+    raft: String,
+    status: String,
+    args: Vec<String>,
+    process: Option<Child>,
+}
+
+/// The machines of a cluster. If the test fails, their logs are kept.
+struct Site {
+    machines: Vec<Machine>,
+    dir: TempDir,
+}
+
+impl Site {
+    /// Starts a machine in each of `zones`.
+    fn new(zones: &[&str]) -> Self {
+        let mut site = Self { machines: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        zones.iter().for_each(|zone| site.add(zone));
+        site
+    }
+
+    fn add(&mut self, zone: &str) {
+        let ([raft, status], data) = (free_addresses(), self.path(self.machines.len()));
+        let args = format!(
+            "serve --raft={raft} --status={status} --data={data} --zone={zone} --seeds={} --set=wal_segment_bytes=1048576",
+            self.seeds()
+        );
+        self.machines.push(Machine {
+            raft,
+            status,
+            args: args.split(' ').map(Into::into).collect(),
+            process: None,
+        });
+        self.start(self.machines.len() - 1);
+    }
+
+    fn path(&self, name: impl ToString) -> String {
+        self.dir.path().join(name.to_string()).display().to_string()
+    }
+
+    fn seeds(&self) -> String {
+        let running = self.machines.iter().filter(|it| it.process.is_some());
+        Vec::from_iter(running.map(|it| &*it.raft)).join(",")
+    }
+
+    fn addresses(&self, indexes: &[usize]) -> String {
+        Vec::from_iter(indexes.iter().map(|it| &*self.machines[*it].raft)).join(",")
+    }
+
+    fn start(&mut self, index: usize) {
+        let log = fs::File::create(self.path(format!("{index}.log"))).unwrap();
+        let mut command = Command::new(program("examples/sharded_bank"));
+        command.args(&self.machines[index].args).stdin(Stdio::null()).stderr(log);
+        self.machines[index].process = Some(command.spawn().unwrap());
+    }
+
+    fn kill(&mut self, index: usize) {
+        if let Some(mut process) = self.machines[index].process.take() {
+            process.kill().and_then(|()| process.wait()).unwrap();
+        }
+    }
+
+    /// Returns whether the machine exits successfully, and its log.
+    fn wait_for_exit(&mut self, index: usize) -> (bool, String) {
+        let process = self.machines[index].process.as_mut().unwrap();
+        let status = until_some("the machine exits", TIMEOUT, || process.try_wait().unwrap());
+        self.machines[index].process = None;
+        (status.success(), fs::read_to_string(self.path(format!("{index}.log"))).unwrap())
+    }
+
+    /// Runs `jraft-admin cluster`, and returns its exit status and its JSON.
+    fn try_admin(&self, command: &str) -> (i32, Value) {
+        let line = format!("{} --json --wait=120 cluster {command}", self.seeds());
+        let output = run("jraft-admin", &Vec::from_iter(line.split(' ')));
+        (output.status.code().unwrap(), serde_json::from_slice(&output.stdout).unwrap())
+    }
+
+    #[track_caller]
+    fn admin(&self, command: &str) -> Value {
+        let (code, json) = self.try_admin(command);
+        assert_eq!(code, 0, "{json}");
+        json
+    }
+
+    #[track_caller]
+    fn assert_rejected(&self, command: &str, reason: &str) {
+        let (code, json) = self.try_admin(command);
+        assert!(code == 1 && json.to_string().contains(reason), "{json}");
+    }
+
+    #[track_caller]
+    fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
+        until_some("the status matches", TIMEOUT, || {
+            thread::sleep(Duration::from_millis(200));
+            Some(self.try_admin("status").1).filter(|it| it["groups"].is_array() && condition(it))
+        })
+    }
+
+    #[track_caller]
+    fn wait_until_balanced(&self, machines: usize) -> Value {
+        self.wait_for_status(|it| {
+            it["is_balanced"] == true
+                && list(&it["problems"]).is_empty()
+                && list(&it["machines"]).len() == machines
+        })
+    }
+
+    fn get(&self, index: usize, path: &str) -> String {
+        let mut response = String::new();
+        if let Ok(mut stream) = TcpStream::connect(&self.machines[index].status) {
+            write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+            stream.read_to_string(&mut response).unwrap();
+        }
+        response
+    }
+
+    fn connect(&self, index: usize) -> ClusterClient<Bank> {
+        block_on(ClusterClient::connect(&self.machines[index].raft)).unwrap()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        (0..self.machines.len()).for_each(|index| self.kill(index));
+        self.dir.disable_cleanup(thread::panicking());
+    }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().unwrap()
+}
+
+fn is_moving(status: &Value) -> bool {
+    list(&status["groups"]).iter().any(|it| !list(&it["joining"]).is_empty())
+}
+
+/// Threads that pay 1 from `cash` to many accounts, and panic on any error.
+struct Load {
+    bank: ClusterClient<Bank>,
+    /// Whether to stop, and the sum that was paid.
+    state: Arc<(AtomicBool, AtomicI64)>,
+    threads: [JoinHandle<()>; 2],
+}
+
+impl Load {
+    fn start(bank: ClusterClient<Bank>) -> Self {
+        let state = Arc::<(AtomicBool, AtomicI64)>::default();
+        let threads = [(); 2].map(|()| {
+            let (bank, state) = (bank.clone(), Arc::clone(&state));
+            let pay = move || {
+                while !state.0.load(Relaxed) {
+                    let to = format!("account{}", state.1.fetch_add(1, Relaxed) % 100);
+                    block_on(transfer(&bank, "cash", &to, 1)).unwrap();
+                    block_on(transfer(&bank, &to, "cash", 0)).unwrap();
+                    thread::sleep(Duration::from_millis(20));
+                }
+            };
+            thread::Builder::new().spawn(pay).unwrap()
+        });
+        until("each account is paid", TIMEOUT, || state.1.load(Relaxed) > 100);
+        Self { bank, state, threads }
+    }
+
+    /// Stops, checks the sums, and returns how much was paid.
+    fn finish(self) -> i64 {
+        self.state.0.store(true, Relaxed);
+        self.threads.into_iter().for_each(|thread| thread.join().unwrap());
+        let paid = self.state.1.load(Relaxed);
+        until("the outboxes are delivered", TIMEOUT, || sum(&self.bank, "account*") == paid);
+        assert_eq!(sum(&self.bank, "cash"), -paid);
+        paid
+    }
+}
+
+fn sum(bank: &ClusterClient<Bank>, pattern: &str) -> i64 {
+    block_on(balance(bank, pattern)).unwrap()
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
+    let mut site = Site::new(&["a", "b", "c"]);
+    site.admin("init --shards=12");
+    let load = Load::start(site.connect(0));
+    ["a", "b", "c"].into_iter().for_each(|zone| site.add(zone));
+    let status = site.wait_for_status(|it| is_moving(it) && it["groups"][0]["leader"].is_string());
+    let leader =
+        site.machines.iter().position(|it| status["groups"][0]["leader"] == it.raft).unwrap();
+    site.kill(leader);
+    site.wait_for_status(|it| it["groups"][0]["leader"].is_string());
+    site.start(leader);
+    assert_eq!(list(&site.wait_until_balanced(6)["warnings"]).len(), 0);
+
+    // The zone includes the only machine that the client was given.
+    site.kill(0);
+    site.kill(3);
+    site.wait_for_status(|it| list(&it["problems"]).len() == 2);
+    site.admin("replace-after 10s");
+    assert!(site.wait_until_balanced(4)["warnings"].to_string().contains("holds a quorum"));
+    until("the metric shows it", TIMEOUT, || {
+        site.get(1, "/metrics").contains("with_quorum_in_zone{} 13")
+    });
+    site.add("d");
+    site.wait_for_status(|it| list(&it["machines"]).len() == 5);
+    site.admin(&format!("drain {}", site.addresses(&[1, 2])));
+    site.start(0);
+    for drained in 0..3 {
+        assert!(
+            site.wait_for_exit(drained).0
+                && !fs::exists(site.path(format!("{drained}/raft"))).unwrap()
+        );
+    }
+    assert_eq!(list(&site.wait_until_balanced(3)["warnings"]).len(), 0);
+    site.assert_rejected(&format!("drain {}", site.addresses(&[4])), "would leave 2 machines");
+    load.finish();
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn recovers_from_two_lost_machines_during_move_while_third_lags() {
+    let mut site = Site::new(&[""; 5]);
+    // With this many shards, a drain takes several rounds of moves.
+    site.admin("init --shards=30 --machines=5");
+    let paid = Load::start(site.connect(3)).finish();
+    site.wait_until_balanced(5);
+    site.kill(2);
+    let bank = site.connect(3);
+    (0..40).for_each(|it| block_on(transfer(&bank, &format!("account{it}"), "cash", 0)).unwrap());
+    let mut drain = Command::new(program("jraft-admin"));
+    drain.args([&site.seeds(), "cluster", "drain", &site.addresses(&[3])]).stderr(Stdio::null());
+    let mut drain = drain.spawn().unwrap();
+    site.wait_for_status(is_moving);
+    site.kill(0);
+    site.kill(1);
+    drain.kill().and_then(|()| drain.wait()).unwrap();
+    let recover = format!("recover {}", site.addresses(&[0, 1]));
+    site.assert_rejected(&recover, "Start them, or name them as lost");
+    site.start(2);
+    site.wait_for_status(|it| {
+        list(&it["machines"]).iter().filter(|it| it["is_up"] == true).count() == 3
+    });
+    site.assert_rejected(&recover, "not confirmed");
+    assert!(!list(&site.admin(&format!("{recover} --yes"))["forced"]).is_empty());
+    assert!(list(&site.admin(&recover)["lost"]).is_empty());
+    site.wait_until_balanced(3);
+    assert_eq!(sum(&bank, "account*"), paid);
+    for lost in 0..2 {
+        site.start(lost);
+        let (is_success, log) = site.wait_for_exit(lost);
+        assert!(!is_success && log.contains("declared lost"), "{log}");
+        assert!(fs::exists(site.path(format!("{lost}/raft"))).unwrap());
+    }
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn restores_intact_backup_on_other_machines() {
+    let mut old = Site::new(&[""]);
+    old.admin("init --shards=4 --machines=1");
+    let (paid, dir) = (Load::start(old.connect(0)).finish(), old.path("backup"));
+    old.admin(&format!("backup {dir}"));
+    old.assert_rejected(&format!("backup {dir}"), "not empty");
+    old.kill(0);
+
+    let (mut site, restore) = (Site::new(&[""; 4]), format!("restore {dir} --machines=4"));
+    until("it is not ready", TIMEOUT, || site.get(0, "/readyz").contains(" 503 "));
+    let shard_file =
+        fs::read_dir(old.path("backup/shard-3")).unwrap().next().unwrap().unwrap().path();
+    for (path, reason) in [
+        (old.path("backup/manifest.json").into(), "not a complete backup"),
+        (shard_file, "is corrupt"),
+    ] {
+        let original = fs::read(&path).unwrap();
+        fs::write(&path, [&[!original[0]], &original[1..]].concat()).unwrap();
+        site.assert_rejected(&restore, reason);
+        fs::write(path, original).unwrap();
+    }
+    site.assert_rejected("status", "found no cluster");
+    site.admin(&restore);
+    site.assert_rejected(&restore, "all its shards have data");
+    assert_eq!(sum(&site.connect(0), "account*"), paid);
+
+    // Three wiped machines start with their usual command, and take one shard's last copy with
+    // them.
+    site.wait_until_balanced(4);
+    (0..3).for_each(|index| site.kill(index));
+    for index in 0..3 {
+        fs::remove_dir_all(site.path(index)).unwrap();
+        site.start(index);
+    }
+    until("they have joined", TIMEOUT, || {
+        (0..3).all(|it| site.get(it, "/readyz").contains("process: shard"))
+    });
+    site.assert_rejected("status", "no quorum");
+    site.assert_rejected("init --shards=4", "exists already");
+    site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
+    assert_eq!(site.admin(&restore)["shards"], 1);
+    until("it is ready", TIMEOUT, || site.get(0, "/readyz").contains(" 200 "));
+    assert_eq!(sum(&site.connect(0), "account*"), paid);
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn second_process_cannot_take_address_or_directory_of_machine() {
+    let site = Site::new(&[""]);
+    site.admin("init --shards=1 --machines=1");
+    let ([listen], me) = (free_addresses(), &site.machines[0].raft);
+    for (data, reason) in [("0", "lock"), ("other", "another process runs as")] {
+        let args = ["serve", "--raft", me, "--raft-listen", &listen, "--data", &site.path(data)];
+        let output = run("examples/sharded_bank", &args);
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+    }
+}
