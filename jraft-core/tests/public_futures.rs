@@ -156,6 +156,7 @@ fn drive_node(driver: &mut Driver, node: &Node) {
         Node::reset_peers(node, Configuration::default());
         Node::transfer_leadership(node, Some(non_member), SHORT_TIMEOUT);
         Node::snapshot(node);
+        Node::backup(node);
         Node::read_committed_user_log(node, LogIndex(1));
         Node::read_committed_user_logs(node, LogIndex(1), 2);
     }
@@ -213,12 +214,13 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
         "Runtime::serve_status",
         "Runtime::serve_status_with_tls",
         "Runtime::stored_groups",
+        "Runtime::with_disk",
         "UserClient::invoke",
     ];
     driver.0.extend(names.map(str::to_owned));
     drive!(driver, RaftGroupBuilder::start_with_version(builder, Box::new(Recorder::default()), 1, |_| Ok(1)););
     #[cfg(feature = "wal")]
-    drive!(driver, Runtime::stored_groups(runtime, "missing"););
+    drive!(driver, Runtime::stored_groups(runtime, "missing"); Runtime::with_disk(runtime, |_| ()););
     #[cfg(feature = "wal")]
     {
         let group = "g".parse().unwrap();

@@ -345,7 +345,7 @@ fn second_process_cannot_take_address_or_directory_of_machine() {
     let site = Site::new(&[""]);
     site.admin("init --shards=1 --machines=1");
     let ([listen], me) = (free_addresses(), &site.machines[0].raft);
-    for (data, reason) in [("0", "lock"), ("other", "another process runs as")] {
+    for (data, reason) in [("0", "is in use"), ("other", "another process runs as")] {
         let args = ["serve", "--raft", me, "--raft-listen", &listen, "--data", &site.path(data)];
         let output = run("examples/sharded_bank", &args);
         assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");

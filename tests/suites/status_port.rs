@@ -308,11 +308,13 @@ fn page_summarizes_many_groups_despite_hung_member() {
     for part in [
         "60 of 61 groups are unhealthy, 60 without a leader. 1 of 2 processes reachable.",
         &format!("{hung} is unreachable</span> in 60 groups"),
-        "The 50 worst or busiest of 61 groups",
+        r#"title="alone: leader">●"#,
+        r#"title="g7: unreachable">✕"#,
     ] {
         assert!(page.contains(part), "{part} is not in:\n{page}");
     }
-    assert!(!page.contains("?group=alone"), "the healthy group must be omitted");
+    assert_eq!(page.matches("<tr").count(), 6, "a process is one row of the grid:\n{page}");
+    assert!(get(&port, "/?q=g").1.contains("The 50 worst or busiest of 60 groups"));
     assert!(get(&port, "/?q=lon").1.contains("?group=alone"));
     assert!(!get(&port, "/?q=%22%3E%3Cb%3E").1.contains("<b>"));
     assert!(get(&port, "/?group=alone").1.contains(&format!("Leader is {me}")));

@@ -33,14 +33,17 @@ impl DiskPath {
         Ok(self.join(name))
     }
 
-    /// Runs `work` on a worker thread, and adds the path to its error.
+    /// Runs `work` on a worker thread, and makes its error name the path.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Disk, &Path) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let path = self.path.clone();
         let result = self.runtime.with_disk(move |disk| work(disk, &path)).await?;
-        result.map_err(|error| failed(format!("{}: {error}", self.path.display())))
+        let path = self.path.display().to_string();
+        result.map_err(|it| {
+            if it.to_string().contains(&path) { it } else { failed(format!("{path}: {it}")) }
+        })
     }
 
     pub(crate) async fn exists(&self) -> Result<bool> {

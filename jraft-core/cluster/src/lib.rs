@@ -1,3 +1,5 @@
+//! Runs an application of `jraft-core` as a sharded cluster.
+//!
 #![doc = include_str!("guide.md")]
 #![warn(missing_debug_implementations)]
 

@@ -40,9 +40,7 @@ impl NodeState {
                     step.push(Effect::CampaignEarly { rank });
                 }
             }
-            Event::EarlyCampaign(leaderless_since) => {
-                self.on_early_campaign(leaderless_since, step)
-            }
+            Event::EarlyCampaign(since) => self.on_early_campaign(since, step),
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
             Event::LogShare(share) => self.snapshots.log_share = share,

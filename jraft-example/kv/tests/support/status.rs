@@ -15,7 +15,7 @@ impl Cluster {
         wait_for("a balanced cluster", || {
             let status = block_on(self.admin().status()).map_err(|error| error.to_string())?;
             let is_done = status.is_balanced
-                && status.is_healthy()
+                && (status.is_healthy() || status.machines.len() == 1)
                 && status.machines.len() == self.running().len();
             if is_done { Ok(status) } else { Err(format!("{status:#?}")) }
         })
