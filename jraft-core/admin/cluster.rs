@@ -184,19 +184,18 @@ impl ClusterCommand {
                 })?;
                 admin.recover(&plan).await.map(|()| recovered(&plan))?
             }
-            Self::Recreate { yes } => {
-                confirm(
-                    *yes,
-                    "The shards without data start empty, and can no longer be restored. Type yes:",
-                )?;
-                let shards = admin.recreate().await?;
-                Output::new(
-                    format!("recreated {} shards", shards.len()),
-                    json!({ "recreated": shards }),
-                )
-            }
+            Self::Recreate { yes } => recreate(&admin, *yes).await?,
         })
     }
+}
+
+async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> {
+    let missing = admin.status().await?.groups.into_iter().filter(|it| it.replicas.is_empty());
+    let missing = Group::describe(&Vec::from_iter(missing.map(|it| it.group)));
+    let prompt = format!("This starts {missing} EMPTY, and rules out a restore. Type yes:");
+    confirm(is_confirmed || missing.is_empty(), &prompt)?;
+    let shards = admin.recreate().await?;
+    Ok(Output::new(format!("recreated {} shards", shards.len()), json!({ "recreated": shards })))
 }
 
 /// Updates the bar on a terminal, and otherwise prints a line for each change.
@@ -285,6 +284,7 @@ fn format_recovery(plan: &Recovery) -> String {
     if !plan.missing.is_empty() {
         lines.push(format!("  {}: NO COPY has survived", Group::describe(&plan.missing)));
     }
+    lines.extend(plan.warnings.iter().map(|it| format!("warning: {it}")));
     lines.join("\n")
 }
 

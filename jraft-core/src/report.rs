@@ -58,6 +58,8 @@ pub struct NodeReport {
     pub state_divergence: Option<String>,
     /// Whether the node has lost data, and is excluded from the quorum until a leader readmits it.
     pub lost_data: bool,
+    /// Whether the node has its log but not its database, and waits for a snapshot from a leader.
+    pub lost_database: bool,
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,
@@ -82,6 +84,7 @@ impl NodeReport {
             warnings: Vec::new(),
             state_divergence: None,
             lost_data: false,
+            lost_database: false,
             removed: false,
             failed_checks: BTreeMap::new(),
             peers: BTreeMap::new(),

@@ -32,6 +32,7 @@ pub(crate) struct Bank;
 /// An ID that grows within the sending shard, an account and an amount.
 type Credit = (i64, String, u32);
 
+/// Clients are trusted to name the right shards, as [`transfer`] does.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
     Transfer { from: String, to: String, to_shard: u32, amount: u32 },
@@ -103,14 +104,16 @@ impl Sharded for Bank {
     }
 
     async fn lead(leader: &Leader<Self>) -> Result<(), BoxError> {
-        let shards = leader.cluster.shards();
-        loop {
-            let is_pending = |db: &View| db.query_row("SELECT 1 FROM outbox", [], |_| Ok(())).ok();
-            leader.replica.wait_for(is_pending).await?;
-            // A shard that is down fails at once, and does not hold up the others.
-            let results = join_all(shards.iter().map(|to| deliver(leader, to))).await;
-            results.into_iter().collect::<Result<(), _>>()?;
-        }
+        // Each receiver has its own loop, so one that is down delays no other.
+        let keep_delivering = |to| async move {
+            loop {
+                if deliver(leader, &to).await.is_err() {
+                    leader.sleep(std::time::Duration::from_secs(1)).await;
+                }
+            }
+        };
+        join_all(leader.cluster.shards().into_iter().map(keep_delivering)).await;
+        Ok(())
     }
 }
 
@@ -120,8 +123,8 @@ async fn deliver(leader: &Leader<Bank>, to: &Shard<Bank>) -> Result<(), BoxError
     let read = move |db: &View| -> rusqlite::Result<Vec<Credit>> {
         db.prepare(sql)?.query_map([to_shard], |row| row.try_into())?.collect()
     };
-    let credits = leader.replica.read_local(read).await??;
-    let Some(&(last_id, ..)) = credits.last() else { return Ok(()) };
+    let pending = move |db: &View| read(db).ok().and_then(|it| Some((it.last()?.0, it)));
+    let (last_id, credits) = leader.replica.wait_for(pending).await?;
     to.propose(Command::Receive { from_shard, credits }).await??;
     Ok(leader.replica.propose(Command::Confirm { to_shard, last_id }).await??)
 }

@@ -74,6 +74,17 @@ impl Site {
         self.start(self.machines.len() - 1);
     }
 
+    /// Adds a machine that cannot create databases, so that moves to it start but do not finish.
+    fn add_blocked(&mut self, zone: &str) {
+        let dir = self.path(format!("{}/raft/database", self.machines.len()));
+        fs::create_dir_all(&dir).and_then(|()| fs::write(dir + "/groups", "")).unwrap();
+        self.add(zone);
+    }
+
+    fn unblock(&self, index: usize) {
+        fs::remove_file(self.path(format!("{index}/raft/database/groups"))).unwrap();
+    }
+
     fn path(&self, name: impl ToString) -> String {
         self.dir.path().join(name.to_string()).display().to_string()
     }
@@ -155,7 +166,7 @@ impl Site {
     }
 
     fn connect(&self, index: usize) -> ClusterClient<Bank> {
-        block_on(ClusterClient::connect(&self.machines[index].raft)).unwrap()
+        block_on(ClusterClient::connect(&self.machines[index].raft)).unwrap().with_timeout(TIMEOUT)
     }
 }
 
@@ -184,20 +195,21 @@ struct Load {
 
 impl Load {
     fn start(bank: ClusterClient<Bank>) -> Self {
-        let state = Arc::<(AtomicBool, AtomicI64)>::default();
+        let paid = -sum(&bank, "cash");
+        let state = Arc::new((AtomicBool::new(false), AtomicI64::new(paid)));
         let threads = [(); 2].map(|()| {
             let (bank, state) = (bank.clone(), Arc::clone(&state));
             let pay = move || {
                 while !state.0.load(Relaxed) {
                     let to = format!("account{}", state.1.fetch_add(1, Relaxed) % 100);
                     block_on(transfer(&bank, "cash", &to, 1)).unwrap();
-                    block_on(transfer(&bank, &to, "cash", 0)).unwrap();
+                    block_on(bank.shard_for(&to).query(to)).unwrap().unwrap();
                     thread::sleep(Duration::from_millis(20));
                 }
             };
             thread::Builder::new().spawn(pay).unwrap()
         });
-        until("each account is paid", TIMEOUT, || state.1.load(Relaxed) > 100);
+        until("each account is paid", TIMEOUT, || state.1.load(Relaxed) > paid + 100);
         Self { bank, state, threads }
     }
 
@@ -222,11 +234,12 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
     let mut site = Site::new(&["a", "b", "c"]);
     site.admin("init --shards=12");
     let load = Load::start(site.connect(0));
-    ["a", "b", "c"].into_iter().for_each(|zone| site.add(zone));
+    ["a", "b", "c"].into_iter().for_each(|zone| site.add_blocked(zone));
     let status = site.wait_for_status(|it| is_moving(it) && it["groups"][0]["leader"].is_string());
     let leader =
         site.machines.iter().position(|it| status["groups"][0]["leader"] == it.raft).unwrap();
     site.kill(leader);
+    (3..6).for_each(|index| site.unblock(index));
     site.wait_for_status(|it| it["groups"][0]["leader"].is_string());
     site.start(leader);
     assert_eq!(list(&site.wait_until_balanced(6)["warnings"]).len(), 0);
@@ -240,6 +253,7 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
     until("the metric shows it", TIMEOUT, || {
         site.get(1, "/metrics").contains("with_quorum_in_zone{} 13")
     });
+    site.admin("replace-after never");
     site.add("d");
     site.wait_for_status(|it| list(&it["machines"]).len() == 5);
     site.admin(&format!("drain {}", site.addresses(&[1, 2])));
@@ -258,21 +272,29 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
 #[test]
 #[ignore = "starts real processes"]
 fn recovers_from_two_lost_machines_during_move_while_third_lags() {
-    let mut site = Site::new(&[""; 5]);
-    // With this many shards, a drain takes several rounds of moves.
-    site.admin("init --shards=30 --machines=5");
-    let paid = Load::start(site.connect(3)).finish();
-    site.wait_until_balanced(5);
-    site.kill(2);
+    let mut site = Site::new(&[""; 4]);
+    site.admin("init --shards=12 --machines=4");
+    let before = site.wait_until_balanced(4);
     let bank = site.connect(3);
-    (0..40).for_each(|it| block_on(transfer(&bank, &format!("account{it}"), "cash", 0)).unwrap());
-    let mut drain = Command::new(program("jraft-admin"));
-    drain.args([&site.seeds(), "cluster", "drain", &site.addresses(&[3])]).stderr(Stdio::null());
-    let mut drain = drain.spawn().unwrap();
+    Load::start(bank.clone()).finish();
+    site.add_blocked("");
     site.wait_for_status(is_moving);
+    site.kill(2);
+    Load::start(bank.clone()).finish();
+    // Of these shards, only machine 3 and a lost one have the writes of the second load.
+    let has = |shard: usize, machine| {
+        list(&before["groups"][shard + 1]["replicas"]).contains(&site.addresses(&[machine]).into())
+    };
+    let shards = Vec::from_iter((0..12).filter(|shard| has(*shard, 2) && has(*shard, 3)));
+    let sums = || {
+        Vec::from_iter(
+            shards.iter().map(|it| block_on(bank.shard(*it).query("a*".into())).unwrap()),
+        )
+    };
+    let acknowledged = sums();
     site.kill(0);
     site.kill(1);
-    drain.kill().and_then(|()| drain.wait()).unwrap();
+    site.unblock(4);
     let recover = format!("recover {}", site.addresses(&[0, 1]));
     site.assert_rejected(&recover, "Start them, or name them as lost");
     site.start(2);
@@ -283,7 +305,8 @@ fn recovers_from_two_lost_machines_during_move_while_third_lags() {
     assert!(!list(&site.admin(&format!("{recover} --yes"))["forced"]).is_empty());
     assert!(list(&site.admin(&recover)["lost"]).is_empty());
     site.wait_until_balanced(3);
-    assert_eq!(sum(&bank, "account*"), paid);
+    // A lagging copy of `cash` delivers nothing that its receivers have not seen.
+    assert!(!shards.is_empty() && sums() == acknowledged && sum(&bank, "account*") >= 100);
     for lost in 0..2 {
         site.start(lost);
         let (is_success, log) = site.wait_for_exit(lost);

@@ -171,17 +171,18 @@ impl<P: Api> Shard<P> {
             timeout(&directory.env, router.timeout, created).await;
         }
         if let Some(reason) = directory.closed.get() {
-            return Err(Rejection::ShuttingDown(Status::new(
-                RaftError::ESHUTDOWN,
-                reason.to_string(),
-            )));
+            let status = Status::new(RaftError::ESHUTDOWN, reason.to_string());
+            return Err(Rejection::ShuttingDown(status));
         }
         let placement = self.cluster.placement();
         let problem = match placement.assignment(group) {
             None => "does not exist",
             Some(it) if it.is_missing() => "has no data until it is restored",
             Some(it) if it.is_new() => "is being created",
-            Some(_) if is_down() => "has no quorum",
+            Some(it) if is_down() => {
+                let error = it.hosts().find_map(|machine| directory.report(machine).err());
+                &error.map_or_else(|| "has no quorum".into(), |it| format!("has no quorum: {it}"))
+            }
             Some(it) => return router.client(&placement, group, it),
         };
         Err(Rejection::Failed(Status::new(RaftError::EHOSTDOWN, format!("{group} {problem}"))))

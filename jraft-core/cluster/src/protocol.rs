@@ -108,6 +108,8 @@ pub(crate) struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ReplicaState {
     Starting,
+    /// It keeps failing to start.
+    Failed,
     Leaderless,
     Follower,
     Leader,

@@ -46,7 +46,7 @@ impl NodeState {
             Event::LogShare(share) => self.snapshots.log_share = share,
             Event::LowSpace(is_low) => self.on_low_space(is_low, step),
             Event::CheckpointNeeded(index) => self.snapshots.needed_index = index,
-            Event::ReleaseBackup => self.release_backup(step),
+            Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {

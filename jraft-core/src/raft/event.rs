@@ -68,8 +68,8 @@ pub(crate) enum Event {
     /// The database can delete stored replies once a checkpoint covers this index.
     #[cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
     CheckpointNeeded(LogIndex),
-    /// The backup has been copied.
-    ReleaseBackup,
+    /// The backup is needed for this much longer.
+    KeepBackupFor(Duration),
     /// The log engine has found this entry to be corrupt.
     LogCorrupt(LogIndex),
     /// Entries were read from disk for a lagging peer. `version` is the generation of the

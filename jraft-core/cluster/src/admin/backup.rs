@@ -31,6 +31,7 @@ pub(super) struct Manifest {
     pub(super) format: u32,
     pub(super) id: u64,
     pub(super) name: String,
+    pub(super) first_cluster_id: u32,
     pub(super) shard_count: usize,
     pub(super) shards: Vec<Vec<FileInfo>>,
 }
@@ -82,8 +83,14 @@ impl Admin {
         };
         let shards = self.for_shards("shards saved", (0..shard_count).map(save).collect()).await?;
         let (info, id) = (BackupInfo::new(&shards), random_id(&self.directory.env, "backup"));
-        let manifest =
-            Manifest { format: FORMAT, id, name: placement.name.clone(), shard_count, shards };
+        let manifest = Manifest {
+            format: FORMAT,
+            id,
+            name: placement.name.clone(),
+            first_cluster_id: placement.first_cluster_id,
+            shard_count,
+            shards,
+        };
         dir.join(MANIFEST).write_json(manifest).await.map(|()| info)
     }
 
@@ -121,7 +128,7 @@ impl Admin {
         };
         let index = snapshot.index;
         let result = self.download(&leader, &request.0, snapshot, dir).await;
-        // Otherwise the machine releases the snapshot after an hour.
+        // Otherwise the machine releases the snapshot by itself.
         drop(call(runtime, &leader, &ReleaseSnapshot(request.0, index)).await);
         result
     }

@@ -59,6 +59,7 @@ impl Admin {
         let mut placement = Placement {
             name: "unnamed".into(),
             version: Version { cluster_id, ..Version::default() },
+            first_cluster_id: cluster_id,
             settings: options.settings,
             shards: vec![Assignment::default(); shards.min(MAX_SHARDS + 1)],
             ..Placement::default()

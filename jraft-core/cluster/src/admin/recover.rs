@@ -15,6 +15,7 @@ use super::service::{Admin, POLL_INTERVAL, RETRY_TIME};
 use super::survey::Survey;
 use crate::error::{Result, ensure, failed, list};
 use crate::placement::{Assignment, Availability, Group, Origin, Placement, Planner, Source};
+use crate::protocol::ReplicaState;
 
 /// How long groups get to elect a leader, before they count as having no quorum.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
@@ -32,6 +33,8 @@ pub struct Recovery {
     /// The shards without a surviving copy. They reject calls until [`Admin::restore`] or
     /// [`Admin::recreate`].
     pub missing: Vec<Group>,
+    /// Copies that cannot be used, and drains that are cancelled for lack of machines.
+    pub warnings: Vec<String>,
 }
 
 /// A shard that continues from its newest copy. Later writes are lost, even acknowledged ones.
@@ -58,6 +61,7 @@ impl Recovery {
                 .any(|other| other.group == it.group && other.last_index <= it.last_index)
         };
         self.forced.iter().all(is_accepted)
+            && self.warnings.iter().all(|it| accepted.warnings.contains(it))
             && self.missing.iter().all(|it| accepted.missing.contains(it))
     }
 }
@@ -110,29 +114,24 @@ impl Admin {
             if plan.0.is_within(accepted) || now >= *deadline.get_or_insert(now + ELECTION_TIME) {
                 return Ok(plan);
             }
-            self.report(
-                "shards have elected a leader",
-                0,
-                plan.0.forced.len() + plan.0.missing.len(),
-                "",
-            );
+            let leaderless = plan.0.forced.len() + plan.0.missing.len();
+            self.report("shards have elected a leader", 0, leaderless, "");
             env.sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Takes a survey that has every surviving copy. Only the outer error is worth a retry.
     async fn survey_once_started(&self, lost: &[Endpoint]) -> Result<Result<Survey>> {
-        let survey =
-            Survey::take(&self.directory).await.and_then(|it| check_lost(&it, lost).map(|()| it));
+        let survey = Survey::take_with_drained(&self.directory).await;
+        let survey = survey.and_then(|it| check_lost(&it, lost).map(|()| it));
         let Ok(survey) = survey else { return Ok(survey) };
         for report in survey.machines.values().flatten() {
-            let is_listed = |group| {
-                survey.replica(group, &report.address).is_some()
-                    || report.problems.contains_key(&group)
+            let is_listed = |(group, state): (&Group, &ReplicaState)| {
+                survey.replica(*group, &report.address).is_some() || *state == ReplicaState::Failed
             };
             let generation = report.version.map(|it| it.generation);
             let has_started = generation == Some(survey.placement.version.generation)
-                && report.replicas.keys().copied().all(is_listed);
+                && report.replicas.iter().all(is_listed);
             ensure!(has_started, "{} has not started all its replicas", report.address);
         }
         Ok(Ok(survey))
@@ -160,10 +159,12 @@ fn plan(survey: &Survey, lost: &[Endpoint]) -> (Recovery, Placement) {
         is_placement_lost: survey.leader(Group::Placement).is_none(),
         ..Recovery::default()
     };
-    if placement.machines.values().filter(|it| !it.is_draining).count()
-        < placement.settings.replicas
-    {
-        placement.machines.values_mut().for_each(|it| it.is_draining = false);
+    let active = placement.machines.values().filter(|it| !it.is_draining).count();
+    for (address, machine) in &mut placement.machines {
+        if active < placement.settings.replicas && std::mem::take(&mut machine.is_draining) {
+            recovery.warnings.push(format!("the drain of {address} is cancelled"));
+        }
+        recovery.warnings.extend(unreadable_copies(survey, address));
     }
     for (group, assignment) in (0..).map(Group::Shard).zip(&mut placement.shards) {
         let (replicas, origin) = plan_shard(survey, group, assignment, &mut recovery);
@@ -183,6 +184,19 @@ fn plan(survey: &Survey, lost: &[Endpoint]) -> (Recovery, Placement) {
     (recovery, planner.placement)
 }
 
+/// Describes the replicas on `machine` that a recovery would need, but that cannot run.
+fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
+    let mut replicas = survey.machines[machine].as_ref().ok()?.replicas.clone();
+    replicas.retain(|group, state| {
+        let lost_database = survey.replica(*group, machine).is_some_and(|it| it.lost_database);
+        (lost_database || *state == ReplicaState::Failed) && survey.leader(*group).is_none()
+    });
+    let groups = Group::describe(&Vec::from_iter(replicas.into_keys()));
+    (!groups.is_empty()).then(|| {
+        format!("{machine} cannot read its copy of {groups}, which may be the newest: see its log")
+    })
+}
+
 /// Returns the voters with which a shard continues, and how it gets a leader.
 fn plan_shard(
     survey: &Survey,
@@ -194,15 +208,11 @@ fn plan_shard(
     let bootstrap = old.origin.clone().filter(|_| old.is_new());
     if let Some(leader) = survey.leader(group) {
         let voters = leader.status.conf.peers().iter().map(PeerId::endpoint);
-        return (
-            voters
-                .filter(|it| survey.machines.get(it).is_some_and(Result::is_ok))
-                .cloned()
-                .collect(),
-            bootstrap,
-        );
+        let is_up = |it: &&Endpoint| survey.machines.get(it).is_some_and(Result::is_ok);
+        return (voters.filter(is_up).cloned().collect(), bootstrap);
     }
-    let copies = || survey.replicas(group).filter(|it| it.status.last_log.index > LogIndex::ZERO);
+    let is_copy = |it: &&NodeReport| it.status.last_log.index > LogIndex::ZERO && !it.lost_database;
+    let copies = || survey.replicas(group).filter(is_copy);
     let Some(newest) = copies().max_by_key(|it| it.status.last_log) else {
         recovery.missing.push(group);
         return Default::default();

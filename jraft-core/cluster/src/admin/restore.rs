@@ -9,7 +9,7 @@ use super::create::{InitOptions, NewGroup};
 use super::service::Admin;
 use crate::error::{Error, Result, ensure, failed};
 use crate::files::DiskPath;
-use crate::placement::{Assignment, Change, Group, Placement, Source, Version};
+use crate::placement::{Assignment, Change, Group, Origin, Placement, Source, Version};
 use crate::protocol::{FileInfo, Upload, call};
 
 impl Admin {
@@ -48,9 +48,10 @@ impl Admin {
     /// Starts the shards that have no data with **empty** state, and returns them.
     ///
     /// # Errors
-    /// Fails if the placement group has no quorum, or too few machines are up.
+    /// Fails during a restore, if the placement group has no quorum, or if too few machines are up.
     pub async fn recreate(&self) -> Result<Vec<Group>> {
         let placement = &*self.placement().await?;
+        ensure!(placement.restoring.is_none(), "a restore is incomplete: run it again instead");
         let (missing, mut version) =
             (placement.groups_where(Assignment::is_missing), placement.version);
         for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
@@ -83,6 +84,7 @@ impl Admin {
         match self.new_placement(backup.shard_count, options).await {
             Ok(mut placement) => {
                 placement.restoring = Some(backup.id);
+                placement.first_cluster_id = backup.first_cluster_id;
                 check_target(&placement, backup)?;
                 self.place(&mut placement, &[Group::Placement], Source::Empty)?;
                 let version = placement.version;
@@ -123,13 +125,19 @@ impl Admin {
 }
 
 fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
+    let own = Source::Backup(backup.id);
+    let is_loading = |it: &Assignment| matches!(it.origin, Some(Origin::Bootstrap { source, .. }) if source == own);
     ensure!(
-        cluster.shards.iter().any(|it| it.is_missing() || it.is_new()),
+        cluster.shards.iter().any(|it| it.is_missing() || is_loading(it)),
         "the cluster exists, and all its shards have data. A restore goes into a new cluster"
     );
     ensure!(
         cluster.restoring.is_none_or(|id| id == backup.id),
         "the cluster is restoring another backup"
+    );
+    ensure!(
+        cluster.first_cluster_id == backup.first_cluster_id,
+        "the backup is of another cluster"
     );
     let [has, needs] = [(&backup.name, backup.shard_count), (&cluster.name, cluster.shards.len())]
         .map(|(name, shards)| format!("{shards} shards of {name}"));

@@ -93,8 +93,8 @@ impl Admin {
 
     /// Moves all replicas off `machines`, and removes them from the cluster.
     ///
-    /// A machine may be up or down. When it runs, it deletes its data and stops. A drain cannot be
-    /// cancelled, but the machine can join again afterwards.
+    /// A machine may be up or down. When it runs, it deletes its data and stops. Only a recovery
+    /// cancels a drain, but the machine can join again afterwards.
     ///
     /// # Errors
     /// Fails if fewer machines than replicas would remain, or if the placement group has no quorum.

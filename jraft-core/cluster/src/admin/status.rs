@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::survey::Survey;
 use crate::error::list;
-use crate::placement::{Assignment, Group, Placement, Settings};
+use crate::placement::{Assignment, Group, Origin, Placement, Settings};
 
 /// The result of [`Admin::status`](super::Admin::status).
 #[derive(Clone, Debug, Serialize)]
@@ -92,8 +92,11 @@ impl ClusterStatus {
         let mut problems =
             Vec::from_iter(machines.iter().filter_map(|it| machine_problem(survey, it)));
         problems.extend(by_cause(placement, |group, it| group_problem(survey, group, it)));
-        let mut warnings = by_cause(placement, |_, it| {
-            Some(format!("zone {} holds a quorum", placement.zone_with_quorum(it)?))
+        let mut warnings = by_cause(placement, |group, it| {
+            let voters = survey.leader(group).map(|leader| leader.status.conf.peers().iter());
+            let voters = voters.map(|it| it.map(PeerId::endpoint).cloned().collect());
+            let zone = placement.zone_with_quorum(voters.as_ref().unwrap_or(&it.replicas))?;
+            Some(format!("zone {zone} holds a quorum"))
         });
         let full = survey.machines.values().flatten().filter(|it| it.is_low_on_space);
         warnings.extend(
@@ -162,10 +165,16 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
         let sizes = [&leader.status.conf, &leader.status.old_conf].map(|it| it.peers().len());
         sizes.into_iter().filter(|size| *size > 0).min().unwrap_or(0)
     });
+    let is_gone = |id| survey.machines.values().flatten().all(|it| it.directory_id != id);
+    let is_creator_gone = matches!(assignment.origin, Some(Origin::Bootstrap { directory_id: id, .. }) if is_gone(id));
     Some(match voters {
         _ if assignment.is_missing() && restoring.is_some() => "not restored yet".into(),
         _ if assignment.is_missing() => {
             "no data until `cluster restore` or `cluster recreate`".into()
+        }
+        None if is_creator_gone => {
+            "the machine that creates it is down or wiped: start it, or run `cluster recover`"
+                .into()
         }
         _ if assignment.is_new() => "being created".into(),
         None => "no quorum".into(),

@@ -1,6 +1,7 @@
 //! Collects the state of every replica.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -10,7 +11,7 @@ use jraft_core::status::NodeReport;
 
 use crate::directory::Directory;
 use crate::error::Result;
-use crate::placement::{Group, Placement};
+use crate::placement::{Group, Machine, Placement};
 use crate::protocol::Report;
 
 /// What the machines reported at about one moment.
@@ -25,7 +26,30 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) async fn take(directory: &Directory) -> Result<Self> {
         directory.refresh().await;
-        let (placement, cli) = (directory.current()?, &CliService::new(&directory.runtime));
+        Ok(Self::of(directory, directory.current()?).await)
+    }
+
+    /// Like [`Self::take`], but a drained machine that still has replicas counts as draining.
+    pub(super) async fn take_with_drained(directory: &Directory) -> Result<Self> {
+        directory.refresh().await;
+        directory.current()?.drained.iter().for_each(|it| directory.add_hint(it.0.clone()));
+        directory.refresh().await;
+        let mut placement = Placement::clone(&*directory.current()?);
+        for position in (0..placement.drained.len()).rev() {
+            let (address, id) = placement.drained[position].clone();
+            if let Ok(report) = directory.report(&address)
+                && !report.replicas.is_empty()
+                && let Entry::Vacant(entry) = placement.machines.entry(address)
+            {
+                entry.insert(Machine { id, is_draining: true, ..report.machine.clone() });
+                placement.drained.remove(position);
+            }
+        }
+        Ok(Self::of(directory, placement.into()).await)
+    }
+
+    async fn of(directory: &Directory, placement: Arc<Placement>) -> Self {
+        let cli = &CliService::new(&directory.runtime);
         let list = |machine: Endpoint| async move {
             Result::<_>::Ok((directory.report(&machine)?, cli.list_groups(&machine).await?))
         };
@@ -40,7 +64,7 @@ impl Survey {
             }
             machines.insert(machine.clone(), list.map(|(report, _)| report));
         }
-        Ok(Self { placement, machines, replicas })
+        Self { placement, machines, replicas }
     }
 
     pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = &NodeReport> {

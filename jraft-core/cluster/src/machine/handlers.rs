@@ -1,6 +1,7 @@
 //! Serves the requests of `protocol`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::client::Request;
@@ -18,6 +19,9 @@ use crate::protocol::{
 };
 use crate::protocol::{SaveSnapshot, SavedSnapshot, Upload, encode, is_trusted};
 use crate::sync::timeout;
+
+/// How long a snapshot is kept after its last use, in case its backup was interrupted.
+const SNAPSHOT_IDLE_TIME: Duration = Duration::from_secs(120);
 
 type Sender = Option<Arc<Identity>>;
 
@@ -98,7 +102,10 @@ async fn save_snapshot(
 
 async fn saved(node: &Node, index: LogIndex) -> Result<Arc<dyn SnapshotFiles>> {
     let files = node.backup().await.filter(|it| it.table().last.id.index == index);
-    files.ok_or_else(|| failed("a restart or another backup has replaced the snapshot"))
+    let files =
+        files.ok_or_else(|| failed("a restart or another backup has replaced the snapshot"))?;
+    node.keep_backup_for(SNAPSHOT_IDLE_TIME);
+    Ok(files)
 }
 
 async fn read_snapshot(host: Arc<Host>, request: ReadSnapshot, _: Sender) -> Result<Bytes> {
@@ -116,7 +123,7 @@ async fn release_snapshot(
 ) -> Result<()> {
     let node = host.node(&group)?;
     saved(&node, index).await?;
-    node.release_backup();
+    node.keep_backup_for(Duration::ZERO);
     Ok(())
 }
 

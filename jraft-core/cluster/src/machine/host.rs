@@ -66,26 +66,29 @@ impl Host {
         Arc::clone(&self.report.lock())
     }
 
-    /// Records the result of a step that is repeated until it succeeds.
-    pub(super) fn record<T>(&self, group: Group, action: &str, result: Result<T>) -> Option<T> {
+    /// Records the result of a step that is repeated until it succeeds, and returns whether it has.
+    pub(super) fn record(&self, group: Group, action: &str, result: Result<()>) -> bool {
         let (mut problems, now) = (self.problems.lock(), self.env.clock.now());
         let Err(error) = result else {
             problems.remove(&group);
-            return result.ok();
+            return true;
         };
         let (since, reported) = problems.entry(group).or_insert((now, None));
         let message = format!("cannot {action}: {error}");
         if now.since(*since) >= REPORT_AFTER && reported.replace(message.clone()).is_none() {
             slog::warn!(self.env.log, "{group}: {message}");
         }
-        None
+        false
     }
 
     pub(super) fn update_report(&self) {
         // The version is read first, so that the report has all replicas which that version starts.
         let version = self.placement.get().map(|it| it.version);
         let nodes = self.replicas.lock().clone();
-        let state = |node: &Option<Node>| match node {
+        let problems = self.problems.lock().clone().into_iter();
+        let problems = BTreeMap::from_iter(problems.filter_map(|(group, it)| Some((group, it.1?))));
+        let state = |group, node: &Option<Node>| match node {
+            None if problems.contains_key(group) => ReplicaState::Failed,
             None => ReplicaState::Starting,
             Some(node) if node.is_leader() => ReplicaState::Leader,
             Some(node) if node.leader().is_some() => ReplicaState::Follower,
@@ -93,15 +96,13 @@ impl Host {
         };
         let is_low =
             |node: &Node| node.status().disk_full.is_some() || node.metrics().log.is_low_on_space;
-        let problems = self.problems.lock().clone().into_iter();
-        let problems = problems.filter_map(|(group, (_, message))| Some((group, message?)));
         let report = Arc::new(Report {
             version,
             peers: version.map_or_else(|| self.directory.addresses(), |_| [].into()),
-            replicas: nodes.iter().map(|(group, node)| (*group, state(node))).collect(),
+            replicas: nodes.iter().map(|(group, node)| (*group, state(group, node))).collect(),
             // All shards have the same disk.
             is_low_on_space: nodes.values().flatten().next_back().is_some_and(is_low),
-            problems: problems.take(MAX_PROBLEMS).collect(),
+            problems: problems.into_iter().take(MAX_PROBLEMS).collect(),
             ..Report::clone(&self.report())
         });
         self.directory.record(self.me.clone(), Ok(Arc::clone(&report)));

@@ -31,7 +31,9 @@ const GAUGES: [Gauge; 7] = [
     (
         "cluster_groups_with_quorum_in_zone",
         "Groups whose quorum is within one zone",
-        |_, placement| placement.groups_where(|it| placement.zone_with_quorum(it).is_some()).len(),
+        |_, placement| {
+            placement.groups_where(|it| placement.zone_with_quorum(&it.replicas).is_some()).len()
+        },
     ),
 ];
 
@@ -79,7 +81,8 @@ fn replica_problem(
     assignment: &Assignment,
     node: Option<&Node>,
 ) -> Option<String> {
-    if assignment.is_new() {
+    // After a recovery, the other shards serve while one is restored.
+    if assignment.is_new() && placement.version.generation == 0 {
         return Some("it is being created".into());
     }
     // A drain moves replicas to all machines at once, and must not make them all unready.

@@ -1,65 +1,77 @@
 //! One replica on this machine, from its start to its deletion.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use jraft_core::status::NodeStatus;
-use jraft_core::{Configuration, GroupId, Node, PeerId, RaftGroupService};
+use jraft_core::{Configuration, GroupId, Node, PeerId, RaftGroupService, Status};
 use slog::info;
 
 use super::host::{Host, INTERVAL};
 use super::membership;
 use super::services::{self, Service, StartShard};
-use crate::error::{Result, ensure, failed};
+use crate::error::{Error, Result, ensure, failed};
 use crate::placement::{Group, Origin, Placement, Source};
 use crate::protocol::{ConfirmRemoval, call};
+
+/// The delay before another attempt to start a replica, which may read much data.
+const START_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Why a replica stops running.
 enum End {
     Restart,
-    Delete,
+    /// It belongs to the placement group of an earlier generation.
+    Superseded,
+    Removed,
 }
 
 /// Runs the replica of `group` until it is deleted. Fails if the machine must stop.
+///
+/// A replica that cannot start does not stop the machine, which may have the last copy of others.
 pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard) -> Result<()> {
     loop {
         let placement = host.placement()?;
         let (name, origin) = (placement.group_name(group), own_origin(host, &placement, group));
-        match start(host, group, &name, origin, start_shard).await {
-            Ok(Service { node, tasks, destroy }) => {
-                host.replicas.lock().insert(group, Some(node.clone()));
-                let end = tokio::select! {
-                    biased;
-                    end = serve(host, group, &node, origin) => end?,
-                    never = tasks => match never {},
-                };
-                host.replicas.lock().insert(group, None);
-                if matches!(end, End::Delete)
-                    && host.record(group, "delete its replica", destroy.await).is_some()
-                {
-                    info!(host.env.log, "deleted a replica that is no longer needed"; "group" => %name);
-                    return Ok(());
-                }
+        let is_gone = match start(host, group, &name, origin, start_shard).await {
+            Ok(service) => run_once(host, group, service, origin).await?,
+            Err(error) => {
+                host.record(group, "start its replica", Err(error));
+                host.env.sleep(START_RETRY_DELAY).await;
+                let stored = host.runtime.stored_groups(host.data.raft()).await;
+                !is_hosted(host, group) && stored.is_ok_and(|it| !it.contains(&name))
             }
-            Err(error) if placement.assignment(group).is_some_and(|it| it.relies_on(&host.me)) => {
-                return Err(failed(format!("cannot start {name}: {error}")));
-            }
-            Err(_)
-                if !is_hosted(host, group)
-                    && confirm_removal(
-                        host,
-                        group,
-                        NodeStatus::new(name.clone(), host.me.clone().into()),
-                    )
-                    .await
-                    .is_ok() =>
-            {
-                return Ok(host.runtime.destroy_stored_group(host.data.raft(), &name).await?);
-            }
-            // A move that does not fit on the disk must not stop the other replicas.
-            Err(error) => drop(host.record::<()>(group, "start its replica", Err(error))),
+        };
+        if is_gone {
+            info!(host.env.log, "deleted a replica that is no longer needed"; "group" => %name);
+            return Ok(());
         }
         host.env.sleep(INTERVAL).await;
     }
+}
+
+/// Runs a replica that has started. Returns whether it was deleted, and not only stopped.
+async fn run_once(
+    host: &Host,
+    group: Group,
+    service: Service,
+    origin: Option<&Origin>,
+) -> Result<bool> {
+    let Service { node, tasks, destroy } = service;
+    host.replicas.lock().insert(group, Some(node.clone()));
+    let end = tokio::select! {
+        biased;
+        end = serve(host, group, &node, origin) => end?,
+        never = tasks => match never {},
+    };
+    host.replicas.lock().insert(group, None);
+    let may_delete = match end {
+        End::Restart => false,
+        End::Superseded => true,
+        // A node that runs could be added again while the confirmation is on its way.
+        End::Removed => {
+            node.shutdown().await.is_ok() && confirm_removal(host, group, &node).await.is_ok()
+        }
+    };
+    Ok(may_delete && host.record(group, "delete its replica", destroy.await))
 }
 
 fn is_hosted(host: &Host, group: Group) -> bool {
@@ -103,27 +115,30 @@ async fn start(
 }
 
 async fn serve(host: &Host, group: Group, node: &Node, origin: Option<&Origin>) -> Result<End> {
-    if host.record(group, "force its members", force(host, node, origin).await).is_none() {
+    if !host.record(group, "force its members", force(host, node, origin).await) {
         // A node that has just started follows no leader, and so does not refuse.
         return Ok(End::Restart);
     }
     let has_new_origin =
         |it: &Placement| own_origin(host, it, group).is_some_and(|it| Some(it) != origin);
-    let mut watch = node.watch_leader();
     tokio::select! {
         biased;
-        // This is the placement group of an earlier generation.
-        _ = host.wait_until(|it| it.group_name(group) != *node.group()) => Ok(End::Delete),
+        _ = host.wait_until(|it| it.group_name(group) != *node.group()) => Ok(End::Superseded),
         _ = host.wait_until(has_new_origin) => Ok(End::Restart),
-        _ = watch.until(|status| status.error.is_some()) => {
-            let reason = node.status().error.map_or_else(|| "it was shut down".into(), |it| it.to_string());
-            Err(failed(format!(
-                "{} has stopped: {reason}. If the data is corrupt, start with an empty data \
-                 directory, and the other machines repair it", node.group()
-            )))
-        }
-        result = run_until_removed(host, group, node) => result.map(|()| End::Delete),
+        error = wait_for_failure(node) => Err(error),
+        result = run_until_removed(host, group, node) => result.map(|()| End::Removed),
     }
+}
+
+async fn wait_for_failure(node: &Node) -> Error {
+    let status = node.watch_leader().until(|status| status.error.is_some()).await;
+    let error = status.ok().and_then(|status| status.error);
+    failed(format!(
+        "{} has stopped: {}. If a restart does not help, and `cluster status` shows a quorum of \
+         every group without this machine, start it with an empty data directory",
+        node.group(),
+        error.as_ref().map_or("it was shut down", Status::message)
+    ))
 }
 
 /// Forces the members that `origin` demands, unless the group has elected a leader since.
@@ -154,9 +169,7 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
             host.record(group, "change its members", result);
         } else if is_hosted(host, group) {
             host.problems.lock().remove(&group);
-        } else if host
-            .record(group, "delete its replica", confirm_removal(host, group, node.status()).await)
-            .is_some()
+        } else if host.record(group, "delete its replica", confirm_removal(host, group, node).await)
         {
             return Ok(());
         }
@@ -164,7 +177,8 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
 }
 
 /// Asks the group itself, because after a recovery the placement may predate its last moves.
-async fn confirm_removal(host: &Host, group: Group, status: NodeStatus) -> Result<()> {
+async fn confirm_removal(host: &Host, group: Group, node: &Node) -> Result<()> {
+    let status = node.status();
     let leader = host.directory.leaders().remove(&group);
     let leader = leader.ok_or_else(|| failed("the group has no leader"))?;
     let (history, last_log) = (status.cluster_id.latest(), status.last_log);

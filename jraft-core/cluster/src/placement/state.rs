@@ -42,7 +42,7 @@ pub struct Settings {
     /// The number of replicas of each group: 3 (the default) or 5. A cluster with fewer machines
     /// has one on each.
     pub replicas: usize,
-    /// How long a machine must be down until it is drained automatically. Default: never.
+    /// How long a machine must be down until it is drained automatically: at least 10 s. Default: never.
     pub replace_after: Option<Duration>,
 }
 
@@ -93,6 +93,8 @@ pub struct Placement {
     pub(crate) drained: Vec<(Endpoint, u64)>,
     /// The ID of the backup that is being restored into a new cluster.
     pub(crate) restoring: Option<u64>,
+    /// The ID of the cluster in which the data was created. A restore keeps it.
+    pub(crate) first_cluster_id: u32,
 }
 
 /// One process of the cluster.
@@ -229,13 +231,9 @@ impl Placement {
     }
 
     /// Returns the zone that holds a quorum of the replicas, if one does.
-    pub(crate) fn zone_with_quorum(
-        &self,
-        Assignment { replicas, .. }: &Assignment,
-    ) -> Option<&str> {
-        self.zone(
-            replicas.iter().find(|it| 2 * self.count_in_zone_of(it, replicas) > replicas.len())?,
-        )
+    pub(crate) fn zone_with_quorum(&self, replicas: &BTreeSet<Endpoint>) -> Option<&str> {
+        let has_quorum = |it: &&Endpoint| 2 * self.count_in_zone_of(it, replicas) > replicas.len();
+        self.zone(replicas.iter().find(has_quorum)?)
     }
 
     /// Checks a placement from the network or from a file.
@@ -251,6 +249,8 @@ impl Placement {
             self.machines.len() <= MAX_MACHINES,
             "a cluster has at most {MAX_MACHINES} machines"
         );
+        let is_too_short = self.settings.replace_after.is_some_and(|it| it.as_secs() < 10);
+        ensure!(!is_too_short, "a machine must be down for at least 10 s before it is replaced");
         for host in self.groups().flat_map(|(_, it)| it.hosts()) {
             ensure!(self.machines.contains_key(host), "{host} is not a machine of this cluster");
         }

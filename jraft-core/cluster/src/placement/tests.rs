@@ -104,7 +104,7 @@ fn zone_holds_quorum_only_if_there_are_too_few() {
                 && placement.groups().all(|(_, it)| it.replicas.len() == replicas)
         );
         assert_eq!(
-            placement.groups_where(|it| placement.zone_with_quorum(it).is_some()).len(),
+            placement.groups_where(|it| placement.zone_with_quorum(&it.replicas).is_some()).len(),
             exposed
         );
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jraft_cluster::admin::InitOptions;
+use jraft_cluster::admin::{InitOptions, Recovery};
 use jraft_cluster::{BoxError, ClusterClient, Error, Sharded};
 use jraft_core::client::Api;
 use jraft_core::{
@@ -134,7 +134,12 @@ fn wiped_machines_create_no_second_cluster() {
         // The wiped machines have only each other as seeds.
         world.members.truncate(3);
         (0..3).for_each(|node| drop(world.wipe(node)));
+        world.set_partition(&added, true);
         (0..3).for_each(|node| world.start(node));
+        world.sleep_ms(10_000, 10_000)?;
+        let error = world.admin(async |it| it.status().await)?.unwrap_err();
+        assert!(error.to_string().contains("waits for `cluster init`"));
+        world.set_partition(&added, false);
         world.sleep_ms(10_000, 10_000)?;
         let status = world.status()?;
         assert!(status.machines.len() == 6 && !status.is_healthy());
@@ -181,6 +186,41 @@ fn member_keeps_replica_while_its_move_is_blocked() {
 }
 
 #[test]
+fn recovery_uses_last_copy_on_machine_that_was_drained_while_down() {
+    run(1, |world| {
+        world.create(3, 2)?;
+        world.crash(0);
+        world.join();
+        world.sleep_ms(5000, 5000)?;
+        world.admin(async |it| it.drain(&[address(0)]).await)?.unwrap();
+        world.members.remove(0);
+        world.machines[0].expected_exit = Some(Error::Drained);
+        // This machine receives one of the two shards, and the record of the drain.
+        world.join();
+        world.converge()?;
+        world.lose(&[1, 2, 3]);
+        world.members.push(0);
+        world.recover(&[1, 2, 3]).and_then(|()| world.converge())
+    });
+}
+
+#[test]
+fn recovery_is_repeated_after_survivor_is_lost_during_it() {
+    run(1, |world| {
+        world.settings.replicas = 5;
+        world.create(5, 2)?;
+        world.lose(&[0, 1, 2]);
+        let plan =
+            world.admin(async |it| it.plan_recovery(&[0, 1, 2].map(address)).await)?.unwrap();
+        let result =
+            world.admin(async move |it| it.timeout(Duration::ZERO).recover(&plan).await)?;
+        assert!(matches!(result, Err(Error::Incomplete(_))));
+        world.lose(&[3]);
+        world.recover(&[0, 1, 2, 3]).and_then(|()| world.converge())
+    });
+}
+
+#[test]
 fn recovers_from_two_of_four_machines() {
     run(1, |world| {
         world.create(4, 4)?;
@@ -213,7 +253,7 @@ fn interrupted_restore_continues_with_same_backup_only() {
 }
 
 #[test]
-fn recovery_keeps_newest_copy_and_can_be_repeated() {
+fn recovery_keeps_newest_copy() {
     run(1, |world| {
         world.settings.replicas = 5;
         world.create(5, 2)?;
@@ -221,9 +261,10 @@ fn recovery_keeps_newest_copy_and_can_be_repeated() {
         world.sleep_ms(8000, 8000)?;
         world.lose(&[0, 1, 2]);
         world.recover(&[0, 1, 2])?;
-        world.end_faults();
-        world.recover(&[0, 1, 2])?;
-        world.converge()
+        world.converge()?;
+        let plan = world.admin(async |it| it.plan_recovery(&[]).await)?;
+        assert_eq!(plan, Ok(Recovery::default()));
+        Ok(())
     });
 }
 

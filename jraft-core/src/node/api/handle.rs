@@ -263,9 +263,9 @@ impl Node {
         self.inner.storage.snapshots.as_ref()?.backup().await
     }
 
-    /// Lets the node delete that snapshot before its hour has passed.
-    pub fn release_backup(&self) {
-        self.inner.inbox.send(Event::ReleaseBackup);
+    /// Keeps that snapshot for `time` from now, in place of the rest of its hour.
+    pub fn keep_backup_for(&self, time: Duration) {
+        self.inner.inbox.send(Event::KeepBackupFor(time));
     }
 
     /// Returns this member's estimate of the current [group time](crate::guide::time), or `None`

@@ -20,6 +20,7 @@ impl NodeState {
         report.warnings.extend(self.low_space_warning().map(|it| it.message().to_owned()));
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
+        report.lost_database = self.membership.lost_database.is_some();
         report.removed = self.is_removed(now);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;

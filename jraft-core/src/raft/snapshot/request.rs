@@ -72,14 +72,16 @@ impl NodeState {
     }
 
     pub(super) fn release_expired_backup(&mut self, step: &mut Step) {
-        if self.snapshots.backup.is_some_and(|backup| backup.keep_until <= step.now) {
-            self.release_backup(step);
+        if self.snapshots.backup.take_if(|backup| backup.keep_until <= step.now).is_some() {
+            step.push(Effect::Snapshot(JobId::default(), SnapshotWork::ReleaseBackup));
         }
     }
 
-    pub(in crate::raft) fn release_backup(&mut self, step: &mut Step) {
-        self.snapshots.backup = None;
-        step.push(Effect::Snapshot(JobId::default(), SnapshotWork::ReleaseBackup));
+    pub(in crate::raft) fn keep_backup_for(&mut self, time: Duration, step: &mut Step) {
+        if let Some(backup) = &mut self.snapshots.backup {
+            backup.keep_until = step.now + time;
+        }
+        self.release_expired_backup(step);
     }
 
     /// Returns the latest checkpoint, unless a newer one can be saved at once. A shutdown does not
