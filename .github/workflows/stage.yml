@@ -53,6 +53,11 @@ jobs:
           case $STAGE in
             actionlint)
               GOBIN=~/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
+            chart)
+              "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/kubernetes" \
+                --override-channels --channel conda-forge \
+                kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd
+              echo "$RUNNER_TEMP/kubernetes/bin" >>"$GITHUB_PATH" ;;
             clocks) packages libfaketime ;;
             coverage) crate cargo-llvm-cov ;;
             deny) crate cargo-deny ;;
@@ -106,6 +111,7 @@ jobs:
           name: ${{ inputs.stage }}-${{ inputs.os }}
           if-no-files-found: ignore
           path: |
+            target/chart/*/*.log
             target/coverage
             target/faults
             target/interop/*/*.out

@@ -4,7 +4,7 @@
 # Grafana is at http://127.0.0.1:3000, Prometheus at http://127.0.0.1:9090. To send a command:
 #   docker compose -f docs/deploy/compose.yml exec a counter-client counter a:8081,b:8081,c:8081 add 5
 x-member: &member
-  image: counter-server
+  image: jraft
   build: {context: ../.., dockerfile: docs/deploy/Dockerfile}
   restart: unless-stopped
   stop_grace_period: 45s                # longer than a shutdown can take

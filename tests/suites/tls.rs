@@ -6,7 +6,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -22,12 +22,10 @@ use jraft_rpc::io::{Net, TcpNet};
 use jraft_spi::message::RaftRequest;
 use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::{free_addresses, program, root};
+use jraft_tests::programs::program;
 use jraft_tests::until;
 use jraft_tests::wire::request_frame;
 use jraft_tests::world::World;
-use serde::Deserialize;
-use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -479,61 +477,4 @@ fn silent_connections_do_not_block_health_probes() {
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     let response = get(certificates.issue("m1"), &port, "/metrics");
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
-}
-
-/// Returns the YAML documents of a deployment manifest.
-fn manifest(file: &str) -> Vec<Value> {
-    let text = std::fs::read_to_string(root().join("docs/deploy").join(file)).unwrap();
-    let documents = serde_yaml_ng::Deserializer::from_str(&text);
-    documents.map(|document| Value::deserialize(document).unwrap()).collect()
-}
-
-/// Runs the container command of the Kubernetes manifests as a plain process, so that no container
-/// runtime is needed.
-#[test]
-#[ignore = "rebuilds the example programs"]
-fn kubernetes_probes_work_with_tls() {
-    let certificates = Certificates::new();
-    drop(certificates.authority.issue_certificate(&certificates.path("tls"), &["orders", HOST]));
-    let files = certificates.path("tls").display().to_string();
-    let stateful_set =
-        manifest("kubernetes.yaml").into_iter().find(|document| document["kind"] == "StatefulSet");
-    let container = &stateful_set.unwrap()["spec"]["template"]["spec"]["containers"][0];
-    let patch = &manifest("kubernetes-tls.yaml")[0]["spec"]["template"]["spec"]["containers"][0];
-    assert_eq!(container["name"], patch["name"]);
-    let [raft_address, status_address] = free_addresses();
-    let mut script = format!(
-        "TLS='{} --exit-on-eof'\nINITIAL_CONF={raft_address}\n{}",
-        patch["env"][0]["value"].as_str().unwrap(),
-        container["args"][0].as_str().unwrap()
-    );
-    for (name, replacement) in [
-        ("$HOSTNAME.orders:8081", raft_address.as_str()),
-        ("0.0.0.0:8081", &raft_address),
-        ("0.0.0.0:9090", &status_address),
-        ("counter-server /data", &format!("{} {files}/data", program("counter-server").display())),
-        ("/tls/tls.crt", &format!("{files}/own.pem")),
-        ("/tls/tls.key", &format!("{files}/own.key")),
-        ("/tls/ca.crt", &format!("{files}/ca.pem")),
-    ] {
-        assert!(script.contains(name), "{name} is not in {script}");
-        script = script.replace(name, replacement);
-    }
-    // With `--exit-on-eof`, the process exits when its stdin closes, so it does not outlive a
-    // failed test.
-    let mut pod = Command::new("sh");
-    let pod = pod.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null());
-    let mut pod = pod.spawn().unwrap();
-    until("the port is open", TIMEOUT, || TcpStream::connect(&status_address).is_ok());
-    for probe in ["livenessProbe", "readinessProbe"] {
-        let probe = &patch[probe]["httpGet"];
-        assert_eq!(probe["scheme"], "HTTPS");
-        let path = probe["path"].as_str().unwrap();
-        until(path, TIMEOUT, || {
-            get_without_certificate(&certificates.authority, &status_address, path)
-                .starts_with("HTTP/1.1 200")
-        });
-    }
-    pod.kill().unwrap();
-    pod.wait().unwrap();
 }

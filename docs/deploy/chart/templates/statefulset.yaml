@@ -1,0 +1,98 @@
+{{- $labels := include "jraft.machineLabels" . }}
+{{- $scheme := empty .Values.tlsSecret | ternary "HTTP" "HTTPS" }}
+{{- if and (has "jraft-kv" .Values.command) .Values.tlsSecret (not .Values.passwordSecret) }}
+{{- fail "jraft-kv needs passwordSecret with tlsSecret, because its clients do not use TLS" }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  serviceName: {{ .Release.Name }}-machines
+  replicas: {{ .Values.replicas }}
+  podManagementPolicy: Parallel # the first pod cannot become ready on its own
+  selector:
+    matchLabels: {{ $labels }}
+  template:
+    metadata:
+      labels: {{ $labels }}
+    spec:
+      {{- include "jraft.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 45 # leaves time to transfer leadership
+      containers:
+      - name: machine
+        {{- include "jraft.container" . | nindent 8 }}
+        command: {{ toJson .Values.command }}
+        args:
+        - --data=/data/machine # the root of a volume may contain lost+found
+        - --raft=$(POD).{{ include "jraft.domain" . }}:8081
+        - --raft-listen=0.0.0.0:8081 # the name may still resolve to the previous pod
+        - --status=0.0.0.0:9090
+        # At most three, so that scaling does not change this template and restart the pods.
+        - --seeds={{ include "jraft.addresses" (list . (min 3 .Values.replicas)) }}
+        - --zone=$(ZONE)
+        {{- if .Values.tlsSecret }}
+        {{- include "jraft.tlsArgs" . | nindent 8 }}
+        {{- else }}
+        - --insecure
+        {{- end }}
+        {{- if .Values.passwordSecret }}
+        - --password-file=/password/password
+        {{- end }}
+        env:
+        - name: POD
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        - name: ZONE # empty, which means no zone, if the pod lacks the label
+          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+        ports:
+        - {name: raft, containerPort: 8081}
+        - {name: status, containerPort: 9090}
+        livenessProbe:
+          httpGet: {path: /livez, port: status, scheme: {{ $scheme }}}
+          timeoutSeconds: 6
+          failureThreshold: 6
+        readinessProbe:
+          httpGet: {path: /readyz, port: status, scheme: {{ $scheme }}}
+          periodSeconds: 2
+        resources: {{ toJson .Values.resources }}
+        volumeMounts:
+        - {name: data, mountPath: /data}
+        - {name: tmp, mountPath: /tmp} # SQLite needs temporary files
+        {{- if .Values.tlsSecret }}
+        - {name: tls, mountPath: /tls}
+        {{- end }}
+        {{- if .Values.passwordSecret }}
+        - {name: password, mountPath: /password}
+        {{- end }}
+      volumes:
+      - {name: tmp, emptyDir: {}}
+      {{- with .Values.tlsSecret }}
+      - {name: tls, secret: {secretName: {{ quote . }}}}
+      {{- end }}
+      {{- with .Values.passwordSecret }}
+      - {name: password, secret: {secretName: {{ quote . }}}}
+      {{- end }}
+      # Both rules are preferences, so that all pods can run on one node. Hosts use anti-affinity,
+      # because the scheduler ignores all spread constraints for a node without a zone.
+      topologySpreadConstraints:
+      - topologyKey: topology.kubernetes.io/zone
+        maxSkew: 1
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector:
+          matchLabels: {{ $labels }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{ $labels }}
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources: {requests: {storage: {{ .Values.storage.size }}}}
+      {{- with .Values.storage.className }}
+      storageClassName: {{ quote . }}
+      {{- end }}
