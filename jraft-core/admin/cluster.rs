@@ -124,9 +124,11 @@ impl std::str::FromStr for ReplaceAfter {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        match error {
-            Error::Incomplete(message) => Self::unknown(Status::new(RaftError::ETIMEDOUT, message)),
-            other => Self::invalid(other.to_string()),
+        let status = Status::new(RaftError::UNKNOWN, error.to_string());
+        if matches!(error, Error::Incomplete(_)) {
+            Self::unknown(status)
+        } else {
+            Self::rejected(status)
         }
     }
 }

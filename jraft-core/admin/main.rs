@@ -16,7 +16,6 @@ use std::io;
 use std::process::ExitCode;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use jraft_core::Runtime;
 use jraft_core::admin::CliService;
 
 use admin::Admin;
@@ -41,8 +40,7 @@ async fn main() -> ExitCode {
 
 /// Runs the command. Shows a progress bar if standard error is a terminal.
 async fn run(args: &Args) -> Result<Output, Failure> {
-    let runtime = args.tls.apply(Runtime::builder()).build();
-    let runtime = runtime.map_err(|error| Failure::invalid(error.to_string()))?;
+    let runtime = args.tls.runtime()?;
     let style = ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid");
     // The bar is drawn only once it has received a position.
     let bar = ProgressBar::no_length().with_style(style);

@@ -219,7 +219,10 @@ pub(crate) fn print(
         writeln!(out, "{line}")?;
     } else {
         let prefix = if is_unknown { "outcome unknown" } else { "rejected" };
-        writeln!(err, "{prefix}: {} ({})", status.message(), status.error())?;
+        match status.error() {
+            RaftError::UNKNOWN => writeln!(err, "{prefix}: {}", status.message())?,
+            code => writeln!(err, "{prefix}: {} ({code})", status.message())?,
+        }
         if let Some(hint) = hint {
             writeln!(err, "{hint}")?;
         }

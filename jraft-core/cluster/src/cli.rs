@@ -4,12 +4,13 @@ use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
 use jraft_core::members::Endpoint;
+use jraft_core::option::PlaintextPolicy;
 use jraft_core::status::{MetricsLevel, StatusPort};
 use jraft_core::{NodeOptions, Runtime, RuntimeBuilder, TlsFiles};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::Sharded;
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Result, ensure, failed};
 use crate::machine::{Cluster, ClusterBuilder};
 use crate::sync::until;
 
@@ -36,7 +37,8 @@ pub struct MachineArgs {
     /// Failure domain, such as a rack. The replicas of a shard are spread over zones
     #[arg(long, value_name = "NAME")]
     pub zone: Option<String>,
-    /// For development: without data, create a cluster of this machine with this many shards
+    /// For development: without data, create a cluster of this machine with this many shards.
+    /// Once others have joined, replace this with --seeds
     #[arg(long, value_name = "SHARDS", conflicts_with = "seeds")]
     pub dev: Option<usize>,
     /// Serve the status page, Prometheus metrics and health probes. With TLS, this uses HTTPS
@@ -48,6 +50,15 @@ pub struct MachineArgs {
     /// Listen on other than loopback addresses without authentication
     #[arg(long)]
     pub insecure: bool,
+    /// With --member: also let this certificate name administer the cluster; may be repeated
+    #[arg(long = "admin", value_name = "NAME", requires = "member_names")]
+    admin_names: Vec<String>,
+    /// Also accept plaintext, in the first two of the three rolling restarts that enable TLS
+    #[arg(long, requires = "cert")]
+    accept_plain: bool,
+    /// Connect in plaintext, in the first of those restarts
+    #[arg(long, requires = "accept_plain")]
+    connect_plain: bool,
     /// The certificates.
     #[command(flatten)]
     pub tls: TlsArgs,
@@ -66,10 +77,7 @@ impl MachineArgs {
             return Ok(());
         };
         until(signal, cluster.stopped()).await;
-        cluster
-            .shutdown()
-            .await
-            .or_else(|error| if error == Error::Drained { Ok(()) } else { Err(error) })
+        cluster.shutdown().await
     }
 
     /// Applies the arguments to `runtime` and `options`, for a program that does more than
@@ -89,12 +97,9 @@ impl MachineArgs {
             "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or --insecure"
         );
         self.set.iter().try_for_each(|pair| options.set_pair(pair).map(drop)).map_err(failed)?;
-        let runtime = self
-            .tls
-            .apply(runtime)
-            .options(options.runtime.clone())
-            .metrics(MetricsLevel::Totals)
-            .build()?;
+        let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);
+        let runtime =
+            runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
         // A machine must not look ready while it opens its data directory.
         runtime.set_readiness_check(|| vec!["this machine is starting".into()]);
         let status = match &self.status {
@@ -117,11 +122,19 @@ impl MachineArgs {
             status.map(|it| it.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])),
         ))
     }
+
+    fn tls_files(&self) -> Option<TlsFiles> {
+        // Machines transfer each other's leaderships, which only an administrator may.
+        let files = self.tls.files()?.admins(self.admin_names.iter().chain(&self.tls.member_names));
+        let policy =
+            if self.accept_plain { PlaintextPolicy::Accept } else { PlaintextPolicy::Reject };
+        Some(files.plain(policy).connect_plain(self.connect_plain))
+    }
 }
 
 /// Mutual TLS between processes.
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "TLS", about = None, long_about = None)]
+#[command(about = None, long_about = None)]
 pub struct TlsArgs {
     /// Use TLS with this certificate (PEM). That of a machine must be valid for servers and clients
     #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
@@ -142,13 +155,17 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
-    /// Enables TLS, if a certificate was given.
-    pub fn apply(&self, runtime: RuntimeBuilder) -> RuntimeBuilder {
-        let (Some(cert), Some(key), Some(ca)) = (&self.cert, &self.key, &self.ca) else {
-            return runtime;
-        };
-        let files = TlsFiles::new(cert, key, ca).members(&self.member_names);
-        runtime.tls(self.server_name.iter().fold(files, |files, name| files.server_name(name)))
+    /// Creates a runtime for a client, which uses TLS if a certificate was given.
+    ///
+    /// # Errors
+    /// Fails if a file is invalid.
+    pub fn runtime(&self) -> Result<Runtime> {
+        Ok(self.files().into_iter().fold(Runtime::builder(), RuntimeBuilder::tls).build()?)
+    }
+
+    fn files(&self) -> Option<TlsFiles> {
+        let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
+        Some(self.server_name.iter().fold(files, TlsFiles::server_name).members(&self.member_names))
     }
 }
 

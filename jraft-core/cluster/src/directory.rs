@@ -15,10 +15,12 @@ use jraft_core::env::Env;
 use jraft_core::members::Endpoint;
 use parking_lot::Mutex;
 
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure, failed, list};
 use crate::placement::{Availability, Group, MAX_MACHINES, Placement, Version};
 use crate::protocol::{Probe, ProbeResponse, ReplicaState, Report, call};
 use crate::sync::Watch;
+
+const FOREIGN: &str = "belongs to another cluster";
 
 pub(crate) struct Directory {
     pub(crate) runtime: Runtime,
@@ -122,6 +124,19 @@ impl Directory {
         }
     }
 
+    /// Refreshes the placement for an administrator, whose seeds must agree on the cluster.
+    pub(crate) async fn fetch(&self) -> Result<Arc<Placement>> {
+        self.refresh().await;
+        let is_foreign =
+            |seed| self.report(seed).is_err_and(|it| it.to_string().ends_with(FOREIGN));
+        ensure!(
+            !self.seeds.iter().any(is_foreign),
+            "{} belong to different clusters",
+            list(&self.seeds)
+        );
+        self.current()
+    }
+
     /// Probes all addresses once per `interval`. One that hangs delays no other.
     pub(crate) async fn follow(&self, interval: Duration) -> ! {
         let (mut probes, mut in_flight) = (FuturesUnordered::new(), BTreeSet::new());
@@ -153,7 +168,7 @@ impl Directory {
         placement.map(|it| self.update(it)).transpose()?;
         let versions = report.version.zip(self.version());
         let is_same_cluster = versions.is_none_or(|(a, b)| a.cluster_id == b.cluster_id);
-        ensure!(is_same_cluster, "{} belongs to another cluster", report.address);
+        ensure!(is_same_cluster, "{} {FOREIGN}", report.address);
         // Machines that wait for their cluster are known only to each other.
         if self.own.is_none() {
             let peers =

@@ -15,7 +15,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[non_exhaustive]
 pub enum Error {
     /// The machine has left the cluster in an orderly way, and has deleted its data.
-    #[error("this machine is drained and has no data. To join again, empty its data directory")]
+    #[error("this machine is drained. To let it join again, remove its data directory")]
     Drained,
     /// A recovery has continued without this machine. It has kept its files.
     #[error(

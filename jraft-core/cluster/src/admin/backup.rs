@@ -67,7 +67,7 @@ impl Admin {
     /// then has no manifest, and cannot be restored.
     pub async fn backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
         let dir = &DiskPath { runtime: self.directory.runtime.clone(), path: dir.into() };
-        let placement = self.placement().await?;
+        let placement = self.directory.fetch().await?;
         let missing = placement.groups_where(Assignment::is_missing);
         ensure!(missing.is_empty(), "there is no data of {}", Group::describe(&missing));
         dir.run(|disk, path| {

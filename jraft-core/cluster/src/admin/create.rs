@@ -82,7 +82,8 @@ impl Admin {
     }
 
     async fn waiting_machines(&self, needed: usize) -> Result<Vec<Arc<Report>>> {
-        if self.placement().await.is_ok() {
+        self.directory.refresh().await;
+        if self.directory.version().is_some() {
             return Err(Error::Exists);
         }
         let (mut machines, mut errors) = (Vec::new(), Vec::new());

@@ -50,7 +50,7 @@ impl Admin {
     /// # Errors
     /// Fails during a restore, if the placement group has no quorum, or if too few machines are up.
     pub async fn recreate(&self) -> Result<Vec<Group>> {
-        let placement = &*self.placement().await?;
+        let placement = &*self.directory.fetch().await?;
         ensure!(placement.restoring.is_none(), "a restore is incomplete: run it again instead");
         let (missing, mut version) =
             (placement.groups_where(Assignment::is_missing), placement.version);

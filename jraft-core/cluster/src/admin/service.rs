@@ -117,13 +117,8 @@ impl Admin {
         self.wait(version, "changes", self.timeout, |_| 0).await
     }
 
-    pub(super) async fn placement(&self) -> Result<Arc<Placement>> {
-        self.directory.refresh().await;
-        self.directory.current()
-    }
-
     async fn change(&self, change: Change) -> Result<Version> {
-        self.placement_group.change(&*self.placement().await?, change).await
+        self.placement_group.change(&*self.directory.fetch().await?, change).await
     }
 
     /// Starts a generation on all its machines.
@@ -142,7 +137,9 @@ impl Admin {
     }
 
     pub(super) fn report(&self, unit: &str, done: usize, total: usize, problem: &str) {
-        (self.on_progress)(Progress { unit, done, total, problem });
+        if total > 0 {
+            (self.on_progress)(Progress { unit, done, total, problem });
+        }
     }
 
     /// Repeats `step` for [`RETRY_TIME`] after its first failure.

@@ -102,6 +102,11 @@ impl ClusterStatus {
         warnings.extend(
             full.map(|it| format!("{} is low on disk space, and receives no replicas", it.address)),
         );
+        let (with_zone, without): (Vec<_>, Vec<_>) =
+            placement.machines.keys().partition(|it| placement.zone(it).is_some());
+        if !with_zone.is_empty() && !without.is_empty() {
+            warnings.push(format!("no zone is set on {}", list(without)));
+        }
         let (name, settings) = (placement.name.clone(), placement.settings);
         Self {
             name,
@@ -177,7 +182,7 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
                 .into()
         }
         _ if assignment.is_new() => "being created".into(),
-        None => "no quorum".into(),
+        None => "no quorum. If machines are lost for good, see `cluster recover --help`".into(),
         Some(count) if count < settings.replicas => {
             format!("only {count} of {} replicas", settings.replicas)
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
+use jraft_core::RaftError;
 use jraft_core::admin::CliService;
 use jraft_core::members::Endpoint;
 use jraft_core::status::NodeReport;
@@ -25,16 +26,13 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) async fn take(directory: &Directory) -> Result<Self> {
-        directory.refresh().await;
-        Ok(Self::of(directory, directory.current()?).await)
+        Self::of(directory, directory.fetch().await?).await
     }
 
     /// Like [`Self::take`], but a drained machine that still has replicas counts as draining.
     pub(super) async fn take_with_drained(directory: &Directory) -> Result<Self> {
-        directory.refresh().await;
-        directory.current()?.drained.iter().for_each(|it| directory.add_hint(it.0.clone()));
-        directory.refresh().await;
-        let mut placement = Placement::clone(&*directory.current()?);
+        directory.fetch().await?.drained.iter().for_each(|it| directory.add_hint(it.0.clone()));
+        let mut placement = Placement::clone(&*directory.fetch().await?);
         for position in (0..placement.drained.len()).rev() {
             let (address, id) = placement.drained[position].clone();
             if let Ok(report) = directory.report(&address)
@@ -45,15 +43,24 @@ impl Survey {
                 placement.drained.remove(position);
             }
         }
-        Ok(Self::of(directory, placement.into()).await)
+        Self::of(directory, placement.into()).await
     }
 
-    async fn of(directory: &Directory, placement: Arc<Placement>) -> Self {
+    async fn of(directory: &Directory, placement: Arc<Placement>) -> Result<Self> {
         let cli = &CliService::new(&directory.runtime);
         let list = |machine: Endpoint| async move {
-            Result::<_>::Ok((directory.report(&machine)?, cli.list_groups(&machine).await?))
+            let report = match directory.report(&machine) {
+                Ok(report) => report,
+                Err(error) => return Ok(Err(error)),
+            };
+            match cli.list_groups(&machine).await {
+                // A machine that denies the request is not down.
+                Err(error) if error.status().is(RaftError::EACCES) => Err(error),
+                nodes => Ok(nodes.map(|nodes| (report, nodes)).map_err(Into::into)),
+            }
         };
-        let lists = join_all(Vec::from_iter(placement.machines.keys().cloned().map(list))).await;
+        let lists =
+            try_join_all(Vec::from_iter(placement.machines.keys().cloned().map(list))).await?;
         let groups = placement.groups_by_name();
         let (mut machines, mut replicas) = (BTreeMap::new(), BTreeMap::<_, BTreeMap<_, _>>::new());
         for (machine, mut list) in placement.machines.keys().zip(lists) {
@@ -64,7 +71,7 @@ impl Survey {
             }
             machines.insert(machine.clone(), list.map(|(report, _)| report));
         }
-        Self { placement, machines, replicas }
+        Ok(Self { placement, machines, replicas })
     }
 
     pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = &NodeReport> {

@@ -71,10 +71,14 @@ impl<P> Cluster<P> {
     /// Transfers this machine's leaderships, and shuts down its runtime.
     ///
     /// # Errors
-    /// Fails if a replica does not stop in time, or with the error of [`stopped`](Self::stopped).
+    /// Fails if a replica does not stop in time, or with the error of [`stopped`](Self::stopped),
+    /// unless that is a drain.
     pub async fn shutdown(self) -> Result<()> {
         drop(self.running);
-        self.outcome.wait_for(|outcome| outcome).await
+        match self.outcome.wait_for(|outcome| outcome).await {
+            Err(Error::Drained) => Ok(()),
+            result => result,
+        }
     }
 }
 

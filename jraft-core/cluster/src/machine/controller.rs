@@ -7,7 +7,7 @@ use jraft_core::AppHandle;
 use jraft_core::admin::CliService;
 
 use super::host::{Host, INTERVAL};
-use crate::error::Result;
+use crate::error::{Result, list};
 use crate::placement::{Change, Group, PlacementApp, Planner};
 
 const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,6 +55,9 @@ async fn next_change(host: &Host, handle: &AppHandle<PlacementApp>) -> Result<Op
         return Ok(is_own.then_some(Change::Start(first)));
     };
     let change = Planner::new(&placement, &host.directory.availability()).next_change();
+    if let Some(Change::Drain(machines)) = &change {
+        slog::warn!(host.env.log, "replacing {}, which has been down for too long", list(machines));
+    }
     Ok(change.map(|change| Change::OnlyAt(placement.version, change.into())))
 }
 

@@ -129,7 +129,7 @@ async fn join(host: &Host) -> Result<Membership> {
         if let Err(error) = result
             && attempts % ATTEMPTS_PER_LOG_LINE == 8
         {
-            warn!(host.env.log, "waiting for `jraft-admin {} cluster init`, or to join", host.me; "reason" => %error);
+            warn!(host.env.log, "waiting to join a cluster, or for `cluster init`: {error}");
         }
         host.env.sleep(INTERVAL).await;
     }
@@ -216,6 +216,7 @@ async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Resul
                 "this machine was drained, and another has joined with its address"
             );
             if groups.is_empty() {
+                warn!(host.env.log, "{}", Error::Drained);
                 return Err(Error::Drained);
             }
         }

@@ -11,7 +11,7 @@ use jraft_core::{Configuration, Node, PeerId};
 use super::host::Host;
 use crate::error::{Result, ensure};
 use crate::placement::{Assignment, Change, Group, Placement};
-use crate::protocol::ConfirmRemoval;
+use crate::protocol::{ConfirmRemoval, ReplicaState};
 use crate::sync::until;
 
 pub(super) async fn reconcile(
@@ -23,6 +23,10 @@ pub(super) async fn reconcile(
     let members = node.members()?;
     let needs_change = |it: &&Assignment| !it.is_settled() || it.replicas != voters(&members);
     let Some(desired) = placement.assignment(group).filter(needs_change) else { return Ok(()) };
+    for machine in desired.replicas.difference(&voters(&members)) {
+        let state = host.directory.report(machine)?.replicas.get(&group).copied();
+        ensure!(state >= Some(ReplicaState::Leaderless), "{machine} has not started its replica");
+    }
     // An outdated copy could move the group back to machines that have deleted their replicas.
     let current = host.placement_group.group(placement)?.query(group).await?;
     ensure!(current.as_ref() == Some(desired), "this machine's placement is outdated");

@@ -42,7 +42,8 @@ pub struct Settings {
     /// The number of replicas of each group: 3 (the default) or 5. A cluster with fewer machines
     /// has one on each.
     pub replicas: usize,
-    /// How long a machine must be down until it is drained automatically: at least 10 s. Default: never.
+    /// How long a machine must be down until it is drained automatically: at least 10 s. Default:
+    /// never.
     pub replace_after: Option<Duration>,
 }
 

@@ -290,6 +290,8 @@ impl<S: Sharded> World<S> {
         }
         let nodes = self.machines.iter().flat_map(|it| &it.runtime).flat_map(Runtime::nodes);
         self.observer.check(nodes.map(|node| node.status()), Duration::from_nanos(end))?;
+        // This includes the panics that the library catches, such as those of a leader's task.
+        self.executor.report_panic();
         self.executor.violation().map_or(Ok(()), Err)
     }
 

@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use jraft_cluster::Error;
 use jraft_cluster::cli::shutdown_signal;
 use jraft_core::Runtime;
 use slog::{Drain, Level, Logger, o};
@@ -55,11 +54,7 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     drop(stop_clients);
     drop(timeout(CLIENT_SHUTDOWN_TIMEOUT, clients).await);
     let Some(cluster) = cluster else { return Ok(()) };
-    match cluster.shutdown().await {
-        Err(Error::Drained) => say(Error::Drained),
-        result => result?,
-    }
-    Ok(())
+    Ok(cluster.shutdown().await?)
 }
 
 fn logger(level: Level) -> Logger {
