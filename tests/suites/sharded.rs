@@ -303,7 +303,7 @@ fn recovers_from_two_lost_machines_during_move_while_third_lags() {
     });
     site.assert_rejected(&recover, "not confirmed");
     assert!(!list(&site.admin(&format!("{recover} --yes"))["forced"]).is_empty());
-    assert!(list(&site.admin(&recover)["lost"]).is_empty());
+    assert!(list(&site.admin(&format!("{recover} --yes"))["forced"]).is_empty());
     site.wait_until_balanced(3);
     // A lagging copy of `cash` delivers nothing that its receivers have not seen.
     assert!(!shards.is_empty() && sums() == acknowledged && sum(&bank, "account*") >= 100);
@@ -373,4 +373,54 @@ fn second_process_cannot_take_address_or_directory_of_machine() {
         let output = run("examples/sharded_bank", &args);
         assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
     }
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn clusters_that_share_address_stay_apart() {
+    let (mut old, mut new) = (Site::new(&[""; 2]), Site::new(&[""]));
+    old.admin("init --shards=1 --machines=2");
+    new.admin("init --shards=1 --machines=1");
+    let output =
+        run("jraft-admin", &[&format!("{},{}", old.seeds(), new.seeds()), "cluster", "status"]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("different clusters"), "{output:?}");
+
+    // The old cluster contacts an empty machine, whose own seed is down.
+    old.kill(1);
+    fs::remove_dir_all(old.path(1)).unwrap();
+    let seeds = old.machines[1].args.iter_mut().find(|it| it.starts_with("--seeds")).unwrap();
+    *seeds = format!("--seeds={}", new.seeds());
+    new.kill(0);
+    old.start(1);
+    let log = || fs::read_to_string(old.path("1.log")).unwrap();
+    until("it waits", TIMEOUT, || log().contains("waiting to join"));
+    new.start(0);
+    new.wait_for_status(|it| list(&it["machines"]).len() == 2);
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn recovery_needs_all_seeds_and_names_unreadable_copy() {
+    let mut site = Site::new(&[""; 3]);
+    site.admin("init --shards=1");
+    let bank = site.connect(0);
+    site.kill(2);
+    block_on(transfer(&bank, "cash", "ann", 1)).unwrap();
+    site.kill(0);
+    site.kill(1);
+    fs::remove_dir_all(site.path("1/raft/database/groups")).unwrap();
+    fs::write(site.path("1/raft/database/groups"), "").unwrap();
+    site.start(1);
+    site.start(2);
+    site.wait_for_status(|it| it.to_string().contains("cannot start its replica"));
+    let ([unknown], lost) = (free_addresses(), site.addresses(&[0]));
+    let output =
+        run("jraft-admin", &[&format!("{},{unknown}", site.seeds()), "cluster", "recover", &lost]);
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains(&format!("down: {unknown}")),
+        "{output:?}"
+    );
+    let plan = site.admin(&format!("recover {lost} --yes"));
+    assert!(plan["warnings"].to_string().contains("cannot read its copy of shard 0"), "{plan}");
+    assert_eq!(sum(&site.connect(2), "cash"), 0);
 }

@@ -27,7 +27,7 @@ pub(crate) struct Directory {
     pub(crate) env: Env,
     /// On a machine, the name of its cluster and its address.
     own: Option<(String, Endpoint)>,
-    seeds: BTreeSet<Endpoint>,
+    pub(crate) seeds: BTreeSet<Endpoint>,
     pub(crate) placement: Watch<Option<Arc<Placement>>>,
     /// Why the machine has stopped. It routes no calls from then on.
     pub(crate) closed: Watch<Option<Error>>,
@@ -160,12 +160,29 @@ impl Directory {
     async fn probe(&self, address: Endpoint) -> Endpoint {
         let request = Probe { sender: self.me().cloned(), known: self.version() };
         let response = call(&self.runtime, &address, &request).await;
-        self.record(address.clone(), response.and_then(|it| self.accept(it)));
+        self.record(address.clone(), response.and_then(|it| self.accept(&address, it)));
         address
     }
 
-    fn accept(&self, ProbeResponse { report, placement }: ProbeResponse) -> Result<Arc<Report>> {
-        placement.map(|it| self.update(it)).transpose()?;
+    /// Returns whether a machine without data may join a cluster that has contacted it. Another
+    /// cluster may still list a dead machine at its address.
+    fn may_join(&self, placement: &Placement) -> bool {
+        let mut seeds = self.seeds.iter().filter(|it| Some(*it) != self.me()).peekable();
+        seeds.peek().is_none()
+            || seeds.any(|it| placement.machines.contains_key(it) || placement.has_drained(it))
+    }
+
+    fn accept(&self, from: &Endpoint, response: ProbeResponse) -> Result<Arc<Report>> {
+        let ProbeResponse { report, placement } = response;
+        if let Some(placement) = placement {
+            let is_expected =
+                self.own.is_none() || self.version().is_some() || self.seeds.contains(from);
+            ensure!(
+                is_expected || self.may_join(&placement),
+                "the cluster of {from} has none of the seeds"
+            );
+            self.update(placement)?;
+        }
         let versions = report.version.zip(self.version());
         let is_same_cluster = versions.is_none_or(|(a, b)| a.cluster_id == b.cluster_id);
         ensure!(is_same_cluster, "{} {FOREIGN}", report.address);

@@ -125,7 +125,7 @@ pub(crate) struct ConfirmRemoval {
     pub(crate) last_log: LogId,
 }
 
-/// Starts a generation. The response follows once the machine has persisted it.
+/// Starts a generation. The response follows once the machine has adopted it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Install(pub(crate) Arc<Placement>);
 

@@ -70,12 +70,13 @@ impl Admin {
         let placement = self.directory.fetch().await?;
         let missing = placement.groups_where(Assignment::is_missing);
         ensure!(missing.is_empty(), "there is no data of {}", Group::describe(&missing));
-        dir.run(|disk, path| {
-            disk.create_dir_durable(path)?;
-            ensure!(disk.list(path)?.is_empty(), "the directory is not empty");
-            Ok(())
-        })
-        .await?;
+        let _lock = dir
+            .run(|disk, path| {
+                disk.create_dir_durable(path)?;
+                ensure!(disk.list(path)?.is_empty(), "the directory is not empty");
+                Ok(disk.lock(&path.join("LOCK"))?)
+            })
+            .await?;
         let shard_count = placement.shards.len();
         let save = |shard| async move {
             let result = self.retry(|| self.save_shard(shard, shard_dir(dir, shard))).await;

@@ -114,8 +114,8 @@ impl Admin {
         groups: &[Group],
         source: Source,
     ) -> Result<Vec<NewGroup>> {
-        let availability =
-            Availability { down: self.directory.availability().down, ..Availability::default() };
+        let Availability { down, low_on_space, .. } = self.directory.availability();
+        let availability = Availability { down, ..Availability::default() };
         let (mut planner, mut new_groups) =
             (Planner::new(placement, &availability), Vec::<NewGroup>::new());
         let needed = placement
@@ -132,7 +132,8 @@ impl Admin {
             let count = |machine: &&Endpoint| {
                 new_groups.iter().filter(|it| it.machine == **machine).count()
             };
-            let machine = assignment.replicas.iter().min_by_key(count).ok_or_else(too_few)?.clone();
+            let rank = |machine: &&Endpoint| (low_on_space.contains(*machine), count(machine));
+            let machine = assignment.replicas.iter().min_by_key(rank).ok_or_else(too_few)?.clone();
             let directory_id = self.directory.report(&machine)?.directory_id;
             assignment.origin = Some(Origin::Bootstrap { directory_id, source });
             new_groups.push(NewGroup {

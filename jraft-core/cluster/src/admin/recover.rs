@@ -13,7 +13,8 @@ use serde::Serialize;
 
 use super::service::{Admin, POLL_INTERVAL, RETRY_TIME};
 use super::survey::Survey;
-use crate::error::{Result, ensure, failed, list};
+use crate::directory::Directory;
+use crate::error::{Result, ensure, list};
 use crate::placement::{Assignment, Availability, Group, Origin, Placement, Planner, Source};
 use crate::protocol::ReplicaState;
 
@@ -72,7 +73,7 @@ impl Admin {
     /// Machines that run again with empty disks are not lost, so `lost` may be empty.
     ///
     /// # Errors
-    /// Fails unless all other machines are up, and none of `lost` is.
+    /// Fails unless all other machines and seeds are up, and none of `lost` is.
     pub async fn plan_recovery(&self, lost: &[Endpoint]) -> Result<Recovery> {
         Ok(self.plan(lost, &Recovery::default()).await?.0)
     }
@@ -84,9 +85,11 @@ impl Admin {
     /// Fails like [`plan_recovery`](Self::plan_recovery), or if more would be lost than planned.
     /// After any error, plan and recover again.
     pub async fn recover(&self, accepted: &Recovery) -> Result<()> {
-        let (recovery, mut placement) = self.plan(&accepted.lost, accepted).await?;
+        let (mut recovery, mut placement) = self.plan(&accepted.lost, accepted).await?;
         ensure!(recovery.is_within(accepted), "more would be lost than planned: recover again");
-        let missing = self.directory.current()?.groups_where(Assignment::is_missing);
+        let current = self.directory.current()?;
+        let missing = current.groups_where(Assignment::is_missing);
+        recovery.lost.retain(|machine| current.machines.contains_key(machine));
         if recovery == (Recovery { missing, ..Recovery::default() }) {
             return Ok(());
         }
@@ -123,7 +126,7 @@ impl Admin {
     /// Takes a survey that has every surviving copy. Only the outer error is worth a retry.
     async fn survey_once_started(&self, lost: &[Endpoint]) -> Result<Result<Survey>> {
         let survey = Survey::take_with_drained(&self.directory).await;
-        let survey = survey.and_then(|it| check_lost(&it, lost).map(|()| it));
+        let survey = survey.and_then(|it| check_lost(&self.directory, &it, lost).map(|()| it));
         let Ok(survey) = survey else { return Ok(survey) };
         for report in survey.machines.values().flatten() {
             let is_listed = |(group, state): (&Group, &ReplicaState)| {
@@ -138,14 +141,19 @@ impl Admin {
     }
 }
 
-fn check_lost(survey: &Survey, lost: &[Endpoint]) -> Result<()> {
-    let machines = || survey.machines.iter();
-    if let Some((machine, _)) = machines().find(|(it, report)| report.is_ok() && lost.contains(it))
-    {
-        return Err(failed(format!("{machine} is up, so it is not lost")));
+fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Result<()> {
+    // An outdated placement may lack machines that the operator knows.
+    let mut machines = directory.reports();
+    machines.retain(|it, _| directory.seeds.contains(it) && !survey.placement.has_drained(it));
+    machines.extend(survey.machines.clone());
+    for machine in lost {
+        ensure!(
+            !survey.machines.get(machine).is_some_and(Result::is_ok),
+            "{machine} is up, so it is not lost"
+        );
     }
-    let down = machines().filter(|(it, report)| report.is_err() && !lost.contains(it));
-    let down = list(down.map(|(machine, _)| machine));
+    machines.retain(|machine, report| report.is_err() && !lost.contains(machine));
+    let down = list(machines.keys());
     ensure!(down.is_empty(), "these machines are down: {down}. Start them, or name them as lost");
     Ok(())
 }
@@ -153,9 +161,9 @@ fn check_lost(survey: &Survey, lost: &[Endpoint]) -> Result<()> {
 /// Returns the recovery, and its placement without replicas for the placement group.
 fn plan(survey: &Survey, lost: &[Endpoint]) -> (Recovery, Placement) {
     let mut placement = Placement::clone(&survey.placement);
-    let removed = placement.machines.extract_if(.., |machine, _| lost.contains(machine));
+    placement.machines.retain(|machine, _| !lost.contains(machine));
     let mut recovery = Recovery {
-        lost: removed.map(|(machine, _)| machine).collect(),
+        lost: lost.to_vec(),
         is_placement_lost: survey.leader(Group::Placement).is_none(),
         ..Recovery::default()
     };

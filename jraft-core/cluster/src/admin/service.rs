@@ -21,7 +21,7 @@ use crate::sync::timeout;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a step is repeated, which covers an election or the start of a machine.
 pub(super) const RETRY_TIME: Duration = Duration::from_secs(20);
-/// How long a finished operation waits for the machines to learn of it. One may have a full disk.
+/// How long a finished operation waits for the machines to learn of it. One may hang.
 const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 
 /// The operations of `jraft-admin cluster`. With TLS, they need an administrator's certificate.
@@ -159,7 +159,7 @@ impl Admin {
         }
     }
 
-    /// Waits until all machines that are up have persisted `version`.
+    /// Waits until all machines that are up have adopted `version`.
     async fn wait_for_copies(&self, version: Version) {
         let is_behind = |it: &Arc<Report>| it.version.is_some() && version.supersedes(it.version);
         while self.directory.reports().values().flatten().any(is_behind) {

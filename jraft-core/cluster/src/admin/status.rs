@@ -98,10 +98,6 @@ impl ClusterStatus {
             let zone = placement.zone_with_quorum(voters.as_ref().unwrap_or(&it.replicas))?;
             Some(format!("zone {zone} holds a quorum"))
         });
-        let full = survey.machines.values().flatten().filter(|it| it.is_low_on_space);
-        warnings.extend(
-            full.map(|it| format!("{} is low on disk space, and receives no replicas", it.address)),
-        );
         let (with_zone, without): (Vec<_>, Vec<_>) =
             placement.machines.keys().partition(|it| placement.zone(it).is_some());
         if !with_zone.is_empty() && !without.is_empty() {
@@ -152,6 +148,9 @@ fn machine_problem(
 ) -> Option<String> {
     let report = match &survey.machines[address] {
         Ok(report) if report.version.is_none() => return Some(format!("{address} is starting")),
+        Ok(report) if report.is_low_on_space => {
+            return Some(format!("{address} is low on disk space"));
+        }
         Ok(report) => report,
         Err(error) => return Some(format!("{address} is down: {error}")),
     };

@@ -263,6 +263,7 @@ impl ClusterBuilder {
             placement: Watch::default(),
             replicas: Mutex::default(),
             problems: Mutex::default(),
+            unprobed_for: Mutex::default(),
             report: Mutex::new(report.into()),
         };
         Ok((host.into(), membership))

@@ -14,6 +14,7 @@ use super::membership::confirm_removal;
 use crate::app::Sharded;
 use crate::error::{Result, ensure, failed};
 use crate::files::read_chunk;
+use crate::placement::Placement;
 use crate::protocol::{
     FileInfo, Install, Probe, ProbeResponse, ReadSnapshot, ReleaseSnapshot, Rpc,
 };
@@ -60,8 +61,11 @@ async fn probe<S: Sharded>(
     ensure!(is_trusted || S::allow(sender.as_deref(), Request::Connect), "access is denied");
     let own = host.directory.version();
     let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));
-    if let Some(address) = request.sender.filter(|_| is_trusted && may_know_more) {
-        host.directory.add_hint(address);
+    if let Some(address) = request.sender.filter(|_| is_trusted) {
+        *host.unprobed_for.lock() = Duration::ZERO;
+        if may_know_more {
+            host.directory.add_hint(address);
+        }
     }
     let placement =
         host.directory.placement.get().filter(|it| it.version.supersedes(request.known));
@@ -70,16 +74,15 @@ async fn probe<S: Sharded>(
 
 async fn install(host: Arc<Host>, Install(placement): Install, _: Sender) -> Result<()> {
     let generation = (placement.version.cluster_id, placement.version.generation);
-    let is_installed = |it: &crate::placement::Placement| {
-        (it.version.cluster_id, it.version.generation) == generation
-    };
+    let is_installed =
+        |it: &Placement| (it.version.cluster_id, it.version.generation) == generation;
     host.directory.update(placement)?;
     ensure!(
         is_installed(&*host.directory.current()?),
         "it has another cluster, or a later recovery"
     );
-    let persisted = timeout(&host.env, Install::TIMEOUT / 2, host.wait_until(is_installed)).await;
-    persisted.map(drop).ok_or_else(|| failed("it has not persisted the placement"))
+    let adopted = timeout(&host.env, Install::TIMEOUT / 2, host.wait_until(is_installed)).await;
+    adopted.map(drop).ok_or_else(|| failed("it has not adopted the placement"))
 }
 
 async fn save_snapshot(

@@ -33,12 +33,14 @@ pub(super) struct Host {
     pub(super) data: DataDir,
     pub(super) directory: Arc<Directory>,
     pub(super) placement_group: Arc<Router<PlacementApp>>,
-    /// The placement on which replicas act. It is persisted, so it never goes back in a crash.
+    /// The placement on which replicas act. It is persisted first, unless the disk is full.
     pub(super) placement: Watch<Option<Arc<Placement>>>,
     /// The replicas that are stored here or are about to be, each with its node while that runs.
     pub(super) replicas: Mutex<BTreeMap<Group, Option<Node>>>,
     /// Since when a step for a group has failed, and why, once that is to be reported.
     pub(super) problems: Mutex<BTreeMap<Group, (MonoTime, Option<String>)>>,
+    /// The time since another machine has last probed this one.
+    pub(super) unprobed_for: Mutex<Duration>,
     pub(super) report: Mutex<Arc<Report>>,
 }
 

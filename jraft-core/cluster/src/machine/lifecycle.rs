@@ -13,11 +13,12 @@ use super::host::{Host, INTERVAL};
 use super::replica;
 use super::services::StartShard;
 use crate::error::{Error, Result, ensure, failed};
-use crate::placement::{Change, Machine, Placement};
+use crate::placement::{Assignment, Change, Machine, Placement};
 use crate::protocol::{Probe, call};
 use crate::sync::until;
 
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often a machine logs why it is still waiting, in attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 120;
 
@@ -102,6 +103,7 @@ async fn watch_address(host: &Host) -> Error {
 async fn update_reports(host: &Host) -> ! {
     loop {
         host.update_report();
+        *host.unprobed_for.lock() += INTERVAL;
         host.env.sleep(INTERVAL).await;
     }
 }
@@ -118,7 +120,8 @@ async fn join(host: &Host) -> Result<Membership> {
                 let membership = Membership { id: placement.machines[&host.me].id, placement };
                 return host.data.save(Some(membership.clone())).await.map(|()| membership);
             }
-            Ok(_) if report.has_data => return Err(Error::Lost),
+            // The placement may be outdated, so this does not prove that the machine is lost.
+            Ok(_) if report.has_data => Err(failed("this machine has data, but is not listed")),
             Ok(placement) => {
                 let change = Change::Register(host.me.clone(), report.machine.clone());
                 host.placement_group.change(&placement, change).await
@@ -174,10 +177,12 @@ async fn find_stored_replicas(host: &Host, placement: &Placement) -> Result<()> 
             host.replicas.lock().insert(*group, None);
             continue;
         }
-        let is_old_generation =
-            name.as_str().starts_with(&(placement.name_prefix() + "placement-"));
-        ensure!(is_old_generation, "the data directory has the group {name} of another cluster");
-        host.runtime.destroy_stored_group(host.data.raft(), &name).await?;
+        let generation = name.as_str().strip_prefix(&(placement.name_prefix() + "placement-"));
+        let generation = generation.and_then(|it| it.parse::<u64>().ok());
+        ensure!(generation.is_some(), "the data directory has the group {name} of another cluster");
+        if generation < Some(placement.version.generation) {
+            host.runtime.destroy_stored_group(host.data.raft(), &name).await?;
+        }
     }
     Ok(())
 }
@@ -185,20 +190,16 @@ async fn find_stored_replicas(host: &Host, placement: &Placement) -> Result<()> 
 /// Runs the replicas. Returns only an error, such as [`Error::Drained`].
 async fn run_replicas(
     host: &Arc<Host>,
-    Membership { id, mut placement }: Membership,
+    mut saved: Membership,
     start_shard: &StartShard,
 ) -> Result<()> {
-    // On a full disk, the stored placement must do.
-    if let Some(newer) = host.directory.placement.get().filter(|it| it.version != placement.version)
-    {
-        placement = persist(host, id, newer).await.unwrap_or(placement);
-    }
+    let (id, placement) = (saved.id, adopt_newest(host, &mut saved).await);
     find_stored_replicas(host, &placement).await?;
     info!(host.env.log, "this machine is part of the cluster {}", placement.name);
     host.placement.set(Some(placement));
     tokio::select! {
         biased;
-        never = follow_placement(host, id) => never,
+        never = follow_placement(host, saved) => never,
         result = supervise(host, id, start_shard) => result,
     }
 }
@@ -237,30 +238,40 @@ async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Resul
     }
 }
 
-/// Persists each new placement, and then passes it to the replicas.
-async fn follow_placement(host: &Host, id: u64) -> ! {
-    let mut has_failed = false;
+/// Passes each new placement to the replicas.
+async fn follow_placement(host: &Host, mut saved: Membership) -> ! {
     loop {
-        let known = host.placement.get().map(|it| it.version);
-        let newer =
-            host.directory.placement.wait_for(|it| it.filter(|it| it.version.supersedes(known)));
-        let result = persist(host, id, newer.await).await;
-        let is_first_failure = !std::mem::replace(&mut has_failed, result.is_err());
-        match result {
-            Ok(placement) => host.placement.set(Some(placement)),
-            Err(error) if is_first_failure => {
-                warn!(host.env.log, "cannot save the placement"; "error" => %error)
-            }
-            Err(_) => host.env.sleep(INTERVAL).await,
+        let version = saved.placement.version;
+        host.directory.placement.wait_for(|it| it.filter(|it| it.version != version)).await;
+        host.placement.set(Some(adopt_newest(host, &mut saved).await));
+        if saved.placement.version == version {
+            host.env.sleep(SAVE_RETRY_DELAY).await;
         }
     }
 }
 
-async fn persist(host: &Host, id: u64, placement: Arc<Placement>) -> Result<Arc<Placement>> {
-    ensure!(!is_lost(host, &placement, id), "it does not list this machine");
-    host.data.save(Some(Membership { id, placement: Arc::clone(&placement) })).await?;
-    if !placement.shards.iter().any(|it| it.is_missing() || it.is_new()) {
-        host.data.uploads().remove().await?;
+/// Persists the newest placement, and returns the one on which the replicas may act.
+async fn adopt_newest(host: &Host, saved: &mut Membership) -> Arc<Placement> {
+    let (id, old) = (saved.id, Arc::clone(&saved.placement));
+    let is_new = |it: &Arc<Placement>| it.version != old.version && !is_lost(host, it, id);
+    let Some(newest) = host.directory.placement.get().filter(is_new) else { return old };
+    if let Err(error) =
+        host.data.save(Some(Membership { id, placement: Arc::clone(&newest) })).await
+    {
+        warn!(host.env.log, "cannot save the placement"; "error" => %error);
+        // A machine with a full disk must be able to delete replicas, unless it would bootstrap
+        // them again after a crash.
+        let bootstraps = |group| replica::own_origin(host, &old, group).is_some();
+        return if old.groups_where(Assignment::is_new).into_iter().any(bootstraps) {
+            old
+        } else {
+            newest
+        };
     }
-    Ok(placement)
+    saved.placement = Arc::clone(&newest);
+    if !newest.shards.iter().any(|it| it.is_missing() || it.is_new()) {
+        // The next placement repeats this.
+        drop(host.data.uploads().remove().await);
+    }
+    newest
 }

@@ -15,6 +15,8 @@ use crate::protocol::{ConfirmRemoval, call};
 
 /// The delay before another attempt to start a replica, which may read much data.
 const START_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long no other machine must have probed this one until it gives up its leaderships.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(4);
 
 /// Why a replica stops running.
 enum End {
@@ -80,7 +82,11 @@ fn is_hosted(host: &Host, group: Group) -> bool {
 }
 
 /// Returns the origin of a group, if it requires anything of this machine.
-fn own_origin<'a>(host: &Host, placement: &'a Placement, group: Group) -> Option<&'a Origin> {
+pub(super) fn own_origin<'a>(
+    host: &Host,
+    placement: &'a Placement,
+    group: Group,
+) -> Option<&'a Origin> {
     placement.assignment(group)?.origin.as_ref().filter(|origin| match origin {
         Origin::Bootstrap { directory_id, .. } => *directory_id == host.data.id,
         Origin::Forced { voters, .. } => voters.contains(&host.me),
@@ -164,7 +170,12 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
     loop {
         host.env.sleep(INTERVAL).await;
         let placement = host.placement()?;
-        if node.is_leader() {
+        // A leader that can connect to others, but not they to it, would otherwise stay one.
+        let is_unreachable =
+            placement.machines.len() > 1 && *host.unprobed_for.lock() >= UNREACHABLE_AFTER;
+        if node.is_leader() && is_unreachable {
+            drop(node.transfer_leadership(/* target */ None, UNREACHABLE_AFTER).await);
+        } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
         } else if is_hosted(host, group) {

@@ -106,8 +106,9 @@ impl Placement {
         for address in machines {
             match self.machines.get_mut(address) {
                 Some(machine) => machine.is_draining = true,
-                None if self.drained.iter().any(|(drained, _)| drained == address) => {}
-                None => return Err(failed(format!("{address} is not a machine of this cluster"))),
+                None => {
+                    ensure!(self.has_drained(address), "{address} is not a machine of this cluster")
+                }
             }
         }
         let remaining = self.machines.values().filter(|it| !it.is_draining).count();

@@ -217,6 +217,10 @@ impl Placement {
         self.machines.get(machine).is_some_and(|it| !it.is_draining)
     }
 
+    pub(crate) fn has_drained(&self, machine: &Endpoint) -> bool {
+        self.drained.iter().any(|(address, _)| address == machine)
+    }
+
     pub(crate) fn zone(&self, machine: &Endpoint) -> Option<&str> {
         self.machines.get(machine)?.zone.as_deref()
     }
@@ -252,6 +256,7 @@ impl Placement {
         );
         let is_too_short = self.settings.replace_after.is_some_and(|it| it.as_secs() < 10);
         ensure!(!is_too_short, "a machine must be down for at least 10 s before it is replaced");
+        ensure!(self.version.generation.max(self.version.changes) < 1 << 53, "invalid version");
         for host in self.groups().flat_map(|(_, it)| it.hosts()) {
             ensure!(self.machines.contains_key(host), "{host} is not a machine of this cluster");
         }

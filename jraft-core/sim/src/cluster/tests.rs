@@ -221,6 +221,15 @@ fn recovery_is_repeated_after_survivor_is_lost_during_it() {
 }
 
 #[test]
+fn machine_with_full_disk_can_be_drained() {
+    run(1, |world| {
+        world.create(4, 4)?;
+        world.machines[0].disk.set_capacity(Some(0));
+        world.drain(0).and_then(|()| world.converge())
+    });
+}
+
+#[test]
 fn recovers_from_two_of_four_machines() {
     run(1, |world| {
         world.create(4, 4)?;
