@@ -284,7 +284,7 @@ fn format_recovery(plan: &Recovery) -> String {
         ));
     }
     if !plan.missing.is_empty() {
-        lines.push(format!("  {}: NO COPY has survived", Group::describe(&plan.missing)));
+        lines.push(format!("  {}: NO READABLE COPY", Group::describe(&plan.missing)));
     }
     lines.extend(plan.warnings.iter().map(|it| format!("warning: {it}")));
     lines.join("\n")
@@ -295,6 +295,11 @@ fn recovered(plan: &Recovery) -> Output {
         [] => (
             "all shards serve".to_owned(),
             "Start new machines if `cluster status` shows too few replicas.",
+        ),
+        missing if !plan.warnings.is_empty() => (
+            format!("no readable copy of {}; all others serve", Group::describe(missing)),
+            "If a warning names a copy, repair its machine and recover again. Only otherwise use \
+             `cluster restore DIR` or `cluster recreate`.",
         ),
         missing => (
             format!("no data in {}; all others serve", Group::describe(missing)),

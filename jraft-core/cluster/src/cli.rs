@@ -94,7 +94,8 @@ impl MachineArgs {
         let listen = self.raft_listen.as_ref().unwrap_or(&self.raft);
         ensure!(
             self.insecure || self.tls.cert.is_some() || is_loopback(listen)?,
-            "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or --insecure"
+            "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or \
+             --insecure"
         );
         self.set.iter().try_for_each(|pair| options.set_pair(pair).map(drop)).map_err(failed)?;
         let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);

@@ -126,7 +126,10 @@ impl Admin {
 
 fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
     let own = Source::Backup(backup.id);
-    let is_loading = |it: &Assignment| matches!(it.origin, Some(Origin::Bootstrap { source, .. }) if source == own);
+    let is_loading = |it: &Assignment| match it.origin {
+        Some(Origin::Bootstrap { source, .. }) => source == own,
+        _ => false,
+    };
     ensure!(
         cluster.shards.iter().any(|it| it.is_missing() || is_loading(it)),
         "the cluster exists, and all its shards have data. A restore goes into a new cluster"

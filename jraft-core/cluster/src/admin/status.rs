@@ -170,7 +170,10 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
         sizes.into_iter().filter(|size| *size > 0).min().unwrap_or(0)
     });
     let is_gone = |id| survey.machines.values().flatten().all(|it| it.directory_id != id);
-    let is_creator_gone = matches!(assignment.origin, Some(Origin::Bootstrap { directory_id: id, .. }) if is_gone(id));
+    let is_creator_gone = match assignment.origin {
+        Some(Origin::Bootstrap { directory_id, .. }) => is_gone(directory_id),
+        _ => false,
+    };
     Some(match voters {
         _ if assignment.is_missing() && restoring.is_some() => "not restored yet".into(),
         _ if assignment.is_missing() => {
