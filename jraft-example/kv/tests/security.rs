@@ -129,3 +129,37 @@ fn cluster_with_tls_accepts_only_certificates_of_its_ca() {
     }
     assert!(!stolen.exists());
 }
+
+#[test]
+#[ignore = "slow"]
+fn rolling_restarts_enable_tls_with_roles() {
+    let (mut cluster, ca) = (Cluster::start(3, &[]), Authority::new("ours"));
+    let dir = cluster.dir.path().to_owned();
+    let runtime = |name: &str| {
+        let files = ca.issue_certificate(&tempfile::tempdir_in(&dir).unwrap().keep(), &[name]);
+        Runtime::builder().tls(files).build().unwrap()
+    };
+    let tls = tls_args(&dir.join("machine"), &ca, &ca.pem());
+    for machine in &mut cluster.machines {
+        machine.args.extend(tls.clone());
+        machine.add_args(&["--member=127.0.0.1", "--admin=operator"]);
+        machine.add_args(&["--accept-plain", "--connect-plain"]);
+    }
+    for restarts in 1..=9 {
+        let index = restarts % 3;
+        cluster[index].kill();
+        check(&mut cluster[(index + 1) % 3].connect(), "INCR n", &format!(":{restarts}"));
+        cluster[index].start();
+        cluster[index].args.pop();
+        if restarts == 3 {
+            cluster.admin_runtime = runtime("operator");
+        }
+        cluster.wait_until_replicated();
+    }
+    block_on(cluster.admin().backup(dir.join("saved"))).unwrap();
+    for (runtime, expected) in [(Runtime::new().unwrap(), "TLS"), (runtime("guest"), "denied")] {
+        cluster.admin_runtime = runtime;
+        let error = block_on(cluster.admin().backup(dir.join("stolen"))).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

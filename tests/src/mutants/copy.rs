@@ -14,9 +14,9 @@ use crate::sources::files;
 /// The environment variable that selects the active mutant in programs built from the copy.
 pub const MUTANT_ENV_VAR: &str = "JRAFT_MUTANT";
 
-/// The file to which the function `is_mutant_active` is appended. Every package depends on this
-/// file's crate, so mutated code can call the function anywhere.
-const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
+/// The files to which the function `is_mutant_active` is appended. Every mutated package is one of
+/// these, or depends on the first.
+const SWITCH_FILES: [&str; 2] = ["jraft-core/spi/src/lib.rs", "jraft-core/cluster/src/lib.rs"];
 
 /// The common suffix of the `[lints.rust]` and `[workspace.lints.rust]` headers in `Cargo.toml`.
 /// The copy disables warnings in those tables, because mutated code causes many.
@@ -114,7 +114,7 @@ fn mutate(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf, Vec<u8>>,
                 Err(error) => errors.push(error),
             }
         }
-        if path == Path::new(SWITCH_FILE) {
+        if SWITCH_FILES.map(Path::new).contains(&&*path) {
             text.extend(switch_source(mutants).into_bytes());
         }
         if path.ends_with("Cargo.toml") {

@@ -13,8 +13,8 @@ use crate::error::{Error, Result, ensure, failed};
 use crate::placement::{Group, Origin, Placement, Source};
 use crate::protocol::{ConfirmRemoval, call};
 
-/// The delay before another attempt to start a replica, which may read much data.
-const START_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay before another attempt to start or delete a replica, which may read much data.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long no other machine must have probed this one until it gives up its leaderships.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(4);
 
@@ -37,7 +37,7 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
             Ok(service) => run_once(host, group, service, origin).await?,
             Err(error) => {
                 host.record(group, "start its replica", Err(error));
-                host.env.sleep(START_RETRY_DELAY).await;
+                host.env.sleep(RETRY_DELAY).await;
                 let stored = host.runtime.stored_groups(host.data.raft()).await;
                 !is_hosted(host, group) && stored.is_ok_and(|it| !it.contains(&name))
             }
@@ -73,7 +73,18 @@ async fn run_once(
             node.shutdown().await.is_ok() && confirm_removal(host, group, &node).await.is_ok()
         }
     };
-    Ok(may_delete && host.record(group, "delete its replica", destroy.await))
+    if !may_delete {
+        return Ok(false);
+    }
+    // A full disk may have no room to record a deletion. A drained machine deletes all its files.
+    let is_drained = || host.placement().is_ok_and(|it| !it.machines.contains_key(&host.me));
+    let mut result = destroy.await;
+    while !host.record(group, "delete its replica", result) && !is_drained() {
+        host.env.sleep(RETRY_DELAY).await;
+        let retry = host.runtime.destroy_stored_group(host.data.raft(), node.group());
+        result = retry.await.map_err(Error::from);
+    }
+    Ok(true)
 }
 
 fn is_hosted(host: &Host, group: Group) -> bool {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_cluster::admin::ClusterStatus;
 use jraft_core::admin::CliService;
-use jraft_core::{Runtime, block_on};
+use jraft_core::block_on;
 
 use super::{Cluster, wait_for};
 
@@ -32,8 +32,7 @@ impl Cluster {
 
     /// Returns the voters of each group, if they are the three machines that run a replica of it.
     async fn voters(&self) -> jraft_kv::Result<BTreeMap<String, BTreeSet<String>>> {
-        let runtime = Runtime::builder().build()?;
-        let (cli, mut nodes) = (CliService::new(&runtime), Vec::new());
+        let (cli, mut nodes) = (CliService::new(&self.admin_runtime), Vec::new());
         let mut hosts = BTreeMap::<String, BTreeSet<String>>::new();
         for index in self.running() {
             for node in cli.list_groups(&self[index].raft.parse()?).await? {
