@@ -212,7 +212,7 @@ pub mod status {
     };
     pub use crate::service::MetricsLevel;
     #[doc(inline)]
-    pub use jraft_spi::metrics::HistogramSnapshot;
+    pub use jraft_spi::metrics::{Histogram, HistogramSnapshot, Labels, Samples};
 }
 
 /// Log entries, and the traits for a custom log store.

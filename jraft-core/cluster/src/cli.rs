@@ -1,5 +1,6 @@
 //! Command-line arguments for a program that runs a machine. The Helm chart passes these.
 
+use std::io::IsTerminal;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
@@ -181,13 +182,16 @@ pub fn is_loopback(address: &Endpoint) -> Result<bool> {
     Ok(resolved.all(|it| it.ip().is_loopback()))
 }
 
-/// Returns a future that resolves on Ctrl-C, SIGTERM or SIGHUP. Needs Tokio.
+/// Returns a future that resolves on Ctrl-C or SIGTERM, or when the terminal closes. Needs Tokio.
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.
 pub fn shutdown_signal() -> Result<impl Future<Output = ()>> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut hang_up = signal(SignalKind::hangup())?;
+    // `nohup` redirects the output, and a handler would undo its effect.
+    let has_terminal = std::io::stdout().is_terminal();
+    let mut hang_up =
+        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })?;
     Ok(async move { _ = until(interrupt.recv(), until(terminate.recv(), hang_up.recv())).await })
 }

@@ -45,12 +45,32 @@ impl Gauge {
     }
 }
 
+/// The names and values of a sample's labels.
+pub type Labels = Vec<(&'static str, String)>;
+
+/// The current samples of a metric, one for each set of labels.
+#[derive(Clone, Debug)]
+pub enum Samples {
+    /// Values that rise and fall.
+    Gauge(Vec<(Labels, f64)>),
+    /// Values that only rise. The name of the metric ends with `_total`.
+    Counter(Vec<(Labels, f64)>),
+    /// Distributions of durations, which are exported in seconds.
+    Histogram(Vec<(Labels, HistogramSnapshot)>),
+}
+
+impl Samples {
+    /// Returns a gauge without labels, which has no sample if `value` is `None`.
+    pub fn gauge(value: Option<f64>) -> Self {
+        Self::Gauge(value.map(|value| (Labels::new(), value)).into_iter().collect())
+    }
+}
+
 /// A histogram of durations, with four buckets per power of two.
 ///
 /// A quantile is reported as the upper bound of its bucket. For durations above 62.5 µs, this
 /// overestimates the true value by at most 25%.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct Histogram {
     /// The buckets, in chunks that are allocated on first use. A process can have thousands of
     /// histograms, most of which are empty or cover a narrow range.

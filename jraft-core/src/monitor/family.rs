@@ -3,9 +3,7 @@
 use std::fmt;
 
 use jraft_spi::metrics::HistogramSnapshot;
-
-/// The names and values of a sample's labels.
-pub(super) type Labels = Vec<(&'static str, String)>;
+pub(super) use jraft_spi::metrics::{Labels, Samples};
 
 pub(super) fn with_label(labels: &Labels, name: &'static str, value: &str) -> Labels {
     labels.iter().cloned().chain([(name, value.to_owned())]).collect()
@@ -16,12 +14,6 @@ pub(super) struct Family {
     pub(super) name: &'static str,
     pub(super) help: String,
     pub(super) samples: Samples,
-}
-
-pub(super) enum Samples {
-    Gauge(Vec<(Labels, f64)>),
-    Counter(Vec<(Labels, f64)>),
-    Histogram(Vec<(Labels, HistogramSnapshot)>),
 }
 
 impl Family {
@@ -35,12 +27,13 @@ impl Family {
         labels: &Labels,
         histogram: &HistogramSnapshot,
     ) -> fmt::Result {
+        let comma = if labels.is_empty() { "" } else { "," };
         let (name, labels, count) = (self.name, format_labels(labels), histogram.count());
         for (upper_bound, count) in histogram.cumulative_buckets() {
             let upper_bound = upper_bound.as_secs_f64();
-            writeln!(f, "jraft_{name}_bucket{{{labels},le=\"{upper_bound}\"}} {count}")?;
+            writeln!(f, "jraft_{name}_bucket{{{labels}{comma}le=\"{upper_bound}\"}} {count}")?;
         }
-        writeln!(f, "jraft_{name}_bucket{{{labels},le=\"+Inf\"}} {count}")?;
+        writeln!(f, "jraft_{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}")?;
         writeln!(f, "jraft_{name}_sum{{{labels}}} {}", histogram.sum().as_secs_f64())?;
         writeln!(f, "jraft_{name}_count{{{labels}}} {count}")
     }

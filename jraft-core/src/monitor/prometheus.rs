@@ -64,9 +64,8 @@ impl Runtime {
             "Always 1. The `version` label is the jraft version",
             Samples::Gauge(vec![(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0)]),
         ));
-        for (name, (help, read)) in self.custom_monitoring().gauges {
-            let samples = read().map(|value| (Labels::new(), value)).into_iter().collect();
-            families.push(Family::new(name, help, Samples::Gauge(samples)));
+        for (name, (help, read)) in self.custom_monitoring().metrics {
+            families.push(Family::new(name, help, read()));
         }
         families
     }

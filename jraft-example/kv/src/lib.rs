@@ -5,17 +5,22 @@
 //!
 //! 1. [`frontend`] reads it from a connection, with [`resp`] and [`command`].
 //! 2. [`router`] batches it with the commands of other connections, and sends it to its shard.
-//! 3. [`shard`] applies it to the database on each replica, once a quorum has persisted it.
+//! 3. [`shard`] applies it to the [`keyspace`] on each replica, once a quorum has persisted it.
+//!
+//! A [`script`] first runs on one replica, and only the commands that it has called take step 3.
 //!
 //! [`jraft_cluster`] decides which machines store which shards, and [`cli`] assembles the program.
 
+pub mod api;
 pub mod cli;
 pub mod command;
 pub mod frontend;
+pub mod keyspace;
 pub mod limits;
-pub mod memory;
+mod memory;
 pub mod resp;
 pub mod router;
+pub mod script;
 pub mod shard;
 
 use std::io::Write;

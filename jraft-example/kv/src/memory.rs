@@ -1,66 +1,87 @@
 //! Accounts for the memory that clients occupy: requests, queued commands and unsent replies.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use tokio::sync::Notify;
 
 /// The memory for all clients of a process.
-pub struct Budget {
-    limit: usize,
+pub(crate) struct Budget {
+    pub(crate) limit: usize,
     used: AtomicUsize,
+    /// Notified when a charge grows beyond the limit.
+    pub(crate) exceeded: Notify,
 }
 
 impl Budget {
-    /// Creates a budget of `limit` bytes.
-    pub fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { limit, used: AtomicUsize::new(0) })
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { limit, used: AtomicUsize::new(0), exceeded: Notify::new() })
     }
 
-    /// Returns the number of bytes in use. It can exceed the limit by a little for each connection.
-    pub fn used(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
+    /// Returns the number of bytes in use, including the queued commands of closed connections.
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Relaxed)
     }
 
-    /// Returns whether half of the budget is used. Connections then stop pipelining, which leaves
-    /// the other half for the commands that have started.
-    pub fn is_scarce(&self) -> bool {
+    /// Returns whether half of the budget is used. Pipelines are then kept short, which leaves the
+    /// other half for the commands that have started.
+    pub(crate) fn is_scarce(&self) -> bool {
         self.used() > self.limit / 2
     }
 
-    /// Returns whether the budget is used up.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.used() > self.limit
-    }
-
-    /// Records `bytes` as used until the result is dropped.
-    pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
-        self.used.fetch_add(bytes, Ordering::Relaxed);
-        Charge { budget: Arc::clone(self), bytes }
     }
 }
 
-/// A part of a [`Budget`] that is in use.
-pub struct Charge {
+/// The part of a [`Budget`] that one connection uses.
+pub(crate) struct Account {
+    /// The ID of the connection.
+    pub(crate) id: i64,
+    pub(crate) is_authenticated: AtomicBool,
     budget: Arc<Budget>,
+    used: AtomicUsize,
+}
+
+impl Account {
+    pub(crate) fn new(budget: &Arc<Budget>, id: i64) -> Arc<Self> {
+        let budget = Arc::clone(budget);
+        Arc::new(Self { id, is_authenticated: false.into(), budget, used: 0.into() })
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    /// Records `bytes` as used until the result is dropped.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
+        let mut charge = Charge { account: Arc::clone(self), bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+}
+
+/// A part of an [`Account`].
+pub(crate) struct Charge {
+    pub(crate) account: Arc<Account>,
     bytes: usize,
 }
 
 impl Charge {
-    /// Returns the size in bytes.
-    pub const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns the budget that this is a part of.
-    pub fn budget(&self) -> &Budget {
-        &self.budget
-    }
-
-    /// Changes the size.
-    pub fn set(&mut self, bytes: usize) {
-        if bytes != self.bytes {
-            // The addition wraps around if the charge shrinks.
-            self.budget.used.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
-            self.bytes = bytes;
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let (old, budget) = (std::mem::replace(&mut self.bytes, bytes), &self.account.budget);
+        if bytes != old {
+            // The additions wrap around if the charge shrinks.
+            self.account.used.fetch_add(bytes.wrapping_sub(old), Relaxed);
+            budget.used.fetch_add(bytes.wrapping_sub(old), Relaxed);
+        }
+        if bytes > old && budget.is_exhausted() {
+            budget.exceeded.notify_one();
         }
     }
 }

@@ -56,6 +56,11 @@ impl<P> Cluster<P> {
         Admin::with_seeds(&self.host.runtime, [self.host.me.clone()].into())
     }
 
+    /// Returns the runtime of this machine, for example to add metrics.
+    pub fn runtime(&self) -> &Runtime {
+        &self.host.runtime
+    }
+
     /// Returns why `/readyz` fails, or nothing if this machine serves, and counts toward the quorum
     /// of each of its groups.
     pub fn readiness_problems(&self) -> Vec<String> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jraft_core::status::Samples;
 use jraft_core::{Node, Runtime};
 
 use super::host::Host;
@@ -40,15 +41,18 @@ const GAUGES: [Gauge; 7] = [
 /// Adds the metrics of a machine without samples, for the table in the documentation.
 #[doc(hidden)]
 pub fn describe_metrics(runtime: &Runtime) {
-    GAUGES.iter().for_each(|(name, help, _)| runtime.register_gauge(name, help, || None));
+    GAUGES
+        .iter()
+        .for_each(|(name, help, _)| runtime.register_metric(name, help, || Samples::gauge(None)));
 }
 
 pub(super) fn register(host: &Arc<Host>) {
     for (name, help, read) in GAUGES {
         let weak = Arc::downgrade(host);
-        host.runtime.register_gauge(name, help, move || {
-            let host = weak.upgrade()?;
-            Some(read(&host, &*host.directory.placement.get()?) as f64)
+        host.runtime.register_metric(name, help, move || {
+            let read =
+                |host: Arc<Host>| Some(read(&host, &*host.directory.placement.get()?) as f64);
+            Samples::gauge(weak.upgrade().and_then(read))
         });
     }
     let weak = Arc::downgrade(host);

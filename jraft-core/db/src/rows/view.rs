@@ -62,6 +62,12 @@ impl View {
         Scan { view: self.clone(), range: self.prefix_range(prefix), cursor: None }
     }
 
+    /// Returns a transaction that starts from this state and is never committed, to compute what
+    /// a command would do.
+    pub fn fork(&self) -> Transaction {
+        Transaction(self.clone())
+    }
+
     fn full_key(&self, key: impl AsRef<[u8]>) -> Bytes {
         [&self.prefix[..], key.as_ref()].concat().into()
     }
@@ -120,6 +126,15 @@ impl Transaction {
     /// Deletes the rows whose keys start with `prefix`. The work is done in the background.
     pub fn clear_prefix(&self, prefix: impl AsRef<[u8]>) {
         self.buffers.borrow_mut()[0].clear(self.prefix_range(prefix));
+    }
+
+    /// Runs `f`, and undoes its writes if it fails. Calls can be nested.
+    ///
+    /// # Errors
+    /// Returns the error of `f`.
+    pub fn savepoint<T, E>(&self, f: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        let saved = self.buffers.borrow()[0].clone();
+        f().inspect_err(|_| self.buffers.borrow_mut()[0] = saved)
     }
 
     pub(super) fn into_changes(self) -> Buffer {

@@ -3,27 +3,29 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use jraft_spi::metrics::Samples;
+
 use super::Runtime;
 
 type Callback<T> = Arc<dyn Fn() -> T + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub(crate) struct CustomMonitoring {
-    /// The help text and the source of each gauge, by name.
-    pub(crate) gauges: BTreeMap<&'static str, (&'static str, Callback<Option<f64>>)>,
+    /// The help text and the source of each metric, by name.
+    pub(crate) metrics: BTreeMap<&'static str, (&'static str, Callback<Samples>)>,
     pub(crate) readiness: Option<Callback<Vec<String>>>,
 }
 
 impl Runtime {
-    /// Adds the gauge `jraft_<name>` to the metrics, or replaces it. It has no sample while `read`
-    /// returns `None`. `read` runs for each scrape, and must not block.
-    pub fn register_gauge(
+    /// Adds the metric `jraft_<name>`, or replaces it. `read` runs for each scrape, and must not
+    /// block.
+    pub fn register_metric(
         &self,
         name: &'static str,
         help: &'static str,
-        read: impl Fn() -> Option<f64> + Send + Sync + 'static,
+        read: impl Fn() -> Samples + Send + Sync + 'static,
     ) {
-        self.inner.monitoring.lock().gauges.insert(name, (help, Arc::new(read)));
+        self.inner.monitoring.lock().metrics.insert(name, (help, Arc::new(read)));
     }
 
     /// Replaces the check of `/readyz`, which by default needs all nodes to be ready. `problems`

@@ -16,7 +16,6 @@ use tokio::time::sleep;
 use crate::{Result, say};
 
 const MACHINES: u16 = 3;
-const SHARDS: usize = 16;
 /// The distance from a machine's port for clients to its Raft port, and from there to its status
 /// port.
 const PORT_STEP: u16 = 100;
@@ -33,11 +32,15 @@ pub(super) struct Args {
     /// ports are 100 and 200 higher [default: 7001, or the next free range]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_000))]
     port: Option<u16>,
+    /// Number of shards. With more than one, the keys of a transaction or script must share a slot
+    #[arg(long, default_value_t = 1)]
+    shards: usize,
 }
 
 struct Demo {
     dir: PathBuf,
     port: u16,
+    shards: usize,
     program: PathBuf,
 }
 
@@ -47,7 +50,12 @@ pub(super) async fn run(args: Args) -> Result<()> {
     let port =
         port.filter(|port| is_free(*port)).ok_or("the ports are in use: try another --port")?;
     let dir = tempfile::Builder::new().prefix("jraft-kv-").tempdir()?;
-    let demo = Demo { dir: dir.path().to_owned(), port, program: std::env::current_exe()? };
+    let demo = Demo {
+        dir: dir.path().to_owned(),
+        port,
+        shards: args.shards,
+        program: std::env::current_exe()?,
+    };
     let mut children = (0..MACHINES).map(|it| demo.spawn(it)).collect::<Result<Vec<_>>>()?;
     let result = tokio::select! {
         result = demo.supervise(&mut children) => result,
@@ -95,10 +103,10 @@ impl Demo {
     }
 
     async fn create_cluster(&self) -> Result<()> {
-        let bar = ProgressBar::new(SHARDS as u64 + 1);
+        let bar = ProgressBar::new(self.shards as u64 + 1);
         let admin = Admin::new(&Runtime::new()?, &self.address(0, 1))?.timeout(START_TIMEOUT);
         let admin = admin.on_progress(move |progress| bar.set_position(progress.done as u64));
-        Ok(admin.init(SHARDS, InitOptions::default()).await?)
+        Ok(admin.init(self.shards, InitOptions::default()).await?)
     }
 
     async fn supervise(&self, children: &mut [Process]) -> Result<()> {
@@ -138,7 +146,7 @@ Run a load, and kill a process meanwhile. The client sees no error:
   redis-benchmark -p {port} -t set,get -n 200000 -r 100000 -q
   kill -9 {pid}
 
-Add a machine, watch the shards move, and remove it again
+Add a machine, and remove it again. With `demo --shards 16`, you can watch shards move
 (`cargo install --locked --path jraft-core/admin` provides jraft-admin):
   {program} serve --data {dir}/4 --listen {new_clients} --raft {new_raft} --seeds {raft}
   jraft-admin {raft} cluster status

@@ -6,11 +6,13 @@ mod serve;
 
 use clap::{Parser, Subcommand};
 
-/// A sharded, durable key-value server for Redis clients
+use crate::{Result, script};
+
+/// Locks, rate limits and sessions that survive a failover, for Redis clients
 ///
 /// A write is acknowledged once a quorum has persisted it, and reads are never stale. It stores
-/// strings, with counters, expiry and locks. Start with `jraft-kv demo`. `jraft-admin ADDRESS
-/// cluster` operates a cluster.
+/// strings and hashes, with expiry, transactions and Lua scripts. Start with `jraft-kv demo`.
+/// `jraft-admin ADDRESS cluster` operates a cluster.
 #[derive(Parser)]
 #[command(name = "jraft-kv", version)]
 pub struct Cli {
@@ -22,6 +24,9 @@ pub struct Cli {
 enum Command {
     Demo(demo::Args),
     Serve(Box<options::ServeArgs>),
+    /// Run the scripts of the parent process
+    #[command(hide = true)]
+    Interpreter,
 }
 
 impl Cli {
@@ -29,10 +34,19 @@ impl Cli {
     ///
     /// # Errors
     /// Returns the message to print.
-    pub async fn run(self) -> crate::Result<()> {
+    pub fn run(self) -> Result<()> {
         match self.command {
-            Command::Demo(args) => demo::run(args).await,
-            Command::Serve(args) => serve::run(*args).await,
+            Command::Demo(args) => block_on(demo::run(args)),
+            Command::Serve(args) => block_on(serve::run(*args)),
+            Command::Interpreter => Ok(script::run_interpreter().map_err(|it| it.to_string())?),
         }
     }
+}
+
+fn block_on(command: impl Future<Output = Result<()>>) -> Result<()> {
+    let tokio = tokio::runtime::Runtime::new()?;
+    let result = tokio.block_on(command);
+    // Dropping the runtime would wait for a blocked disk.
+    tokio.shutdown_background();
+    result
 }

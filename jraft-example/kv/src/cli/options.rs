@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::value_parser;
 use jraft_cluster::cli::{MachineArgs, is_loopback};
@@ -14,20 +15,20 @@ use crate::{Result, frontend};
 const EXAMPLES: &str = "\
 Examples:
   One machine, for development:
-    jraft-kv serve --data data/dev --dev 8
+    jraft-kv serve --data data/dev --dev 1
   A cluster of three, here on one machine. Start each in its own terminal, and then create it:
     SEEDS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
     jraft-kv serve --data data/1 --listen 127.0.0.1:7001 --raft 127.0.0.1:8081 --seeds $SEEDS
     jraft-kv serve --data data/2 --listen 127.0.0.1:7002 --raft 127.0.0.1:8082 --seeds $SEEDS
     jraft-kv serve --data data/3 --listen 127.0.0.1:7003 --raft 127.0.0.1:8083 --seeds $SEEDS
-    jraft-admin $SEEDS cluster init --shards 16
+    jraft-admin $SEEDS cluster init --shards 1
 
 Start further machines in the same way, and restart a machine with the same command.
 
 The log goes to stderr. On a terminal, it omits elections and other routine events of Raft.";
 
-/// The descriptors that are kept free for the Raft log, snapshots and peers.
-const RESERVED_FILES: u64 = 256;
+/// The descriptors that are kept free for the Raft log, snapshots, peers and Lua interpreters.
+const RESERVED_FILES: u64 = 320;
 
 /// Run one machine of a cluster
 #[derive(clap::Args)]
@@ -43,6 +44,13 @@ pub(super) struct ServeArgs {
     /// File with the password for clients, which should be the same on all machines
     #[arg(long, value_name = "FILE", env = "JRAFT_KV_PASSWORD_FILE")]
     password_file: Option<PathBuf>,
+    /// Require TLS on the port for clients, with this certificate (PEM). A new file takes effect
+    /// within seconds
+    #[arg(long, value_name = "FILE", requires = "listen_key")]
+    listen_cert: Option<PathBuf>,
+    /// The private key of that certificate (PEM)
+    #[arg(long, value_name = "FILE", requires = "listen_cert")]
+    listen_key: Option<PathBuf>,
     /// Size of the database's cache
     #[arg(long, value_name = "MIB", default_value_t = 128, help_heading = "Limits", value_parser = value_parser!(u32).range(1..))]
     pub(super) cache_mib: u32,
@@ -54,7 +62,7 @@ pub(super) struct ServeArgs {
     max_clients: u32,
     /// How long a command is retried while its shard has no quorum
     #[arg(long, value_name = "MS", default_value_t = 10_000, help_heading = "Limits", value_parser = value_parser!(u32).range(100..))]
-    pub(super) timeout_ms: u32,
+    timeout_ms: u32,
     /// Exit when stdin closes, so that this process does not outlive its parent
     #[arg(long, hide = true)]
     pub(super) exit_on_eof: bool,
@@ -76,8 +84,8 @@ impl ServeArgs {
         options.raft.log_retention_bytes = 8 << 20;
         options.runtime.log_dir_bytes = 1 << 30;
         options.runtime.database_cache_bytes = u64::from(self.cache_mib) << 20;
-        // A call holds at least one command, whose encoding adds a few bytes to each argument.
-        options.max_call_bytes = 2 * crate::limits::MAX_MESSAGE_BYTES as u32;
+        // A call may hold a transaction, the commands of its scripts, and some smaller commands.
+        options.max_call_bytes = 3 * crate::limits::MAX_MESSAGE_BYTES as u32;
         options
     }
 
@@ -105,9 +113,15 @@ impl ServeArgs {
                 format!("raise `ulimit -n` from {available} to more than {reserved}").into()
             );
         }
-        let memory_bytes = (self.client_memory_mib as usize) << 20;
-        let me = self.machine.raft.clone();
-        Ok(frontend::Config { me, password, max_clients: max_clients as usize, memory_bytes })
+        let tls_files = self.listen_cert.clone().zip(self.listen_key.clone());
+        Ok(frontend::Config {
+            me: self.machine.raft.clone(),
+            password,
+            max_clients: max_clients as usize,
+            memory_bytes: (self.client_memory_mib as usize) << 20,
+            timeout: Duration::from_millis(self.timeout_ms.into()),
+            tls: tls_files.map(|(cert, key)| frontend::Tls::open(cert, key)).transpose()?,
+        })
     }
 }
 

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::options::ServeArgs;
 use crate::frontend::{self, Server};
-use crate::router::Router;
 use crate::shard::Shard;
 use crate::{Result, say};
 
@@ -41,7 +40,7 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let serve = async {
         let builder = builder.metadata(&args.client_address().to_string());
         let cluster = cluster.insert(builder.start::<Shard>().await?);
-        server.open(Router::start(cluster, Duration::from_millis(args.timeout_ms.into())));
+        server.open(cluster);
         say(format_args!("ready for clients at {}", args.listen));
         Result::Ok(cluster.stopped().await)
     };

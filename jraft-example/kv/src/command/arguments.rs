@@ -3,17 +3,18 @@
 use bytes::Bytes;
 
 use super::types::Command;
-use crate::resp::{Reply, parse_integer};
-use crate::shard::api::Ttl;
+use crate::api::{Slots, Ttl};
+use crate::limits::MAX_KEY_BYTES;
+use crate::resp::{Reply, parse_float, parse_integer};
 
 /// A parsed value, or the error reply.
 pub(super) type Parsed<T = Command> = Result<T, Reply>;
 
 /// The arguments that are not parsed yet.
 pub(super) struct Arguments {
-    name: &'static str,
+    pub(super) command: &'static str,
     rest: std::vec::IntoIter<Bytes>,
-    now_ms: i64,
+    pub(super) now_ms: i64,
 }
 
 /// How a command states a time.
@@ -26,10 +27,10 @@ pub(super) enum Unit {
 }
 
 impl Arguments {
-    pub(super) fn new(name: &'static str, request: Vec<Bytes>, now_ms: i64) -> Self {
+    pub(super) fn new(command: &'static str, request: Vec<Bytes>, now_ms: i64) -> Self {
         let mut rest = request.into_iter();
         rest.next();
-        Self { name, rest, now_ms }
+        Self { command, rest, now_ms }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -53,6 +54,24 @@ impl Arguments {
         integer(&self.next()?)
     }
 
+    pub(super) fn float(&mut self) -> Parsed<f64> {
+        parse_float(&self.next()?).ok_or_else(|| Reply::error("value is not a valid float"))
+    }
+
+    /// Returns the next argument, which is a key or the name of a field.
+    pub(super) fn name(&mut self) -> Parsed<Bytes> {
+        let name = Some(self.next()?).filter(|name| name.len() <= MAX_KEY_BYTES);
+        name.ok_or_else(|| Reply::too_large("the name", MAX_KEY_BYTES))
+    }
+
+    /// Returns the rest as names with their values.
+    pub(super) fn pairs(&mut self) -> Parsed<Vec<(Bytes, Bytes)>> {
+        if !self.len().is_multiple_of(2) {
+            return Err(self.wrong_number());
+        }
+        (0..self.len() / 2).map(|_| Ok((self.name()?, self.next()?))).collect()
+    }
+
     /// Parses a time that must be a positive number.
     pub(super) fn positive_ttl(&self, time: &[u8], unit: Unit) -> Parsed<Ttl> {
         if integer(time)? > 0 { self.ttl(time, unit) } else { Err(self.invalid_time()) }
@@ -67,16 +86,26 @@ impl Arguments {
             Unit::UnixSeconds => number.checked_mul(1000),
             Unit::UnixMillis => Some(number),
         };
-        Ok(Ttl::until(unix_ms.ok_or_else(|| self.invalid_time())?, self.now_ms))
+        let unix_ms = unix_ms.ok_or_else(|| self.invalid_time())?;
+        let ms = unix_ms.saturating_sub(self.now_ms).try_into().unwrap_or(0);
+        Ok(Ttl { ms, unix_ms, is_absolute: matches!(unit, Unit::UnixSeconds | Unit::UnixMillis) })
     }
 
     fn invalid_time(&self) -> Reply {
-        Reply::error(format!("invalid expire time in '{}' command", self.name))
+        Reply::error(format!("invalid expire time in '{}' command", self.command))
     }
 
     pub(super) fn wrong_number(&self) -> Reply {
-        wrong_number(self.name)
+        wrong_number(self.command)
     }
+}
+
+/// Checks the length of `keys`, and returns their slots.
+pub(super) fn slots_of<'a>(mut keys: impl Iterator<Item = &'a Bytes>) -> Parsed<Slots> {
+    keys.try_fold(Slots::None, |slots, key| match key.len() {
+        ..=MAX_KEY_BYTES => Ok(slots.union(Slots::One(resp_rs::cluster::hash_slot(key)))),
+        _ => Err(Reply::too_large("the key", MAX_KEY_BYTES)),
+    })
 }
 
 fn integer(word: &[u8]) -> Parsed<i64> {

@@ -9,11 +9,10 @@ mod types;
 
 use bytes::Bytes;
 
-use self::arguments::Arguments;
+use self::arguments::{Arguments, slots_of};
 use self::table::Parser;
 pub use self::table::{COMMANDS, Spec};
-pub use self::types::{Command, Credentials, Global, Session};
-use crate::limits::MAX_KEY_BYTES;
+pub use self::types::{Command, Credentials, Global, Session, Transaction};
 use crate::resp::Reply;
 
 /// Parses a command with its name. `now_ms` is the wall clock in Unix milliseconds.
@@ -21,37 +20,33 @@ use crate::resp::Reply;
 /// # Errors
 /// Returns the error reply, in the words of Redis where it has the same error.
 pub fn parse(request: Vec<Bytes>, now_ms: i64) -> Result<Command, Reply> {
-    let Some(spec) = request.first().and_then(|name| Spec::find(name)) else {
-        return Err(unknown_command(&request));
-    };
-    if !spec.accepts(request.len()) {
-        return Err(arguments::wrong_number(spec.name));
-    }
-    let slot = slot_of(spec.keys(&request))?;
+    let spec = check(&request)?;
+    let slots = slots_of(spec.keys(&request))?;
     let args = &mut Arguments::new(spec.name, request, now_ms);
     match spec.parser {
-        Parser::Reads(parse) => Ok(Command::Read(slot, parse(args)?)),
-        Parser::Writes(parse) => Ok(Command::Write(slot, parse(args)?)),
+        Parser::Reads(parse) => Ok(Command::Read(slots, parse(args)?)),
+        Parser::Writes(parse) => Ok(Command::Write(slots, parse(args)?)),
+        Parser::Evaluates { has_source, is_read_only } => {
+            parse::eval(args, has_source, is_read_only)
+        }
+        Parser::Constant(parse) => parse(args).map(Command::Constant),
         Parser::Other(parse) => parse(args),
     }
 }
 
-/// Returns the common hash slot of `keys`, or 0 if there are none.
-fn slot_of<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Result<u16, Reply> {
-    let mut common = None;
-    for key in keys {
-        if key.len() > MAX_KEY_BYTES {
-            return Err(Reply::error(format!(
-                "the key exceeds the limit of {MAX_KEY_BYTES} bytes"
-            )));
-        }
-        let slot = resp_rs::cluster::hash_slot(key);
-        if *common.get_or_insert(slot) != slot {
-            let message = "CROSSSLOT Keys in request don't hash to the same slot";
-            return Err(Reply::Error(message.into()));
-        }
+/// Checks only the name of a command and the number of its arguments.
+pub(crate) fn check(request: &[Bytes]) -> Result<&'static Spec, Reply> {
+    match request.first().and_then(|name| Spec::find(name)) {
+        Some(spec) if spec.accepts(request.len()) => Ok(spec),
+        Some(spec) => Err(arguments::wrong_number(spec.name)),
+        None => Err(unknown_command(request)),
     }
-    Ok(common.unwrap_or(0))
+}
+
+/// Returns the approximate memory of a request. Its encoding in the log is shorter.
+pub(crate) fn size(request: &[Bytes]) -> usize {
+    const ARGUMENT_OVERHEAD: usize = 64;
+    request.iter().map(|word| word.len() + ARGUMENT_OVERHEAD).sum()
 }
 
 fn unknown_command(request: &[Bytes]) -> Reply {

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use super::arguments::{Arguments, Parsed, Unit, excerpt, syntax_error};
+use super::arguments::{Arguments, Parsed, Unit, excerpt, slots_of, syntax_error};
 use super::types::{Command, Global, Session};
-use crate::limits::MAX_PATTERN_BYTES;
-use crate::resp::{Protocol, Reply, parse_float};
-use crate::shard::api::{Condition, ExpireCondition, Read, SetReply, TtlChange, Write};
+use crate::api::{Amount, HashWrite, Program, Scan, Script, Step};
+use crate::api::{Condition, ExpireCondition, Read, SetReply, TtlChange, Write};
+use crate::limits::{MAX_PATTERN_BYTES, MAX_SCRIPT_BYTES};
+use crate::resp::{Protocol, Reply};
 
 /// Redis stops matching, and finds nothing, if a pattern has more `*` than this.
 const MAX_PATTERN_STARS: usize = 1000;
@@ -82,12 +83,27 @@ pub(super) fn set_expiring(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
     Ok(Write::Set { key, value, condition: Condition::Always, ttl, reply: SetReply::Status })
 }
 
-pub(super) fn set_many(args: &mut Arguments, only_if_absent: bool) -> Parsed<Write> {
-    if !args.len().is_multiple_of(2) {
-        return Err(args.wrong_number());
+pub(super) fn set_many(args: &mut Arguments) -> Parsed<Write> {
+    Ok(Write::SetMany { pairs: args.pairs()?, only_if_absent: args.command == "msetnx" })
+}
+
+pub(super) fn set_fields(args: &mut Arguments) -> Parsed<Write> {
+    let (only_if_absent, returns_ok) = (args.command == "hsetnx", args.command == "hmset");
+    let (key, pairs) = (args.next()?, args.pairs()?);
+    Ok(Write::Hash(key, HashWrite::Set { pairs, only_if_absent, returns_ok }))
+}
+
+pub(super) fn increment_field(args: &mut Arguments) -> Parsed<Write> {
+    let (key, name) = (args.next()?, args.name()?);
+    let amount = if args.command == "hincrbyfloat" {
+        Amount::Float(args.float()?)
+    } else {
+        Amount::Integer(args.integer()?)
+    };
+    if matches!(amount, Amount::Float(it) if it.is_infinite()) {
+        return Err(Reply::error("value is NaN or Infinity"));
     }
-    let pairs = (0..args.len() / 2).map(|_| Ok((args.next()?, args.next()?)));
-    Ok(Write::SetMany { pairs: pairs.collect::<Parsed<_>>()?, only_if_absent })
+    Ok(Write::Hash(key, HashWrite::Increment(name, amount)))
 }
 
 pub(super) fn get_expire(args: &mut Arguments) -> Parsed<Write> {
@@ -109,16 +125,8 @@ pub(super) fn set_range(args: &mut Arguments) -> Parsed<Write> {
 }
 
 pub(super) fn decrement(args: &mut Arguments) -> Parsed<Write> {
-    let (key, amount) = (args.next()?, args.integer()?.checked_neg());
+    let (key, amount) = (args.next()?, args.integer()?.checked_neg().map(Amount::Integer));
     Ok(Write::Increment(key, amount.ok_or_else(|| Reply::error("decrement would overflow"))?))
-}
-
-pub(super) fn increment_float(args: &mut Arguments) -> Parsed<Write> {
-    let (key, amount) = (args.next()?, parse_float(&args.next()?));
-    Ok(Write::IncrementFloat(
-        key,
-        amount.ok_or_else(|| Reply::error("value is not a valid float"))?,
-    ))
 }
 
 /// The name of `DELIFEQ` in Redis 8, whose clients lack Valkey's.
@@ -170,7 +178,7 @@ fn pattern(args: &mut Arguments) -> Parsed<Option<Bytes>> {
     if pattern.iter().filter(|byte| **byte == b'*').count() > MAX_PATTERN_STARS {
         Ok(None)
     } else if pattern.len() > MAX_PATTERN_BYTES {
-        Err(Reply::error(format!("the pattern exceeds the limit of {MAX_PATTERN_BYTES} bytes")))
+        Err(Reply::too_large("the pattern", MAX_PATTERN_BYTES))
     } else {
         Ok(Some(pattern))
     }
@@ -181,29 +189,66 @@ pub(super) fn keys(args: &mut Arguments) -> Parsed {
     Ok(pattern(args)?.map_or(no_keys, |pattern| Command::Global(Global::Keys(pattern))))
 }
 
-pub(super) fn scan(args: &mut Arguments) -> Parsed {
+pub(super) fn scan(args: &mut Arguments) -> Parsed<Scan> {
     let cursor = str::from_utf8(&args.next()?).ok().and_then(|cursor| cursor.parse().ok());
     let cursor = cursor.ok_or_else(|| Reply::error("invalid cursor"))?;
-    let (mut count, mut matching, mut can_match) = (10, None, true);
+    let mut scan = Scan { cursor, count: 10, ..Scan::default() };
     while let Some(option) = args.option() {
         match option.as_str() {
             "count" => match args.integer()? {
-                number @ 1.. => count = number.unsigned_abs(),
+                number @ 1.. => scan.count = number.unsigned_abs(),
                 _ => return Err(syntax_error()),
             },
-            "type" => can_match &= args.next()?.eq_ignore_ascii_case(b"string"),
-            "match" => {
-                matching = pattern(args)?;
-                can_match &= matching.is_some();
+            "type" if args.command == "scan" => {
+                scan.type_name = Some(args.option().ok_or_else(syntax_error)?)
             }
+            "match" => match pattern(args)? {
+                None => scan.cursor = u64::MAX,
+                pattern => scan.pattern = pattern,
+            },
             _ => return Err(syntax_error()),
         }
     }
-    Ok(if can_match {
-        Command::Global(Global::Scan { cursor, count, pattern: matching })
-    } else {
-        Command::Constant(Reply::Array(vec![Reply::string(0), Reply::Array(Vec::new())]))
-    })
+    Ok(scan)
+}
+
+pub(super) fn eval(args: &mut Arguments, has_source: bool, is_read_only: bool) -> Parsed {
+    let script = match has_source {
+        true => script_source(args)?,
+        false => Script { sha: args.option().unwrap_or_default(), ..Script::default() },
+    };
+    let (count, mut keys) = (args.integer()?, args.rest());
+    let arguments = match usize::try_from(count) {
+        Ok(count) if count <= keys.len() => keys.split_off(count),
+        Ok(_) => return Err(Reply::error("Number of keys can't be greater than number of args")),
+        Err(_) => return Err(Reply::error("Number of keys can't be negative")),
+    };
+    let slots = slots_of(keys.iter())?;
+    let steps = vec![Step::Script(Script { keys, arguments, is_read_only, ..script })];
+    Ok(Command::Program(Program { slots, watched: None, steps }))
+}
+
+fn script_source(args: &mut Arguments) -> Parsed<Script> {
+    let source = args.next()?;
+    if source.len() > MAX_SCRIPT_BYTES {
+        return Err(Reply::too_large("the script", MAX_SCRIPT_BYTES));
+    }
+    let sha = sha1_smol::Sha1::from(&source).digest().to_string();
+    Ok(Script { sha, source: Some(source), ..Script::default() })
+}
+
+pub(super) fn script(args: &mut Arguments) -> Parsed {
+    Ok(Command::Global(match (args.option().unwrap_or_default().as_str(), args.len()) {
+        ("load", 1) => Global::ScriptLoad(script_source(args)?),
+        ("exists", 1..) => Global::ScriptExists(std::iter::from_fn(|| args.option()).collect()),
+        ("flush", _) => flush(args).map(|_| Global::ScriptFlush)?,
+        (name, _) => return Err(unknown_subcommand(name)),
+    }))
+}
+
+pub(super) fn time(args: &mut Arguments) -> Parsed<Reply> {
+    let (seconds, micros) = (args.now_ms / 1000, args.now_ms % 1000 * 1000);
+    Ok(Reply::Array(vec![Reply::string(seconds), Reply::string(micros)]))
 }
 
 pub(super) fn flush(args: &mut Arguments) -> Parsed {
@@ -213,10 +258,10 @@ pub(super) fn flush(args: &mut Arguments) -> Parsed {
     }
 }
 
-pub(super) fn ping(args: &mut Arguments) -> Parsed {
+pub(super) fn ping(args: &mut Arguments) -> Parsed<Reply> {
     match args.len() {
-        0 => Ok(Command::Constant(Reply::Status("PONG".into()))),
-        1 => Ok(Command::Constant(Reply::Bulk(args.next()?))),
+        0 => Ok(Reply::Status("PONG".into())),
+        1 => Ok(Reply::Bulk(args.next()?)),
         _ => Err(args.wrong_number()),
     }
 }
@@ -251,10 +296,10 @@ pub(super) fn auth(args: &mut Arguments) -> Parsed {
     Ok(Command::Session(Session::Auth((user, args.next()?))))
 }
 
-pub(super) fn select(args: &mut Arguments) -> Parsed {
+pub(super) fn select(args: &mut Arguments) -> Parsed<Reply> {
     match args.integer()? {
-        0 => Ok(Command::Constant(Reply::Ok)),
-        _ => Err(Reply::error("SELECT is not allowed in cluster mode")),
+        0 => Ok(Reply::Ok),
+        _ => Err(Reply::error("DB index is out of range: only database 0 exists")),
     }
 }
 

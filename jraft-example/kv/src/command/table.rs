@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use self::Keys::{All, First, Pairs, Two, Zero};
-use self::Parser::{Other, Reads, Writes};
+use self::Parser::{Constant, Evaluates, Other, Reads, Writes};
 use super::arguments::Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::arguments::{Arguments, Parsed};
 use super::parse;
-use super::types::{Command, Global, Session};
+use super::types::{Command, Global, Session, Transaction};
+use crate::api::Amount::{self, Float, Integer};
+use crate::api::{Condition, HashRead, HashWrite, Read, SetReply, Write};
 use crate::resp::Reply;
-use crate::shard::api::{Condition, Read, SetReply, Write};
 
 /// The description of a command.
 pub struct Spec {
@@ -35,6 +36,8 @@ enum Keys {
 pub(super) enum Parser {
     Reads(fn(&mut Arguments) -> Parsed<Read>),
     Writes(fn(&mut Arguments) -> Parsed<Write>),
+    Evaluates { has_source: bool, is_read_only: bool },
+    Constant(fn(&mut Arguments) -> Parsed<Reply>),
     Other(fn(&mut Arguments) -> Parsed),
 }
 
@@ -42,14 +45,14 @@ const fn spec(name: &'static str, arity: i8, keys: Keys, parser: Parser) -> Spec
     Spec { name, arity, keys, parser }
 }
 
-const OK: Parser = Other(|_| Ok(Command::Constant(Reply::Ok)));
+const OK: Parser = Constant(|_| Ok(Reply::Ok));
 
 /// All commands. Lookup is linear, so the most frequent come first.
 #[rustfmt::skip]
 pub static COMMANDS: &[Spec] = &[
     spec("get", 2, First, Reads(|it| Ok(Read::Get(it.next()?)))),
     spec("set", -3, First, Writes(parse::set)),
-    spec("incr", 2, First, Writes(|it| Ok(Write::Increment(it.next()?, 1)))),
+    spec("incr", 2, First, Writes(|it| increment(it.next()?, Integer(1)))),
     spec("del", -2, All, Writes(|it| Ok(Write::Delete(it.rest())))),
     spec("setnx", 3, First, Writes(|it| parse::set_if(it, Condition::Absent, SetReply::Flag))),
     spec("getset", 3, First, Writes(|it| parse::set_if(it, Condition::Always, SetReply::Previous))),
@@ -63,12 +66,12 @@ pub static COMMANDS: &[Spec] = &[
     spec("substr", 4, First, Reads(parse::get_range)),
     spec("setrange", 4, First, Writes(parse::set_range)),
     spec("mget", -2, All, Reads(|it| Ok(Read::GetMany(it.rest())))),
-    spec("mset", -3, Pairs, Writes(|it| parse::set_many(it, /* only_if_absent */ false))),
-    spec("msetnx", -3, Pairs, Writes(|it| parse::set_many(it, /* only_if_absent */ true))),
-    spec("incrby", 3, First, Writes(|it| Ok(Write::Increment(it.next()?, it.integer()?)))),
-    spec("decr", 2, First, Writes(|it| Ok(Write::Increment(it.next()?, -1)))),
+    spec("mset", -3, Pairs, Writes(parse::set_many)),
+    spec("msetnx", -3, Pairs, Writes(parse::set_many)),
+    spec("incrby", 3, First, Writes(|it| increment(it.next()?, Integer(it.integer()?)))),
+    spec("decr", 2, First, Writes(|it| increment(it.next()?, Integer(-1)))),
     spec("decrby", 3, First, Writes(parse::decrement)),
-    spec("incrbyfloat", 3, First, Writes(parse::increment_float)),
+    spec("incrbyfloat", 3, First, Writes(|it| increment(it.next()?, Float(it.float()?)))),
     spec("unlink", -2, All, Writes(|it| Ok(Write::Delete(it.rest())))),
     spec("delifeq", 3, First, Writes(|it| Ok(Write::DeleteIfEqual(it.next()?, it.next()?)))),
     spec("delex", -2, First, Writes(parse::delete_if)),
@@ -85,16 +88,42 @@ pub static COMMANDS: &[Spec] = &[
     spec("expiretime", 2, First, Reads(|it| parse::ttl(it, UnixSeconds))),
     spec("pexpiretime", 2, First, Reads(|it| parse::ttl(it, UnixMillis))),
     spec("persist", 2, First, Writes(|it| Ok(Write::Persist(it.next()?)))),
-    spec("scan", -2, Zero, Other(parse::scan)),
+    spec("hset", -4, First, Writes(parse::set_fields)),
+    spec("hmset", -4, First, Writes(parse::set_fields)),
+    spec("hsetnx", 4, First, Writes(parse::set_fields)),
+    spec("hincrby", 4, First, Writes(parse::increment_field)),
+    spec("hincrbyfloat", 4, First, Writes(parse::increment_field)),
+    spec("hdel", -3, First, Writes(|it| Ok(Write::Hash(it.next()?, HashWrite::Delete(it.rest()))))),
+    spec("hget", 3, First, Reads(|it| hash(it.next()?, HashRead::Get(it.next()?)))),
+    spec("hmget", -3, First, Reads(|it| hash(it.next()?, HashRead::GetMany(it.rest())))),
+    spec("hexists", 3, First, Reads(|it| hash(it.next()?, HashRead::Exists(it.next()?)))),
+    spec("hstrlen", 3, First, Reads(|it| hash(it.next()?, HashRead::Length(it.next()?)))),
+    spec("hlen", 2, First, Reads(|it| hash(it.next()?, HashRead::Count))),
+    spec("hgetall", 2, First, Reads(|it| hash(it.next()?, HashRead::All))),
+    spec("hkeys", 2, First, Reads(|it| hash(it.next()?, HashRead::Names))),
+    spec("hvals", 2, First, Reads(|it| hash(it.next()?, HashRead::Values))),
+    spec("hscan", -3, First, Reads(|it| hash(it.next()?, HashRead::Scan(parse::scan(it)?)))),
+    spec("eval", -3, Zero, Evaluates { has_source: true, is_read_only: false }),
+    spec("evalsha", -3, Zero, Evaluates { has_source: false, is_read_only: false }),
+    spec("eval_ro", -3, Zero, Evaluates { has_source: true, is_read_only: true }),
+    spec("evalsha_ro", -3, Zero, Evaluates { has_source: false, is_read_only: true }),
+    spec("script", -2, Zero, Other(parse::script)),
+    spec("multi", 1, Zero, Other(|_| Ok(Command::Transaction(Transaction::Multi)))),
+    spec("exec", 1, Zero, Other(|_| Ok(Command::Transaction(Transaction::Exec)))),
+    spec("discard", 1, Zero, Other(|_| Ok(Command::Transaction(Transaction::Discard)))),
+    spec("watch", -2, All, Writes(|it| Ok(Write::Watch(it.rest())))),
+    spec("unwatch", 1, Zero, Other(|_| Ok(Command::Transaction(Transaction::Unwatch)))),
+    spec("scan", -2, Zero, Other(|it| Ok(Command::Global(Global::Scan(parse::scan(it)?))))),
     spec("keys", 2, Zero, Other(parse::keys)),
     spec("dbsize", 1, Zero, Other(|_| Ok(Command::Global(Global::DbSize)))),
     spec("flushdb", -1, Zero, Other(parse::flush)),
     spec("flushall", -1, Zero, Other(parse::flush)),
-    spec("ping", -1, Zero, Other(parse::ping)),
-    spec("echo", 2, Zero, Other(|it| Ok(Command::Constant(Reply::Bulk(it.next()?))))),
+    spec("ping", -1, Zero, Constant(parse::ping)),
+    spec("echo", 2, Zero, Constant(|it| it.next().map(Reply::Bulk))),
+    spec("time", 1, Zero, Constant(parse::time)),
     spec("hello", -1, Zero, Other(parse::hello)),
     spec("auth", -2, Zero, Other(parse::auth)),
-    spec("select", 2, Zero, Other(parse::select)),
+    spec("select", 2, Zero, Constant(parse::select)),
     spec("quit", -1, Zero, Other(|_| Ok(Command::Session(Session::Quit)))),
     spec("client", -2, Zero, Other(parse::client)),
     spec("command", -1, Zero, Other(describe_commands)),
@@ -107,6 +136,14 @@ pub static COMMANDS: &[Spec] = &[
     spec("readwrite", 1, Zero, OK),
     spec("asking", 1, Zero, OK),
 ];
+
+const fn increment(key: Bytes, amount: Amount) -> Parsed<Write> {
+    Ok(Write::Increment(key, amount))
+}
+
+const fn hash(key: Bytes, read: HashRead) -> Parsed<Read> {
+    Ok(Read::Hash(key, read))
+}
 
 fn describe_commands(args: &mut Arguments) -> Parsed {
     let describe = |name: &Bytes| Spec::find(name).map_or(Reply::Null, Spec::describe);
@@ -121,10 +158,20 @@ fn describe_commands(args: &mut Arguments) -> Parsed {
 impl Spec {
     /// Looks up a command by its name, in any case.
     pub fn find(name: &[u8]) -> Option<&'static Self> {
-        COMMANDS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+        Self::position(name).map(|position| &COMMANDS[position])
     }
 
-    pub(super) fn accepts(&self, words: usize) -> bool {
+    /// Returns the position of a command in [`COMMANDS`].
+    pub(crate) fn position(name: &[u8]) -> Option<usize> {
+        COMMANDS.iter().position(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns whether it can be part of a transaction, and unless it is one itself, of a script.
+    pub(crate) fn is_composable(&self) -> bool {
+        !matches!(self.parser, Other(_)) && self.name != "watch"
+    }
+
+    pub(crate) fn accepts(&self, words: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         words == arity || (self.arity < 0 && words > arity)
     }
@@ -145,7 +192,8 @@ impl Spec {
         let flags = match self.parser {
             Reads(_) => vec![Reply::Status("readonly".into())],
             Writes(_) => vec![Reply::Status("write".into())],
-            Other(_) => Vec::new(),
+            Evaluates { .. } => vec![Reply::Status("movablekeys".into())],
+            Constant(_) | Other(_) => Vec::new(),
         };
         let first_last_step = match self.keys {
             Zero => [0, 0, 0],

@@ -10,7 +10,7 @@ use crate::resp::Protocol;
 
 /// The options and subcommands of all commands, and numbers at the bounds of their types.
 const WORDS: &str = "nx xx gt lt get ifeq ex px exat pxat keepttl persist match count type string \
-    auth setname getname setinfo id info keyslot slots flush sync * 0 1 2 3 -1 1.5 inf nan 1e999 \
+    auth setname getname setinfo id info keyslot slots load exists flush sync * 0 1 2 3 -1 1.5 inf nan 1e999 \
     9223372036854775807 -9223372036854775808 9223372036854775 18446744073709551615";
 
 fn argument() -> impl Strategy<Value = Bytes> {

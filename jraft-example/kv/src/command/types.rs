@@ -2,17 +2,21 @@
 
 use bytes::Bytes;
 
+use crate::api::{Program, Read, Scan, Script, Slots, Write};
 use crate::resp::{Protocol, Reply};
-use crate::shard::api::{Read, Write};
 
 /// A valid command, classified by who executes it.
 #[derive(Debug, PartialEq)]
 pub enum Command {
-    /// Reads keys of one hash slot.
-    Read(u16, Read),
-    /// Writes keys of one hash slot.
-    Write(u16, Write),
-    /// Involves all shards or all machines.
+    /// Reads keys.
+    Read(Slots, Read),
+    /// Writes keys.
+    Write(Slots, Write),
+    /// Runs scripts.
+    Program(Program),
+    /// Changes the transaction of the connection.
+    Transaction(Transaction),
+    /// Takes several steps, or involves all machines.
     Global(Global),
     /// Reads or changes the state of the connection.
     Session(Session),
@@ -20,11 +24,11 @@ pub enum Command {
     Constant(Reply),
 }
 
-/// A command that involves all shards or all machines.
+/// A command that takes several steps, or involves all machines.
 #[derive(Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants are named after their commands")]
 pub enum Global {
-    Scan { cursor: u64, count: u64, pattern: Option<Bytes> },
+    Scan(Scan),
     Keys(Bytes),
     DbSize,
     FlushAll,
@@ -34,6 +38,19 @@ pub enum Global {
     ClusterNodes,
     ClusterShards,
     ClusterSlots,
+    ScriptLoad(Script),
+    ScriptExists(Vec<String>),
+    ScriptFlush,
+}
+
+/// A command that changes the transaction of the connection. `WATCH` is a [`Write`].
+#[derive(Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants are named after their commands")]
+pub enum Transaction {
+    Multi,
+    Exec,
+    Discard,
+    Unwatch,
 }
 
 /// A command that reads or changes the state of the connection.

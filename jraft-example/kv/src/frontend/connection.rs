@@ -3,20 +3,23 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
-use std::task::Poll;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use super::pipeline::Pipeline;
+use super::pipeline::{Pipeline, Received};
 use super::server::Server;
 use super::session::Session;
-use crate::command::{self, Command};
-use crate::memory::Charge;
+use super::split::OPERATION_BYTES;
+use super::transaction::Transaction;
+use crate::command::{self, Command, Spec};
+use crate::memory::{Account, Charge};
 use crate::resp::{Decoder, Reply};
 use crate::unix_ms;
 
@@ -27,12 +30,11 @@ const BASIC_BUFFER_BYTES: usize = 4 * READ_BYTES;
 /// No command starts while this much is unsent. Many clients send a whole pipeline before they read
 /// any reply, so it must be large.
 const MAX_UNSENT_BYTES: usize = 32 << 20;
-/// The approximate memory of a queued command, and of each argument apart from its content.
-const COMMAND_OVERHEAD: usize = 256;
-const ARGUMENT_OVERHEAD: usize = 64;
+/// How often the deadlines of a connection are checked, unless it is idle.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a client may take to authenticate, and to transfer `MIN_PROGRESS_BYTES` while it
 /// occupies large buffers.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// How long input is discarded before closing. Unread input would reset the connection, and the
 /// client might not see the last reply.
@@ -41,14 +43,15 @@ const LINGER: Duration = Duration::from_secs(1);
 struct Connection<'a> {
     server: &'a Server,
     session: Session,
+    transaction: Transaction,
     decoder: Decoder,
     input: BytesMut,
     output: BytesMut,
-    /// Covers `decoder`, `input` and `output`.
+    /// Covers `transaction`, `decoder`, `input` and `output`.
     buffers: Charge,
     pipeline: Pipeline<'a>,
     /// A command that waits for a conflicting one in the pipeline.
-    held: Option<(Command, Charge)>,
+    held: Option<(Command, Charge, Received)>,
     /// Whether the connection closes after the pending replies.
     is_closing: bool,
     /// While the server waits for the client: the deadline, and the bytes transferred towards it.
@@ -58,177 +61,192 @@ struct Connection<'a> {
 /// Serves a client until it disconnects, violates a limit, or `stopping` becomes true.
 pub(super) async fn run(
     server: &Server,
-    mut socket: TcpStream,
-    id: i64,
+    (mut reader, mut writer): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    account: Arc<Account>,
+    login_deadline: Instant,
     mut stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    socket.set_nodelay(true)?;
-    // Frees the connections of clients whose machine is gone.
-    rustix::net::sockopt::set_socket_keepalive(&socket, true)?;
-    let (mut reader, mut writer) = socket.split();
     let mut stop = pin!(async { drop(stopping.wait_for(|is_stopping| *is_stopping).await) });
-    let mut this = Connection::new(server, id);
-    let login_deadline = Instant::now() + STALL_TIMEOUT;
+    let (mut this, mut needs_flush) = (Connection::new(server, &account), false);
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let needs_input = this.start_commands();
-        if this.is_closing && this.pipeline.is_empty() && this.output.is_empty() {
+        let has_output = needs_flush || !this.output.is_empty();
+        if this.is_closing && this.pipeline.is_empty() && !has_output {
             break;
         }
-        let deadline = match this.session.is_authenticated {
-            true => this.stall_deadline(needs_input),
-            false => Some(login_deadline),
-        };
+        this.track_progress(needs_input, has_output);
+        let is_idle = needs_input && this.is_idle();
         let Connection { input, output, pipeline, is_closing, .. } = &mut this;
         tokio::select! {
             biased;
-            // Takes all replies that are ready, so that they share a write.
-            (first, protocol) = poll_fn(|context| pipeline.poll_reply(context)), if output.len() < MAX_UNSENT_BYTES => {
-                first.encode(protocol, output);
-                this.encode_ready_replies().await;
+            // First, so that a client cannot avoid a deadline by keeping the connection busy.
+            _ = checks.tick(), if !is_idle => {
+                if this.has_missed_deadline(login_deadline) {
+                    return Ok(());
+                }
             }
-            written = writer.write_buf(output), if !output.is_empty() => this.record_progress(written?),
+            first = poll_fn(|it| pipeline.poll_reply(it)), if output.len() < MAX_UNSENT_BYTES => {
+                this.encode(first);
+                poll_fn(|context| this.encode_ready_replies(context)).await;
+            }
+            written = write(&mut writer, output, &mut needs_flush), if has_output => {
+                this.record_progress(written?);
+            }
             () = &mut stop, if !*is_closing => *is_closing = true,
             read = reader.read_buf(input), if needs_input => match read? {
                 0 => *is_closing = true,
                 len => this.record_progress(len),
             },
-            () = async { sleep_until(deadline.unwrap_or(login_deadline)).await }, if deadline.is_some() => {
-                if !this.may_stall(needs_input) {
-                    return Ok(());
-                }
-                // Check again later, because memory may become scarce.
-                this.progress = None;
-            }
         }
     }
     drop(this);
-    writer.shutdown().await?;
-    drop(timeout(LINGER, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await);
-    Ok(())
+    let close = async {
+        writer.shutdown().await?;
+        tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
+    };
+    timeout(LINGER, close).await?.map(drop)
+}
+
+/// Writes a part of `output`, and returns its length. This is cancel safe.
+async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    output: &mut BytesMut,
+    needs_flush: &mut bool,
+) -> io::Result<usize> {
+    let written = writer.write_buf(output).await?;
+    // TLS buffers what the socket does not take.
+    *needs_flush = true;
+    if output.is_empty() {
+        writer.flush().await?;
+        *needs_flush = false;
+    }
+    Ok(written)
 }
 
 impl<'a> Connection<'a> {
-    fn new(server: &'a Server, id: i64) -> Self {
+    fn new(server: &'a Server, account: &Arc<Account>) -> Self {
         Self {
             server,
-            session: Session::new(server, id),
+            session: Session::new(server, account.id),
+            transaction: Transaction::default(),
             decoder: Decoder::default(),
             input: BytesMut::new(),
             output: BytesMut::new(),
-            buffers: server.budget.charge(0),
-            pipeline: Pipeline::new(),
+            buffers: account.charge(0),
+            pipeline: Pipeline::new(server),
             held: None,
             is_closing: false,
             progress: None,
         }
     }
 
-    /// Starts as many commands as the limits allow. Returns whether it ran out of input.
+    /// Starts as many commands as the limits allow. Returns whether to read more input.
     fn start_commands(&mut self) -> bool {
         let mut needs_input = false;
         while !self.is_closing && !needs_input && self.has_room() {
-            if let Some((command, charge)) = self.held.take() {
-                self.start(command, charge);
+            if let Some((command, charge, received)) = self.held.take() {
+                self.start(Ok(command), charge, received);
                 if self.held.is_some() {
                     break;
                 }
                 continue;
             }
             match self.decoder.decode(&mut self.input) {
-                Ok(Some(request)) => self.parse(request),
+                Ok(Some(request)) => self.receive(request),
                 Ok(None) => needs_input = true,
                 Err(error) => self.close_with(Reply::error(error)),
             }
         }
         self.resize_buffers(needs_input);
-        needs_input && !self.is_closing
+        let lacks_memory = self.has_large_request() && self.server.budget.is_exhausted();
+        needs_input && !self.is_closing && !lacks_memory
     }
 
     fn has_room(&self) -> bool {
-        let is_idle = self.pipeline.is_empty() && self.output.is_empty();
         let max_unsent =
             if self.session.is_authenticated { MAX_UNSENT_BYTES } else { BASIC_BUFFER_BYTES };
-        is_idle
-            || self.pipeline.has_room()
-                && self.output.len() < max_unsent
-                && !self.server.budget.is_scarce()
+        self.pipeline.has_room() && self.output.len() < max_unsent
     }
 
-    fn parse(&mut self, request: Vec<Bytes>) {
+    fn receive(&mut self, request: Vec<Bytes>) {
+        let name = request.first().map_or(&[][..], |name| name);
         // A web page can make a browser send an HTTP request with commands in its body.
-        let is_http = |name: &Bytes| {
-            name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
-        };
-        if request.first().is_some_and(is_http) {
+        if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
             return self.close_with(Reply::error("this is not an HTTP server"));
         }
-        let bytes: usize = request.iter().map(|word| word.len() + ARGUMENT_OVERHEAD).sum();
-        let charge = self.server.budget.charge(COMMAND_OVERHEAD + bytes);
-        let command = self
-            .session
-            .reject_transaction(&request)
-            .and_then(|()| command::parse(request, unix_ms()));
-        self.start(command.unwrap_or_else(Command::Constant), charge);
+        let received = self.received(Spec::position(name));
+        let (bytes, queued_bytes) =
+            (OPERATION_BYTES + command::size(&request), self.transaction.bytes);
+        let command = match self.session.is_authenticated {
+            true => self.transaction.receive(request),
+            false => command::parse(request, unix_ms()),
+        };
+        // `EXEC` takes over the memory of its transaction.
+        let bytes = bytes + queued_bytes.saturating_sub(self.transaction.bytes);
+        self.start(command, self.buffers.account.charge(bytes), received);
     }
 
-    fn start(&mut self, command: Command, charge: Charge) {
+    fn received(&self, command: Option<usize>) -> Received {
+        Received { command, at: std::time::Instant::now(), protocol: self.session.protocol }
+    }
+
+    fn start(&mut self, command: Result<Command, Reply>, charge: Charge, mut received: Received) {
         let reply = match (command, self.session.check_authenticated(), self.server.router()) {
-            (Command::Session(command), ..) => {
+            (Ok(Command::Session(command)), ..) => {
                 self.is_closing = command == command::Session::Quit;
-                self.session.execute(self.server, command).unwrap_or_else(|error| error)
+                let (Ok(reply) | Err(reply)) = self.session.execute(self.server, command);
+                received.protocol = self.session.protocol;
+                reply
             }
-            (_, Err(error), _) => error,
+            (_, Err(reply), _) | (Err(reply), ..) => reply,
             (_, _, None) => {
                 Reply::Error("LOADING this machine is starting, or waits for `cluster init`".into())
             }
-            (command, ..) if self.pipeline.conflicts_with(&command) => {
-                return self.held = Some((command, charge));
+            (Ok(command), ..) if self.pipeline.conflicts_with(&command) => {
+                return self.held = Some((command, charge, received));
             }
-            (command, _, Some(router)) => {
-                return self.pipeline.start(
-                    self.server,
-                    router,
-                    command,
-                    charge,
-                    self.session.protocol,
-                );
+            (Ok(command), _, Some(router)) => {
+                return self.pipeline.start(router, command, charge, received);
             }
         };
-        self.pipeline.push_reply(reply, charge, self.session.protocol);
+        self.pipeline.push_reply(reply, charge, received);
     }
 
     fn close_with(&mut self, error: Reply) {
-        self.pipeline.push_reply(error, self.server.budget.charge(0), self.session.protocol);
+        self.pipeline.push_reply(error, self.buffers.account.charge(0), self.received(None));
         (self.decoder, self.input, self.is_closing) = (Decoder::default(), BytesMut::new(), true);
     }
 
-    async fn encode_ready_replies(&mut self) {
-        poll_fn(|context| {
-            while self.output.len() < MAX_UNSENT_BYTES
-                && let Poll::Ready((reply, protocol)) = self.pipeline.poll_reply(context)
-            {
-                reply.encode(protocol, &mut self.output);
-            }
-            Poll::Ready(())
-        })
-        .await;
+    fn encode(&mut self, (reply, received): (Reply, Received)) {
+        let reply = if received.is_watch() { self.transaction.on_watched(reply) } else { reply };
+        reply.encode(received.protocol, &mut self.output);
+    }
+
+    /// Takes all replies that are ready, so that they share a write.
+    fn encode_ready_replies(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while self.output.len() < MAX_UNSENT_BYTES
+            && let Poll::Ready(reply) = self.pipeline.poll_reply(context)
+        {
+            self.encode(reply);
+        }
+        Poll::Ready(())
     }
 
     /// Frees large buffers that are no longer needed, and makes room for input if the limits allow.
     fn resize_buffers(&mut self, needs_input: bool) {
         shrink(&mut self.input);
         shrink(&mut self.output);
-        if self.awaits_large_request(needs_input) {
-            if !self.session.is_authenticated {
-                self.close_with(Reply::error("Protocol error: unauthenticated request too large"));
-            } else if self.server.budget.is_exhausted() {
-                self.close_with(Reply::Error("OOM there is no memory for this request".into()));
-            }
+        let is_authenticated = self.session.is_authenticated;
+        if needs_input && self.has_large_request() && !is_authenticated {
+            self.close_with(Reply::error("Protocol error: unauthenticated request too large"));
         }
         if needs_input && self.input.capacity() - self.input.len() < READ_BYTES / 4 {
             self.input.reserve(READ_BYTES);
         }
-        self.buffers.set(self.request_bytes() + self.output.len());
+        self.buffers.account.is_authenticated.store(is_authenticated, Ordering::Relaxed);
+        self.buffers.set(self.transaction.bytes + self.request_bytes() + self.output.len());
     }
 
     /// Returns the memory of the requests that have not started.
@@ -236,16 +254,21 @@ impl<'a> Connection<'a> {
         self.input.len() + self.decoder.size()
     }
 
-    fn awaits_large_request(&self, needs_input: bool) -> bool {
-        needs_input && self.request_bytes() > BASIC_BUFFER_BYTES
+    fn has_large_request(&self) -> bool {
+        self.request_bytes() > BASIC_BUFFER_BYTES
     }
 
-    /// Returns when the client counts as stalled, if the server is waiting for it.
-    fn stall_deadline(&mut self, needs_input: bool) -> Option<Instant> {
-        let is_waiting = self.awaits_large_request(needs_input) || !self.output.is_empty();
+    fn is_idle(&self) -> bool {
+        self.session.is_authenticated && self.progress.is_none() && self.pipeline.is_empty()
+    }
+
+    /// Sets a deadline while the client must send or read. Otherwise it may delay reading.
+    fn track_progress(&mut self, needs_input: bool, has_output: bool) {
+        let is_waiting = needs_input && self.has_large_request()
+            || self.is_closing && has_output
+            || self.output.len() >= MAX_UNSENT_BYTES;
         let start = || (Instant::now() + STALL_TIMEOUT, 0);
         self.progress = is_waiting.then(|| self.progress.unwrap_or_else(start));
-        self.progress.map(|(deadline, _)| deadline)
     }
 
     fn record_progress(&mut self, bytes: usize) {
@@ -253,14 +276,10 @@ impl<'a> Connection<'a> {
         self.progress = progress.filter(|(_, total)| *total < MIN_PROGRESS_BYTES);
     }
 
-    /// Returns whether a stalled client stays connected. It may delay reading its replies, as long
-    /// as that affects no other client.
-    fn may_stall(&self, needs_input: bool) -> bool {
-        self.session.is_authenticated
-            && !self.awaits_large_request(needs_input)
-            && self.output.len() < MAX_UNSENT_BYTES
-            && !self.is_closing
-            && !self.server.budget.is_scarce()
+    fn has_missed_deadline(&self, login_deadline: Instant) -> bool {
+        let now = Instant::now();
+        !self.session.is_authenticated && now >= login_deadline
+            || self.progress.is_some_and(|(deadline, _)| now >= deadline)
     }
 }
 

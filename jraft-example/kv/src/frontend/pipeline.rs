@@ -1,19 +1,21 @@
 //! The commands of one connection that have started, in the order of their replies.
 //!
-//! The router orders the writes of a shard, and its reads, but not one kind with the other. So a
-//! read waits here for the connection's earlier writes to its slot, and a write for earlier reads.
-//! A global command waits for all earlier commands, and all later ones wait for it.
+//! The router orders the writes of a shard, its reads and its scripts, but not one kind with another.
+//! So a command waits here for the connection's earlier ones of another kind in its slot. A command
+//! with several steps waits for all earlier commands, and all later ones wait for it.
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
+use std::time::Instant;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::global;
 use super::server::Server;
-use crate::command::Command;
+use super::{global, split};
+use crate::api::Slots;
+use crate::command::{COMMANDS, Command};
 use crate::memory::Charge;
 use crate::resp::{Protocol, Reply};
 use crate::router::{self, Response, Router};
@@ -21,37 +23,59 @@ use crate::router::{self, Response, Router};
 /// The maximum number of commands in flight, and the size of their arguments and expected replies.
 const MAX_COMMANDS: usize = 1024;
 const MAX_BYTES: usize = 4 << 20;
+const MAX_BYTES_IF_SCARCE: usize = 32 << 10;
 
 pub(super) struct Pipeline<'a> {
+    server: &'a Server,
     commands: VecDeque<Started<'a>>,
     /// The total size of the requests in `commands`.
     request_bytes: usize,
-    /// The number of reads and of writes in `commands`.
-    reads: usize,
-    writes: usize,
+    /// The number of `commands` of each [`Kind`].
+    queued: [usize; 3],
     /// A moving average of the size of a reply. It keeps a pipeline of reads of large values from
     /// fetching them all at once.
     reply_bytes: usize,
 }
 
+/// What is remembered of a request until its reply.
+#[derive(Clone, Copy)]
+pub(super) struct Received {
+    /// The position in [`COMMANDS`].
+    pub(super) command: Option<usize>,
+    pub(super) at: Instant,
+    pub(super) protocol: Protocol,
+}
+
+impl Received {
+    pub(super) fn is_watch(&self) -> bool {
+        self.command.is_some_and(|it| COMMANDS[it].name == "watch")
+    }
+}
+
 struct Started<'a> {
     state: State<'a>,
     request_bytes: usize,
-    protocol: Protocol,
+    received: Received,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Read,
+    Write,
+    Program,
 }
 
 enum State<'a> {
-    Read(u16, Response),
-    Write(u16, Response),
+    Queued(Kind, Slots, Response),
     /// Not polled until it is the first command.
-    Global(BoxFuture<'a, Reply>, Charge),
+    Steps(BoxFuture<'a, Result<Reply, Reply>>),
     Done(Reply, Charge),
 }
 
 impl<'a> Pipeline<'a> {
-    pub(super) const fn new() -> Self {
+    pub(super) const fn new(server: &'a Server) -> Self {
         let reply_bytes = MAX_BYTES / 32;
-        Self { commands: VecDeque::new(), request_bytes: 0, reads: 0, writes: 0, reply_bytes }
+        Self { server, commands: VecDeque::new(), request_bytes: 0, queued: [0; 3], reply_bytes }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -61,82 +85,127 @@ impl<'a> Pipeline<'a> {
     /// Returns whether another command may start, unless it [conflicts](Self::conflicts_with).
     pub(super) fn has_room(&self) -> bool {
         let len = self.commands.len();
+        let max_bytes =
+            if self.server.budget.is_scarce() { MAX_BYTES_IF_SCARCE } else { MAX_BYTES };
+        let blocks =
+            |it: &Started<'_>| matches!(it.state, State::Steps(_)) || it.received.is_watch();
         len < MAX_COMMANDS
-            && self.request_bytes + len * self.reply_bytes < MAX_BYTES
-            && !matches!(self.commands.back(), Some(Started { state: State::Global(..), .. }))
+            && self.request_bytes + len * self.reply_bytes < max_bytes
+            && !self.commands.back().is_some_and(blocks)
     }
 
     /// Returns whether `command` must wait for a command in flight.
     pub(super) fn conflicts_with(&self, command: &Command) -> bool {
-        let mut states = self.commands.iter().map(|started| &started.state);
-        match command {
-            Command::Read(slot, _) if self.writes > 0 => {
-                states.any(|state| matches!(state, State::Write(other, _) if other == slot))
-            }
-            Command::Write(slot, _) if self.reads > 0 => {
-                states.any(|state| matches!(state, State::Read(other, _) if other == slot))
-            }
+        let (kind, slots) = match command {
+            Command::Read(slots, _) => (Kind::Read, *slots),
+            Command::Write(slots, _) => (Kind::Write, *slots),
+            // It may access keys that it does not name.
+            Command::Program(_) => (Kind::Program, Slots::Several),
+            _ => return false,
+        };
+        let overlaps = |other| other == slots || [slots, other].contains(&Slots::Several);
+        let conflicts = |it: &Started<'_>| match it.state {
+            State::Queued(its_kind, its_slots, _) => its_kind != kind && overlaps(its_slots),
             _ => false,
-        }
+        };
+        self.queued.iter().sum::<usize>() > self.queued[kind as usize]
+            && self.commands.iter().any(conflicts)
     }
 
     /// Starts a command that involves the shards. `charge` covers its arguments.
     pub(super) fn start(
         &mut self,
-        server: &'a Server,
         router: &'a Router,
         command: Command,
-        charge: Charge,
-        protocol: Protocol,
+        mut charge: Charge,
+        received: Received,
     ) {
-        let request_bytes = charge.bytes();
+        let (server, mut request_bytes) = (self.server, charge.bytes());
         let state = match command {
-            Command::Read(slot, read) => {
-                self.reads += 1;
-                State::Read(slot, router.read(router.shard_of(slot), read, charge))
-            }
-            Command::Write(slot, write) => {
-                self.writes += 1;
-                State::Write(slot, router.write(router.shard_of(slot), write, charge))
+            Command::Read(slots, read) => match router.route(slots) {
+                Some(it) => State::Queued(Kind::Read, slots, it.reads.push(read, charge)),
+                None => State::Steps(split::read(router, read, charge).boxed()),
+            },
+            Command::Write(slots, write) => match router.route(slots) {
+                Some(it) => State::Queued(Kind::Write, slots, it.writes.push(write, charge)),
+                None => State::Steps(split::write(router, write, charge).boxed()),
+            },
+            Command::Program(mut program) => {
+                let is_prepared = server.scripts.prepare(router, &mut program, &mut charge);
+                let slots = program.slots;
+                request_bytes = charge.bytes();
+                match router.route(slots).filter(|_| is_prepared) {
+                    Some(it) => {
+                        State::Queued(Kind::Program, slots, it.programs.push(program, charge))
+                    }
+                    None => State::Steps(server.scripts.run(router, program, charge).boxed()),
+                }
             }
             Command::Global(it) => {
-                State::Global(global::execute(server, router, it).boxed(), charge)
+                State::Steps(global::execute(server, router, it, charge).boxed())
             }
-            Command::Constant(reply) => return self.push_reply(reply, charge, protocol),
-            Command::Session(_) => unreachable!("the connection executes these itself"),
+            Command::Constant(reply) => return self.push_reply(reply, charge, received),
+            Command::Session(_) | Command::Transaction(_) => {
+                unreachable!("the connection executes these itself")
+            }
         };
-        self.request_bytes += request_bytes;
-        self.commands.push_back(Started { state, request_bytes, protocol });
+        self.push(Started { state, request_bytes, received });
     }
 
     /// Adds a command that has already completed.
-    pub(super) fn push_reply(&mut self, reply: Reply, mut charge: Charge, protocol: Protocol) {
-        let request_bytes = reply.size();
-        charge.set(request_bytes);
-        self.request_bytes += request_bytes;
-        self.commands.push_back(Started {
+    pub(super) fn push_reply(&mut self, reply: Reply, mut charge: Charge, received: Received) {
+        charge.set(reply.size());
+        self.push(Started {
+            request_bytes: reply.size(),
             state: State::Done(reply, charge),
-            request_bytes,
-            protocol,
+            received,
         });
     }
 
-    /// Removes the first command once it has a reply. Stays pending if there is no command.
-    pub(super) fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<(Reply, Protocol)> {
+    fn push(&mut self, started: Started<'a>) {
+        if let State::Queued(kind, ..) = started.state {
+            self.queued[kind as usize] += 1;
+        }
+        self.request_bytes += started.request_bytes;
+        self.commands.push_back(started);
+    }
+
+    /// Removes the first command once it has a reply or has timed out. Stays pending if there is no
+    /// command. The timeout does not wake the task.
+    pub(super) fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<(Reply, Received)> {
         let Some(first) = self.commands.front_mut() else { return Poll::Pending };
-        let reply = match &mut first.state {
-            State::Read(_, response) | State::Write(_, response) => {
-                ready!(pin!(router::reply(response)).poll(context))
-            }
-            State::Global(future, _charge) => ready!(future.poll_unpin(context)),
-            State::Done(reply, _charge) => std::mem::replace(reply, Reply::Null),
+        let (received, elapsed) = (first.received, first.received.at.elapsed());
+        let reply = match first.state.poll(context) {
+            Poll::Ready(reply) => reply,
+            Poll::Pending if elapsed < 2 * self.server.config.timeout => return Poll::Pending,
+            Poll::Pending => first.state.timeout_error(),
         };
-        self.reads -= usize::from(matches!(first.state, State::Read(..)));
-        self.writes -= usize::from(matches!(first.state, State::Write(..)));
+        if let State::Queued(kind, ..) = first.state {
+            self.queued[kind as usize] -= 1;
+        }
         self.request_bytes -= first.request_bytes;
         self.reply_bytes = (self.reply_bytes * 7 + reply.size()) / 8;
-        let protocol = first.protocol;
         self.commands.pop_front();
-        Poll::Ready((reply, protocol))
+        self.server.metrics.record(received.command, elapsed, &reply);
+        Poll::Ready((reply, received))
+    }
+}
+
+impl State<'_> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Reply> {
+        match self {
+            Self::Queued(.., response) => pin!(router::reply(response)).poll(context),
+            Self::Steps(future) => future.poll_unpin(context).map(|(Ok(reply) | Err(reply))| reply),
+            Self::Done(reply, _charge) => Poll::Ready(std::mem::replace(reply, Reply::Null)),
+        }
+    }
+
+    fn timeout_error(&self) -> Reply {
+        match self {
+            Self::Queued(Kind::Read, ..) => router::not_executed("it has timed out"),
+            _ => {
+                Reply::Error("UNKNOWN the command has timed out, and may still take effect".into())
+            }
+        }
     }
 }

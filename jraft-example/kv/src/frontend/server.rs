@@ -1,15 +1,23 @@
 //! The state that all connections share.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use jraft_cluster::Cluster;
 use jraft_core::members::Endpoint;
 use sha2::{Digest, Sha256};
 use slog::Logger;
 
-use crate::memory::Budget;
+use super::metrics::Metrics;
+use super::scripts::ScriptCache;
+use super::split::count_keys;
+use super::tls::Tls;
+use crate::api::ShardApi;
+use crate::memory::{Account, Budget};
 use crate::router::Router;
+
+/// How often the keys are counted for the metrics.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings of the port for clients.
 pub struct Config {
@@ -21,13 +29,18 @@ pub struct Config {
     pub max_clients: usize,
     /// The memory for the requests and replies of all connections, in bytes.
     pub memory_bytes: usize,
+    /// How long a command may be queued, and how long it is then retried.
+    pub timeout: Duration,
+    /// If present, clients must use TLS.
+    pub tls: Option<Tls>,
 }
 
 /// The state that all connections share.
 pub struct Server {
     pub(super) config: Config,
     pub(super) budget: Arc<Budget>,
-    pub(super) clients: AtomicUsize,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) scripts: ScriptCache,
     pub(super) started_at: Instant,
     pub(super) log: Logger,
     router: OnceLock<Router>,
@@ -36,10 +49,12 @@ pub struct Server {
 impl Server {
     /// Creates a server that replies `LOADING` until [`open`](Self::open) is called.
     pub fn new(config: Config, log: Logger) -> Self {
+        let budget = Budget::new(config.memory_bytes);
         Self {
-            budget: Budget::new(config.memory_bytes),
+            metrics: Metrics::new(Arc::clone(&budget)),
+            budget,
             config,
-            clients: AtomicUsize::new(0),
+            scripts: ScriptCache::default(),
             started_at: Instant::now(),
             log,
             router: OnceLock::new(),
@@ -47,8 +62,17 @@ impl Server {
     }
 
     /// Starts to execute commands.
-    pub fn open(&self, router: Router) {
-        self.router.get_or_init(|| router);
+    pub fn open(self: &Arc<Self>, cluster: &Cluster<ShardApi>) {
+        self.router.get_or_init(|| Router::start(cluster, self.config.timeout));
+        self.metrics.register(cluster.runtime());
+        let (server, account) = (Arc::clone(self), Account::new(&self.budget, /* id */ 0));
+        tokio::spawn(async move {
+            while let Some(router) = server.router() {
+                let keys = count_keys(router, &account).await.ok();
+                *server.metrics.keys.lock() = keys;
+                tokio::time::sleep(COUNT_INTERVAL).await;
+            }
+        });
     }
 
     pub(super) fn router(&self) -> Option<&Router> {

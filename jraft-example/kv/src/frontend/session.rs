@@ -14,32 +14,12 @@ pub(super) struct Session {
     name: Option<Bytes>,
     pub(super) protocol: Protocol,
     pub(super) is_authenticated: bool,
-    /// Whether the client has sent `MULTI`, but not yet `EXEC` or `DISCARD`.
-    is_in_transaction: bool,
 }
 
 impl Session {
     pub(super) const fn new(server: &Server, id: i64) -> Self {
         let is_authenticated = server.config.password.is_none();
-        Self {
-            id,
-            name: None,
-            protocol: Protocol::Resp2,
-            is_authenticated,
-            is_in_transaction: false,
-        }
-    }
-
-    /// Rejects the commands of a transaction. Clients send them without waiting for the error of
-    /// `MULTI`, and they must not take effect one by one.
-    pub(super) fn reject_transaction(&mut self, request: &[Bytes]) -> Result<(), Reply> {
-        let is = |name: &[u8]| request.first().is_some_and(|it| it.eq_ignore_ascii_case(name));
-        if is(b"multi") || is(b"exec") || is(b"discard") {
-            self.is_in_transaction = is(b"multi");
-        } else if self.is_in_transaction && !is(b"quit") {
-            return Err(Reply::error("not executed, because MULTI is not supported: send DISCARD"));
-        }
-        Ok(())
+        Self { id, name: None, protocol: Protocol::Resp2, is_authenticated }
     }
 
     pub(super) fn execute(

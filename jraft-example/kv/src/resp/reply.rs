@@ -26,6 +26,8 @@ pub enum Reply {
     Error(String),
     /// No value.
     Null,
+    /// No list.
+    NullArray,
     /// A number.
     Integer(i64),
     /// A binary string.
@@ -35,13 +37,18 @@ pub enum Reply {
     /// A list.
     Array(Vec<Self>),
     /// Named fields: a flat list in RESP2.
-    Map(Vec<(Cow<'static, str>, Self)>),
+    Map(Vec<(Bytes, Self)>),
 }
 
 impl Reply {
     /// Returns an error with the generic code `ERR`.
     pub fn error(message: impl Display) -> Self {
         Self::Error(format!("ERR {message}"))
+    }
+
+    /// Returns the error for `what` being larger than `limit` bytes.
+    pub fn too_large(what: &str, limit: usize) -> Self {
+        Self::error(format!("{what} exceeds the limit of {limit} bytes"))
     }
 
     /// Returns a binary string with the given text.
@@ -62,7 +69,7 @@ impl Reply {
     /// Returns the approximate memory that the reply uses, in bytes. Its encoding is shorter.
     pub fn size(&self) -> usize {
         40 + match self {
-            Self::Ok | Self::Null | Self::Integer(_) => 0,
+            Self::Ok | Self::Null | Self::NullArray | Self::Integer(_) => 0,
             Self::Status(text) => text.len(),
             Self::Error(text) | Self::Text(text) => text.len(),
             Self::Bulk(bytes) => bytes.len(),
@@ -71,15 +78,22 @@ impl Reply {
         }
     }
 
+    /// Converts an error reply to `Err`.
+    #[expect(clippy::missing_errors_doc, reason = "the summary says it")]
+    pub fn into_result(self) -> Result<Self, Self> {
+        if matches!(self, Self::Error(_)) { Err(self) } else { Ok(self) }
+    }
+
     /// Appends the encoded reply to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut BytesMut) {
         match (self, protocol) {
             (Self::Ok, _) => out.put_slice(b"+OK\r\n"),
-            (Self::Status(text), _) => put_line(out, '+', text),
-            // An error can quote an argument, which must not end the line.
+            // The text can come from a client, and must not end the line.
+            (Self::Status(text), _) => put_line(out, '+', text.replace(['\r', '\n'], " ")),
             (Self::Error(text), _) => put_line(out, '-', text.replace(['\r', '\n'], " ")),
             (Self::Null, Protocol::Resp2) => out.put_slice(b"$-1\r\n"),
-            (Self::Null, Protocol::Resp3) => out.put_slice(b"_\r\n"),
+            (Self::NullArray, Protocol::Resp2) => out.put_slice(b"*-1\r\n"),
+            (Self::Null | Self::NullArray, Protocol::Resp3) => out.put_slice(b"_\r\n"),
             (Self::Integer(number), _) => put_line(out, ':', number),
             (Self::Bulk(bytes), _) => put_string(out, '$', bytes),
             (Self::Text(text), Protocol::Resp2) => put_string(out, '$', text.as_bytes()),
@@ -96,7 +110,7 @@ impl Reply {
                     Protocol::Resp3 => put_line(out, '%', fields.len()),
                 }
                 for (name, value) in fields {
-                    put_string(out, '$', name.as_bytes());
+                    put_string(out, '$', name);
                     value.encode(protocol, out);
                 }
             }

@@ -1,0 +1,15 @@
+//! The keys of a shard in its database, and the commands on them. Everything here is deterministic.
+
+mod batch;
+mod hash;
+mod layout;
+mod pattern;
+mod read;
+mod state;
+#[cfg(test)]
+mod tests;
+mod write;
+
+pub(crate) use self::batch::ReplyDigest;
+pub(crate) use self::layout::{HASH_BITS, Header};
+pub(crate) use self::state::{Failure, Keyspace, Result};

@@ -1,0 +1,65 @@
+//! Sends operations to their shards, in batches.
+//!
+//! Each shard has one worker for writes, one for reads and one for scripts. A worker has one batch
+//! in flight, and the operations that arrive meanwhile form the next. So the operations of a
+//! connection take effect in order, and those of all connections share a log entry or a read barrier.
+
+mod senders;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_cluster::ClusterClient;
+use jraft_cluster::placement::Placement;
+
+use self::senders::{Programs, Reads, Writes};
+use self::worker::Queue;
+pub(crate) use self::worker::{Response, not_executed, reply};
+use crate::api::{Program, Read, ShardApi, Slots, Write};
+
+/// The workers of all shards.
+pub struct Router {
+    pub(crate) cluster: ClusterClient<ShardApi>,
+    /// Maps slots to shards, which never changes.
+    first_placement: Arc<Placement>,
+    pub(crate) shards: Vec<Queues>,
+}
+
+/// The queues of one shard. They are not ordered with each other.
+pub(crate) struct Queues {
+    pub(crate) writes: Queue<Write>,
+    pub(crate) reads: Queue<Read>,
+    pub(crate) programs: Queue<Program>,
+}
+
+impl Router {
+    /// Spawns the workers. A batch fails if its shard does not respond within `timeout`.
+    pub fn start(cluster: &ClusterClient<ShardApi>, timeout: Duration) -> Self {
+        // The queries of one client are answered in order, and a script must not delay reads.
+        let [cluster, for_scripts] = [(); 2].map(|()| cluster.with_timeout(timeout));
+        let first_placement = cluster.topology().placement;
+        let start = |number| Queues {
+            writes: Queue::start(Writes(cluster.shard(number)), timeout),
+            reads: Queue::start(Reads(cluster.shard(number)), timeout),
+            programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout),
+        };
+        let shards = (0..first_placement.shards.len()).map(start).collect();
+        Self { cluster, first_placement, shards }
+    }
+
+    /// Returns the number of the shard that stores a hash slot.
+    pub(crate) fn shard_of(&self, slot: u16) -> usize {
+        self.first_placement.shard_of(slot.into())
+    }
+
+    /// Returns the shard for a command. Several slots have one only if there is no other, because
+    /// a client cannot know which slots share a shard.
+    pub(crate) fn route(&self, slots: Slots) -> Option<&Queues> {
+        match slots {
+            Slots::One(slot) => Some(&self.shards[self.shard_of(slot)]),
+            Slots::Several if self.shards.len() > 1 => None,
+            Slots::Several | Slots::None => self.shards.first(),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Converts between Lua's values and replies, as Redis does for RESP2, and between them and JSON.
+
+use std::io;
+
+use bytes::Bytes;
+use mlua::serde::SerializeOptions;
+use mlua::{Error, Lua, LuaSerdeExt, LuaString, Result, Value};
+use serde::Serialize;
+
+use crate::limits::{MAX_MESSAGE_BYTES, MAX_VALUE_BYTES};
+use crate::resp::Reply;
+
+/// The maximum nesting of a reply. The library limits that of its messages.
+const MAX_DEPTH: usize = 32;
+
+/// Converts the arguments of `redis.call`.
+pub(super) fn to_request(arguments: &[Value]) -> std::result::Result<Vec<Bytes>, Reply> {
+    let mut total = 0;
+    let convert = |argument: &Value| {
+        let bytes: Bytes = match argument {
+            Value::String(text) => text.as_bytes().to_vec().into(),
+            Value::Integer(number) => number.to_string().into(),
+            Value::Number(number) => number.to_string().into(),
+            _ => {
+                let message = "Lua redis lib command arguments must be strings or integers";
+                return Err(Reply::error(message));
+            }
+        };
+        total += bytes.len();
+        match (bytes.len(), total) {
+            (..=MAX_VALUE_BYTES, ..=MAX_MESSAGE_BYTES) => Ok(bytes),
+            (..=MAX_VALUE_BYTES, _) => Err(Reply::too_large("the command", MAX_MESSAGE_BYTES)),
+            _ => Err(Reply::too_large("an argument", MAX_VALUE_BYTES)),
+        }
+    };
+    arguments.iter().map(convert).collect()
+}
+
+pub(super) fn to_lua(lua: &Lua, reply: Reply) -> Result<Value> {
+    let tagged = |tag, text: &str| lua.create_table_from([(tag, text)]).map(Value::Table);
+    match reply {
+        Reply::Ok => tagged("ok", "OK"),
+        Reply::Status(text) => tagged("ok", &text),
+        Reply::Error(text) => tagged("err", &text),
+        Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
+        Reply::Integer(number) => Ok(Value::Number(number as f64)),
+        Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
+        Reply::Text(text) => lua.create_string(text).map(Value::String),
+        Reply::Map(fields) => {
+            let flat = fields.into_iter().flat_map(|(name, value)| [Reply::Bulk(name), value]);
+            to_lua(lua, Reply::Array(flat.collect()))
+        }
+        Reply::Array(items) => {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            for (index, item) in (1_i32..).zip(items) {
+                table.raw_set(index, to_lua(lua, item)?)?;
+            }
+            Ok(Value::Table(table))
+        }
+    }
+}
+
+/// Converts the result of a script, and subtracts its size from `room`. A small table can stand
+/// for a huge reply, by containing another one many times.
+pub(super) fn to_reply(value: Value, depth: usize, room: &mut usize) -> Result<Reply> {
+    let mut items = None;
+    let reply = match value {
+        Value::Boolean(true) => Reply::Integer(1),
+        Value::Integer(number) => Reply::count(number),
+        Value::Number(number) => Reply::Integer(number as i64),
+        Value::String(text) => Reply::Bulk(text.as_bytes().to_vec().into()),
+        Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
+            (Value::String(text), _) => Reply::Error(text.to_string_lossy()),
+            (_, Value::String(text)) => Reply::Status(text.to_string_lossy().into()),
+            _ if depth == MAX_DEPTH => Reply::error("reached lua stack limit"),
+            _ => {
+                let convert = |item: Result<Value>| to_reply(item?, depth + 1, room);
+                items = Some(table.sequence_values().map(convert).collect::<Result<_>>()?);
+                Reply::Array(Vec::new())
+            }
+        },
+        _ => Reply::Null,
+    };
+    let too_large =
+        || Error::external(format!("the reply exceeds the limit of {MAX_MESSAGE_BYTES} bytes"));
+    *room = room.checked_sub(reply.size()).ok_or_else(too_large)?;
+    Ok(items.map_or(reply, Reply::Array))
+}
+
+pub(super) fn to_json(lua: &Lua, value: Value) -> Result<LuaString> {
+    /// By default, a binary string would silently become a list of numbers.
+    struct TextOnly;
+
+    impl serde_json::ser::Formatter for TextOnly {
+        fn write_byte_array<W: ?Sized + io::Write>(
+            &mut self,
+            _: &mut W,
+            _: &[u8],
+        ) -> io::Result<()> {
+            Err(io::Error::other("a string is not valid UTF-8"))
+        }
+    }
+
+    let mut json = serde_json::Serializer::with_formatter(Vec::new(), TextOnly);
+    let value = value.to_serializable().detect_mixed_tables(true);
+    value.serialize(&mut json).map_err(Error::external)?;
+    lua.create_string(json.into_inner())
+}
+
+pub(super) fn from_json(lua: &Lua, text: LuaString) -> Result<Value> {
+    let json: serde_json::Value =
+        serde_json::from_slice(&text.as_bytes()).map_err(Error::external)?;
+    lua.to_value_with(&json, SerializeOptions::new().set_array_metatable(false))
+}

@@ -1,0 +1,183 @@
+//! Runs programs on a copy of a shard, and records their commands.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use jraft_db::rows;
+use tokio::sync::Semaphore;
+
+use super::process;
+use super::protocol::Request;
+use crate::api::{Evaluation, Operation, Program, Read, Replay, Script, Slots, Step};
+use crate::command::{self, Command, Spec};
+use crate::keyspace::{Failure, Keyspace, ReplyDigest, Result};
+use crate::limits::{MAX_MESSAGE_BYTES, MAX_SCRIPT_TIME};
+use crate::resp::Reply;
+use crate::unix_ms;
+
+/// No further program of a batch starts after this time, or once the results have this size.
+pub(crate) const TIME_SLICE: Duration = Duration::from_millis(100);
+const BATCH_BYTES: usize = 1 << 20;
+
+/// The interpreters that may run at a time. Each machine needs at most one for each shard.
+static EVALUATIONS: Semaphore = Semaphore::const_new(64);
+static COMPILATIONS: Semaphore = Semaphore::const_new(2);
+
+/// Evaluates a prefix of `programs` at the group time `now`. Each sees the writes of the earlier.
+pub(crate) async fn evaluate(
+    db: rows::Transaction,
+    now: u64,
+    programs: Vec<(Program, Duration)>,
+) -> io::Result<Vec<Evaluation>> {
+    run_blocking(&EVALUATIONS, move || evaluate_batch(&mut Keyspace::new(&db, now)?, programs))
+        .await
+}
+
+/// Checks the syntax of a script, and returns `OK` or the error.
+pub(crate) async fn compile(script: Script) -> Reply {
+    let compile = move || {
+        let (request, mut time) = (Request::Compile(script), MAX_SCRIPT_TIME);
+        let reply = Failure::resolve(process::execute(&request, &mut time, |_| Ok(Reply::Null)))?;
+        reply.ok_or_else(|| io::Error::other("the script takes too long to compile"))
+    };
+    run_blocking(&COMPILATIONS, compile).await.unwrap_or_else(Reply::error)
+}
+
+/// Runs `f` outside the library's worker pool, which applies the entries of all shards.
+async fn run_blocking<T: Send + 'static>(
+    limit: &'static Semaphore,
+    f: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let permit = limit.acquire().await;
+    tokio::task::spawn_blocking(move || f().inspect(|_| drop(permit))).await?
+}
+
+fn evaluate_batch(
+    keyspace: &mut Keyspace<'_>,
+    programs: Vec<(Program, Duration)>,
+) -> io::Result<Vec<Evaluation>> {
+    let (mut evaluations, mut bytes, mut needs_commit) = (Vec::new(), 0, false);
+    let deadline = Instant::now() + TIME_SLICE;
+    for (program, time) in programs {
+        let started_at = Instant::now();
+        let mut recorder = Recorder { slots: program.slots, time, ..Recorder::default() };
+        let result = keyspace.atomically(|keyspace| recorder.run(keyspace, program));
+        if result.is_err() {
+            recorder = Recorder::default();
+        }
+        let (reply, operations) = (Failure::resolve(result)?, recorder.operations);
+        // All later programs may have seen the writes of this one.
+        needs_commit |=
+            keyspace.is_outdated || operations.iter().any(|it| matches!(it, Operation::Write(_)));
+        let replay = Replay { time: keyspace.now, operations, digest: recorder.digest.finish() };
+        bytes += recorder.bytes + reply.as_ref().map_or(0, Reply::size);
+        let is_last = reply.is_none() || bytes + keyspace.work >= BATCH_BYTES;
+        let (replay, elapsed) = (needs_commit.then_some(replay), started_at.elapsed());
+        evaluations.push(Evaluation { reply, replay, elapsed });
+        if is_last || Instant::now() >= deadline {
+            break;
+        }
+    }
+    Ok(evaluations)
+}
+
+/// The evaluation of one program.
+#[derive(Default)]
+struct Recorder {
+    slots: Slots,
+    /// What remains of the time limit.
+    time: Duration,
+    operations: Vec<Operation>,
+    /// The size of the commands that scripts have called.
+    bytes: usize,
+    digest: ReplyDigest,
+}
+
+impl Recorder {
+    fn run(&mut self, keyspace: &mut Keyspace<'_>, program: Program) -> Result {
+        let Program { watched, mut steps, .. } = program;
+        let Some(watched) = watched else {
+            return steps.pop().map_or(Ok(Reply::Null), |step| self.run_step(keyspace, step));
+        };
+        if self.record(keyspace, Operation::Read(Read::IsUnchanged(watched)))? == false.into() {
+            return Ok(Reply::NullArray);
+        }
+        Keyspace::collect_replies(steps.into_iter().map(|step| self.run_step(keyspace, step)))
+    }
+
+    fn run_step(&mut self, keyspace: &mut Keyspace<'_>, step: Step) -> Result {
+        match step {
+            Step::Operation(operation) => self.record(keyspace, operation),
+            Step::Script(Script { source: None, .. }) => {
+                Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into()))
+            }
+            Step::Script(script) => {
+                let (is_read_only, mut time, now_ms) = (script.is_read_only, self.time, unix_ms());
+                let call = |request| self.call(keyspace, request, is_read_only, now_ms);
+                process::execute(&Request::Run(script), &mut time, call)
+                    .inspect(|_| self.time = time)
+            }
+        }
+    }
+
+    /// Executes `redis.call`.
+    fn call(
+        &mut self,
+        keyspace: &mut Keyspace<'_>,
+        request: Vec<Bytes>,
+        is_read_only: bool,
+        now_ms: i64,
+    ) -> Result {
+        self.bytes += command::size(&request);
+        if self.bytes > MAX_MESSAGE_BYTES {
+            let what = "the size of the script's commands";
+            return Err(Failure::Abort(Reply::too_large(what, MAX_MESSAGE_BYTES)));
+        }
+        let (slots, operation) = match parse_call(request, now_ms) {
+            Ok((_, Operation::Write(_))) if is_read_only => {
+                return Ok(Reply::error("Write commands are not allowed from read-only scripts."));
+            }
+            Ok(call) => call,
+            Err(reply) => return Ok(reply),
+        };
+        match (self.slots, slots) {
+            _ if self.slots.union(slots) == self.slots => self.record(keyspace, operation),
+            (Slots::None, Slots::One(slot)) => {
+                Err(Failure::Abort(Reply::Error(format!("MOVED {slot}"))))
+            }
+            _ => {
+                let message = "CROSSSLOT the script accesses keys that don't hash to the same slot";
+                Err(Failure::Abort(Reply::Error(message.into())))
+            }
+        }
+    }
+
+    fn record(&mut self, keyspace: &mut Keyspace<'_>, operation: Operation) -> Result {
+        self.operations.push(operation.clone());
+        keyspace.call(operation).inspect(|reply| self.digest.add(reply))
+    }
+}
+
+/// Returns the operation of a command, or its reply if it needs no keyspace.
+fn parse_call(request: Vec<Bytes>, now_ms: i64) -> std::result::Result<(Slots, Operation), Reply> {
+    const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
+    let problem = match request.first().map(|name| Spec::find(name).ok_or(name)) {
+        None => "Please specify at least one argument for this redis lib call",
+        Some(Err(name)) => {
+            let name = String::from_utf8_lossy(name);
+            &format!("Unknown Redis command called from script: '{name:.64}'")
+        }
+        Some(Ok(spec)) if !spec.accepts(request.len()) => {
+            "Wrong number of args calling Redis command from script"
+        }
+        Some(Ok(spec)) if !spec.is_composable() => NOT_ALLOWED,
+        Some(Ok(_)) => match command::parse(request, now_ms)? {
+            Command::Read(slots, read) => return Ok((slots, Operation::Read(read))),
+            Command::Write(slots, write) => return Ok((slots, Operation::Write(write))),
+            Command::Constant(reply) => return Err(reply),
+            _ => NOT_ALLOWED,
+        },
+    };
+    Err(Reply::error(problem))
+}

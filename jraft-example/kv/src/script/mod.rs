@@ -1,0 +1,17 @@
+//! Lua scripts.
+//!
+//! A script never runs while a log entry is applied. One replica *evaluates* it on a copy of the
+//! shard, and records its commands as a [`Replay`](crate::api::Replay), which the router then
+//! proposes. So a script need not be deterministic, and one that exceeds a limit has no effect.
+//!
+//! The interpreter runs in a child process. Lua 5.1 cannot interrupt its pattern matching, and a
+//! script can overflow its C stack, so a thread could neither be stopped nor survive.
+
+mod convert;
+mod evaluate;
+mod interpreter;
+mod process;
+mod protocol;
+
+pub(crate) use self::evaluate::{TIME_SLICE, compile, evaluate};
+pub(crate) use self::interpreter::run as run_interpreter;

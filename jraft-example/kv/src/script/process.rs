@@ -1,0 +1,130 @@
+//! Starts, reuses and kills the processes of interpreters.
+
+use std::io::{self, BufReader, ErrorKind, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::protocol::{Event, Request, receive, send};
+use crate::keyspace::{Failure, Result};
+use crate::resp::Reply;
+
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the time limit is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+static IDLE: Mutex<Vec<Process>> = Mutex::new(Vec::new());
+
+/// Executes a request, and subtracts its duration from `time`. `call` executes the commands of the
+/// script. Fails with [`Failure::Retry`] if the time runs out.
+pub(super) fn execute(
+    request: &Request,
+    time: &mut Duration,
+    call: impl FnMut(Vec<Bytes>) -> Result,
+) -> Result {
+    let mut process = Process::reuse_or_start().map_err(|error| {
+        Failure::Abort(Reply::error(format!("cannot start the Lua interpreter: {error}")))
+    })?;
+    process.set_time_limit(*time);
+    let result = process.execute(request, call);
+    *time = process.socket.get_ref().remaining;
+    match result {
+        Ok(result) => result.inspect(|_| IDLE.lock().push(process)),
+        Err(_) if time.is_zero() => Err(Failure::Retry),
+        Err(_) => Err(Failure::Abort(Reply::error("the script crashed the Lua interpreter"))),
+    }
+}
+
+/// An interpreter. Dropping it kills it.
+struct Process {
+    child: Child,
+    socket: BufReader<TimedSocket>,
+}
+
+impl Process {
+    fn reuse_or_start() -> io::Result<Self> {
+        for mut process in std::iter::from_fn(|| IDLE.lock().pop()) {
+            if process.child.try_wait()?.is_none() {
+                return Ok(process);
+            }
+        }
+        Self::start()
+    }
+
+    fn start() -> io::Result<Self> {
+        let (stream, remote) = UnixStream::pair()?;
+        stream.set_read_timeout(Some(CHECK_INTERVAL))?;
+        stream.set_write_timeout(Some(START_TIMEOUT))?;
+        // This link stays valid when an upgrade replaces the file.
+        let program = Some(PathBuf::from("/proc/self/exe")).filter(|it| it.exists());
+        let child = Command::new(program.map_or_else(std::env::current_exe, Ok)?)
+            .arg0("jraft-kv")
+            .arg("interpreter")
+            .stdin(OwnedFd::from(remote))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        let socket = TimedSocket { stream, remaining: START_TIMEOUT, checked_at: Instant::now() };
+        let mut process = Self { child, socket: BufReader::new(socket) };
+        receive::<Event>(&mut process.socket).map(|_| process)
+    }
+
+    fn set_time_limit(&mut self, limit: Duration) {
+        let socket = self.socket.get_mut();
+        (socket.remaining, socket.checked_at) = (limit, Instant::now());
+    }
+
+    /// The outer error is that of the socket.
+    fn execute(
+        &mut self,
+        request: &Request,
+        mut call: impl FnMut(Vec<Bytes>) -> Result,
+    ) -> io::Result<Result> {
+        send(&self.socket.get_ref().stream, request)?;
+        loop {
+            match receive(&mut self.socket)? {
+                Event::Call(command) => match call(command) {
+                    Ok(reply) => send(&self.socket.get_ref().stream, &reply)?,
+                    failure => return Ok(failure),
+                },
+                Event::Returned(reply) => return Ok(Ok(reply)),
+                Event::Aborted(error) => return Ok(Err(Failure::Abort(error))),
+                Event::Started => return Err(ErrorKind::InvalidData.into()),
+            }
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill().and_then(|()| self.child.wait()));
+    }
+}
+
+/// A socket whose reads fail once its time has run out.
+struct TimedSocket {
+    stream: UnixStream,
+    remaining: Duration,
+    checked_at: Instant,
+}
+
+impl Read for TimedSocket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while !self.remaining.is_zero() {
+            let (result, now) = (self.stream.read(buffer), Instant::now());
+            // A pause of this process or of its disk is not the script's fault.
+            let elapsed = (now - self.checked_at).min(4 * CHECK_INTERVAL);
+            (self.remaining, self.checked_at) = (self.remaining.saturating_sub(elapsed), now);
+            if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+                return result;
+            }
+        }
+        Err(ErrorKind::TimedOut.into())
+    }
+}

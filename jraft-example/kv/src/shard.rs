@@ -1,0 +1,96 @@
+//! The application of a shard: its state machine, and its queries.
+
+use std::sync::Arc;
+
+use jraft_cluster::Sharded;
+use jraft_core::store::Stored;
+use jraft_core::{ApplyContext, ApplyError, GroupTime, StoredApp, StoredHandle};
+use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Rejection, StartError, Status};
+use jraft_db::rows::{self, Rows};
+
+use crate::api::{Answer, Batch, Query, Read, ShardApi, Write};
+use crate::keyspace::{Header, Keyspace};
+use crate::resp::Reply;
+use crate::script;
+
+/// The application that the Raft group of a shard replicates.
+pub struct Shard;
+
+impl StoredApp for Shard {
+    type Store = Rows;
+    type Command = Batch;
+    type Reply = Vec<Reply>;
+
+    fn apply(
+        db: &rows::Transaction,
+        _: &ApplyContext,
+        batch: Batch,
+    ) -> Result<Vec<Reply>, ApplyError> {
+        Ok(Keyspace::update(db, |it| it.write_batch(batch))?)
+    }
+
+    fn frees_space(batch: &Batch) -> bool {
+        batch.0.iter().all(Write::frees_space)
+    }
+
+    fn on_time(db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
+        Ok(Keyspace::update(db, |it| it.advance_time(context.time.0))?)
+    }
+
+    fn wake_at(db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+        // The library wakes less often if the time stays the same, as it would while many keys with
+        // one deadline are deleted.
+        let Header { time, next_deadline, .. } = Header::read(db)?;
+        Ok(next_deadline.map(|next| GroupTime(next.max(time.saturating_add(1)))))
+    }
+}
+
+type Replica = StoredHandle<Shard>;
+
+impl Sharded for Shard {
+    type App = Stored<Self>;
+    type Api = ShardApi;
+
+    async fn start(builder: RaftGroupBuilder) -> Result<RaftGroupService<Replica>, StartError> {
+        builder.start_stored().await
+    }
+
+    async fn query(replica: Replica, query: Query) -> Result<Answer, Rejection> {
+        let now = replica.node().group_time().map(|time| time.0);
+        match query {
+            // Without an estimate, assume that any key may have expired.
+            Query::Read(batch) => {
+                read(&replica, batch, now.unwrap_or(u64::MAX)).await.map(Answer::Read)
+            }
+            Query::Evaluate(programs) => {
+                let now = now.ok_or_else(|| failed("the replica does not know the group time"))?;
+                let db = replica.read_local(rows::View::fork).await?;
+                script::evaluate(db, now, programs).await.map(Answer::Evaluate).map_err(failed)
+            }
+        }
+    }
+}
+
+async fn read(replica: &Replica, batch: Vec<Read>, now: u64) -> Result<Vec<Reply>, Rejection> {
+    let batch = Arc::new(batch);
+    let read_at = |now| {
+        let batch = Arc::clone(&batch);
+        replica.read_local(move |view| {
+            let db = view.fork();
+            let mut keyspace = Keyspace::new(&db, now)?;
+            keyspace.read_batch(&batch).map(|replies| (replies, keyspace.is_outdated))
+        })
+    };
+    let (replies, is_outdated) = read_at(now).await?.map_err(failed)?;
+    if !is_outdated {
+        return Ok(replies);
+    }
+    // This entry gets a timestamp from after the start of the query, so one is enough.
+    replica.propose(Batch::default()).await.map_err(failed)?;
+    Ok(read_at(/* now */ 0).await?.map_err(failed)?.0)
+}
+
+/// Returns an error after which the client tries another replica.
+fn failed(error: impl ToString) -> Rejection {
+    Rejection::Failed(Status::new(RaftError::EIO, error.to_string()))
+}
