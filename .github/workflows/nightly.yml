@@ -16,8 +16,8 @@ jobs:
       matrix:
         # `deny` is repeated here because advisories appear without a change to this repository.
         stage:
-          [seeds, mutants, interop, faults, clocks, corruption, kv, kv-faults, chart, fuzz,
-           coverage, deny]
+          [seeds, mutants, interop, faults, clocks, corruption, kv, kv-faults, kv-libraries, chart,
+           fuzz, coverage, deny]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

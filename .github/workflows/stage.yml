@@ -65,6 +65,7 @@ jobs:
             features) crate cargo-hack ;;
             fuzz) crate cargo-fuzz ;;
             kv) packages debian-archive-keyring dpkg-dev python3-venv redis-tools tcl8.6 ;;
+            kv-libraries) packages python3-venv ;;
             links) crate lychee ;;
             msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
             mutants-diff) crate cargo-mutants ;;
@@ -79,12 +80,17 @@ jobs:
         with:
           tool: ${{ steps.tools.outputs.crate }}
 
-      - if: inputs.stage == 'interop'
+      - if: inputs.stage == 'interop' || inputs.stage == 'kv-libraries'
         uses: actions/setup-java@v5
         with:
           distribution: temurin
           java-version: "17"
           cache: maven
+
+      - if: inputs.stage == 'kv-libraries'
+        uses: actions/setup-node@v5
+        with:
+          node-version: "22"
 
       - uses: Swatinem/rust-cache@v2
         with:

@@ -25,7 +25,7 @@ TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 WORK = TARGET / "kv-scripts"
 ENVIRONMENT = """environment:
   JRAFT_KV_BIN     the jraft-kv program, beside which jraft-admin must be (default: build both)
-  JRAFT_KV_SHARDS  the number of shards (default: 64)
+  JRAFT_KV_SHARDS  the number of shards (default: 1)
   JRAFT_KV_DATA    where to create the temporary data directories (default: target/kv-scripts)
   JRAFT_KV_PORT    use the first free ports from this one up (default: 15000)"""
 
@@ -217,8 +217,9 @@ class Servers(contextlib.AbstractContextManager):
 class Cluster(Servers):
     """A jraft-kv cluster, which is ready when all of its replicas are."""
 
-    def __init__(self, serve_arguments=(), password=None):
+    def __init__(self, serve_arguments=(), password=None, shards=None):
         self.program, self.serve_arguments, self.password = binary(), serve_arguments, password
+        self.shards = shards or int(os.environ.get("JRAFT_KV_SHARDS", 1))
 
     def command(self, index):
         command = [self.program, "serve", "--data", self.directory / str(index)]
@@ -238,7 +239,7 @@ class Cluster(Servers):
         return json.loads(result.stdout) if result.returncode == 0 else None
 
     def create(self):
-        if not self.admin("init", "--shards", os.environ.get("JRAFT_KV_SHARDS", "64")):
+        if not self.admin("init", "--shards", str(self.shards)):
             raise Failure("`cluster init` failed")
 
     def are_replicas_ready(self):
