@@ -23,7 +23,7 @@ if [[ -z ${KV_PORTS:-} ]]; then
     redis-cli --version
     "$python" -c 'import redis; print("redis-py", redis.__version__)'
     # `exec`, so that a signal reaches the process that owns the servers.
-    exec "$scripts/cluster.py" --password "" --password secret "$0"
+    JRAFT_KV_SHARDS=${JRAFT_KV_SHARDS:-8} exec "$scripts/cluster.py" --password "" --password secret "$0"
 fi
 
 read -r first second third <<<"$KV_PORTS"
@@ -49,7 +49,7 @@ check_cli() {
     expect "redis-cli -c" $'OK\nb' "$(cli "$first" -c <<<$'set a b\nget a')"
     expect "redis-cli -3 gets a map" '*"proto" => (integer) 3*' "$(cli "$first" -3 --no-raw hello)"
     expect "redis-cli -3 gets a null" "(nil)" "$(cli "$first" -3 --no-raw get missing)"
-    expect "redis-cli with keys in two slots" "CROSSSLOT*" "$(cli "$first" mget a b)"
+    expect "redis-cli with keys in two slots" $'b\nhello' "$(cli "$first" mget a greeting)"
     expect "redis-cli with a list command" "ERR unknown command*" "$(cli "$first" lpush list a)"
     expect "redis-cli --pipe" "*errors: 0, replies: 5000" \
         "$(seq 5000 | awk '{ printf "SET piped:%d %d\r\n", $1, $1 }' | cli "$first" --pipe)"

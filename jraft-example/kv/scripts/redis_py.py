@@ -80,10 +80,11 @@ class Commands:
             self.client.set(number, 1)
         self.assertEqual(self.client.dbsize(), 20)
 
-    def test_lock_class_cannot_release_because_it_needs_scripts(self):
+    def test_lock_class_releases_by_script(self):
         lock = self.client.lock("lock", timeout=100)
         self.assertTrue(lock.acquire(blocking=False))
-        self.assertRaisesRegex(redis.RedisError, "(?i)unknown command|EVALSHA", lock.release)
+        lock.release()
+        self.assertFalse(lock.locked())
 
     @unittest.skipUnless(PASSWORD, "the cluster has no password")
     def test_rejects_wrong_password(self):
@@ -96,9 +97,9 @@ class Commands:
 class Plain2(Commands, unittest.TestCase):
     kind, protocol = redis.Redis, 2
 
-    def test_default_pipeline_fails_because_it_needs_multi(self):
+    def test_default_pipeline_over_two_slots_fails_without_effect(self):
         with self.assertRaises(redis.ResponseError):
-            self.client.pipeline().set("key", 1).execute()
+            self.client.pipeline().set("key", 1).set("other", 1).execute()
         self.assertIsNone(self.client.get("key"))
 
 

@@ -9,5 +9,7 @@ mod limits;
 #[cfg(target_os = "linux")]
 mod linearizability;
 mod scaling;
+mod scripts;
 mod security;
 mod support;
+mod transactions;

@@ -62,6 +62,27 @@ const STRINGS: &str = "
     UNLINK {t}e => :1
 ";
 
+const HASHES: &str = "
+    HSET h a 1 b 2 a 3 => :2
+    HSETNX h a 4 => :0
+    HINCRBY h a 10 => :13
+    HINCRBYFLOAT h c 0.5 => 0.5
+    HMGET h b x c => [2 nil 0.5]
+    HSCAN h 0 MATCH b* => [0 [b 2]]
+    HDEL h b c x => :2
+    RENAME h {h} => OK
+    HLEN h => :0
+    HGETALL {h} => ?a?13?
+    HKEYS {h} => [a]
+    TYPE {h} => hash
+    GET {h} => -WRONGTYPE...
+    GETSET {h} v => -WRONGTYPE...
+    HSET b f v => -WRONGTYPE...
+    MGET {h} => [nil]
+    HDEL {h} a => :1
+    EXISTS {h} => :0
+";
+
 const EXPIRY: &str = "
     TTL e => :-2
     EXPIRE e 9999 => :0
@@ -114,17 +135,19 @@ const PLAIN_ONLY: &str = "
     SCAN 0 COUNT 0 COUNT 1 => -ERR syntax error
     SCAN 18446744073709551615 => [0 []]
     SCAN x => -ERR invalid cursor
-    MGET a b => -CROSSSLOT Keys in request don't hash to the same slot
-    MSET a 1 b 2 => -CROSSSLOT...
-    RENAME a b => -CROSSSLOT...
-    DEL a b => -CROSSSLOT...
-    EXISTS a => :1
+    MSET a 1 b 2 c 3 a 4 => OK
+    MGET c a x b a => [3 4 nil 2 4]
+    RENAME a b => -CROSSSLOT Keys in request don't hash to the same slot
+    MSETNX x 1 y 2 => -CROSSSLOT...
+    DEL a b x => :2
+    EXISTS a b c c => :2
+    TIME => [?????????? ...
     FLUSHDB ASYNC => OK
     DBSIZE => :0
     PING => PONG
     ECHO hi => hi
     SELECT 0 => OK
-    SELECT 1 => -ERR SELECT is not allowed in cluster mode
+    SELECT 1 => -ERR DB index is out of range...
     AUTH secret => -ERR AUTH <password> called without any password...
     AUTH default anything => OK
     HELLO 4 => -NOPROTO...
@@ -138,10 +161,6 @@ const PLAIN_ONLY: &str = "
     CLUSTER SLOTS => [[:0 :2047 [127.0.0.1 :...
     GET => -ERR wrong number of arguments for 'get' command
     LPUSH a b => -ERR unknown command 'LPUSH', with args beginning with: 'a' 'b'...
-    MULTI => -ERR unknown command 'MULTI'...
-    SET in-transaction 1 => -ERR not executed...
-    EXEC => -ERR unknown command 'EXEC'...
-    EXISTS in-transaction => :0
     SET lock a => OK
     DELEX lock IFEQ b => :0
     DELEX lock IFEQ a => :1
@@ -157,10 +176,10 @@ fn plain_and_cluster_clients_work_with_both_protocols() {
         let url = format!("redis://{}?protocol={version}", cluster[index].address);
         let plain = &mut redis::Client::open(&*url).unwrap().get_connection().unwrap();
         check(plain, "HELLO", hello);
-        [STRINGS, EXPIRY, PLAIN_ONLY].iter().for_each(|script| check_all(plain, script));
+        [STRINGS, HASHES, EXPIRY, PLAIN_ONLY].iter().for_each(|script| check_all(plain, script));
         let client = ClusterClient::builder([url]).use_protocol(protocol).build().unwrap();
         let routed = &mut client.get_connection().unwrap();
-        [STRINGS, EXPIRY].iter().for_each(|script| check_all(routed, script));
+        [STRINGS, HASHES, EXPIRY].iter().for_each(|script| check_all(routed, script));
         check(routed, "MGET n b", "[nil hello,World]");
     }
     assert_topology_is_complete(&cluster);

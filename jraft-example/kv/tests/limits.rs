@@ -1,11 +1,13 @@
-//! The limits on requests, replies, connections and memory.
+//! The limits on requests, replies, connections and memory, and what must not stop a server.
 
 use std::io::Write;
+use std::process::{Command, Stdio};
 
 use jraft_kv::limits::*;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::client::{call, check, info, read_until_closed, send_raw};
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, Port, TIMEOUT, connect, program, wait_for, wait_until};
 
 fn start(args: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(1, 1, args);
@@ -31,8 +33,8 @@ fn commands_succeed_at_each_limit_and_fail_beyond_it() {
         (format!("MSET a {value} {{a}} {rest}"), "OK"),
         ("MGET a a".into(), &format!("[{value} {value}]")),
         ("MGET a a {a}".into(), "-ERR the reply exceeds the limit..."),
-        (format!("EXISTS{}", " a".repeat(MAX_EXISTS_BYTES / MAX_VALUE_BYTES)), ":16"),
-        (format!("EXISTS{}", " a".repeat(17)), "-ERR the values are too large..."),
+        (format!("EXISTS{}", " a".repeat(MAX_WORK_BYTES / MAX_VALUE_BYTES - 1)), ":7"),
+        (format!("EXISTS{}", " a".repeat(8)), "-ERR the accessed data exceeds..."),
         ("APPEND a x".into(), "-ERR string exceeds maximum allowed size..."),
         (format!("SETRANGE b {MAX_VALUE_BYTES} x"), "-ERR string exceeds maximum allowed size..."),
         (format!("SETRANGE b {} x", i64::MAX), "-ERR string exceeds maximum allowed size..."),
@@ -88,39 +90,37 @@ fn connection_beyond_max_clients_is_rejected_until_another_closes() {
 }
 
 #[test]
-fn clients_that_stall_neither_exhaust_memory_nor_block_others() {
+fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
     const BUDGET: usize = 32 << 20;
-    let cluster = start(&["--client-memory-mib", "32"]);
-    let connection = &mut cluster[0].connect();
-    check(connection, "SETRANGE large 99999 x", ":100000");
-    // Each asks for 100 MB, and reads nothing.
-    let stalled = [(); 3].map(|()| send_raw(&cluster[0], "GET large\n".repeat(1000)));
-    wait_until("backpressure", || info(connection, "client_memory_bytes") > BUDGET / 2);
-    for count in 1..=20 {
-        // This read is queued behind all those that the other clients have started.
-        check(connection, "STRLEN large", ":100000");
-        check(connection, "INCR n", &format!(":{count}"));
-        let used = info(connection, "client_memory_bytes");
-        assert!(used < BUDGET, "{used} bytes");
-    }
-    drop(stalled);
-    wait_until("memory to be released", || info(connection, "client_memory_bytes") < 1024);
-
-    // Each sends most of a large command.
+    let status = Port::reserve();
+    let cluster = start(&["--client-memory-mib", "32", "--status", &status.address()]);
+    let (connection, value) = (&mut cluster[0].connect(), text(100_000));
+    let evicted = || status.metric("kv_connections_dropped_total{limit=\"memory\"}");
     let partial = format!("*2\r\n$4\r\nECHO\r\n${MAX_VALUE_BYTES}\r\n{}", text(3_500_000));
-    let mut stalled = Vec::from_iter((0..9).map(|_| send_raw(&cluster[0], &partial)));
-    wait_until("the requests", || info(connection, "client_memory_bytes") >= 9 * 3_500_000);
-    let mut last = send_raw(&cluster[0], "");
-    // The server stops reading at some point.
-    drop(last.write_all(partial.as_bytes()));
-    assert_eq!(read_until_closed(last), "-OOM there is no memory for this request\r\n");
-    check(connection, "INCR n", ":21");
-    stalled.clear();
-    wait_until("memory to be released", || info(connection, "client_memory_bytes") < 1024);
+    check(connection, &format!("SET large {value}"), "OK");
+    // Clients read none of 100 MB, or send most of a large command.
+    for request in ["GET large\n".repeat(1000), partial] {
+        let (before, mut stalled) = (evicted(), [(); 12].map(|()| send_raw(&cluster[0], "")));
+        stalled.iter_mut().for_each(|socket| drop(socket.write_all(request.as_bytes())));
+        wait_until("disconnections", || {
+            check(connection, &format!("GETSET large {value}"), &value);
+            let used = info(connection, "client_memory_bytes");
+            assert!(used < 2 * BUDGET, "{used} bytes");
+            evicted() >= before + 3
+        });
+        drop(stalled);
+        wait_until("memory to be released", || info(connection, "client_memory_bytes") < 1024);
+    }
+    check(connection, "INCR large", "-ERR...");
+    assert_eq!(status.metric("kv_command_seconds_count{command=\"set\"}"), 1);
+    assert_eq!(status.metric("kv_command_errors_total{command=\"incr\"}"), 1);
+    wait_until("gauges", || {
+        ["kv_keys{}", "kv_connections{}"].map(|it| status.metric(it)) == [1; 2]
+    });
 }
 
 #[test]
-#[ignore = "waits twice for a timeout of 10 s"]
+#[ignore = "waits for a timeout of 10 s"]
 fn stalled_and_unauthenticated_clients_are_disconnected_but_idle_ones_are_not() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "secret").unwrap();
@@ -135,25 +135,14 @@ fn stalled_and_unauthenticated_clients_are_disconnected_but_idle_ones_are_not() 
     let _delays_reading = login("GET large\n".repeat(200));
     wait_until("unsent replies", || info(connection, "client_memory_bytes") > 5_000_000);
     let _stalled = [send_raw(&cluster[0], ""), login("GET large\n".repeat(500))];
-    let mut trickling = partial(100_000);
-    wait_until("the connections", || info(connection, "connected_clients") == 6);
+    let (mut trickling, mut flooding) = (partial(100_000), send_raw(&cluster[0], ""));
+    std::thread::spawn(move || while flooding.write_all(&[b'\n'; 65_536]).is_ok() {});
+    wait_until("the connections", || info(connection, "connected_clients") == 7);
     wait_until("the timeout", || {
         drop(trickling.write_all(b"x"));
         info(connection, "connected_clients") == 3
     });
     assert!(info(connection, "client_memory_bytes") > 5_000_000);
-
-    // These make memory scarce, so the client that delays reading must go too.
-    let mut sending = Vec::from_iter((0..20).map(|_| partial(3_400_000)));
-    wait_until("the connections", || info(connection, "client_memory_bytes") > 68_000_000);
-    let mut sent_at = std::time::Instant::now();
-    wait_until("the second timeout", || {
-        // Twice the minimum rate, however long a poll takes.
-        let elapsed = std::mem::replace(&mut sent_at, std::time::Instant::now()).elapsed();
-        let bytes = vec![0; 13 * elapsed.as_millis() as usize];
-        sending.iter_mut().for_each(|socket| socket.write_all(&bytes).unwrap());
-        info(connection, "connected_clients") == 22
-    });
     check(idle, "PING", "PONG");
 }
 
@@ -165,4 +154,19 @@ fn full_disk_rejects_writes_but_not_reads_or_deletions_in_the_same_batch() {
     let replies = read_until_closed(send_raw(&cluster[0], request));
     let codes: Vec<_> = replies.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(codes, ["-OOM", ":0", "-OOM", "$-1", "+OK", "+OK"], "{replies}");
+}
+
+#[test]
+fn server_under_nohup_ignores_hang_up() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), [Port::reserve(), Port::reserve()]);
+    let [listen, raft] = ports.each_ref().map(Port::address);
+    let mut command = Command::new("nohup");
+    command.arg(program().get_program()).args(["serve", "--exit-on-eof", "--dev", "1"]);
+    command.args(["--listen", &listen, "--raft", &raft, "--data"]).arg(dir.path());
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let connection = &mut wait_for("the port", || connect(&listen, TIMEOUT));
+    kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
+    wait_until("writes", || call(connection, "INCR n") == ":5");
+    assert!(child.wait().unwrap().success());
 }

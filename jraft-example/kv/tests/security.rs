@@ -1,12 +1,15 @@
-//! The password for clients, and TLS between processes.
+//! The password for clients, and TLS.
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::{Runtime, block_on};
 use redis::cluster::ClusterClient;
+use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::support::certificates::{Authority, certificate_params, write_tls_files};
 use crate::support::client::{check, check_all, info, read_until_closed, send_raw};
@@ -44,10 +47,13 @@ fn client_can_do_nothing_until_it_authenticates() {
         ("HELLO 3 AUTH default secret", "{server=redis ..."),
     ] {
         let connection = &mut cluster[0].connect();
-        for line in ["AUTH secre", "AUTH ", "AUTH admin secret", "HELLO 3 AUTH default wrong"] {
+        for line in ["AUTH secre", "AUTH ``", "AUTH admin secret", "HELLO 3 AUTH default wrong"] {
             check(connection, line, "-WRONGPASS...");
         }
-        for line in "SET k v,GET k,FLUSHALL,INFO,CLUSTER NODES,PING,HELLO 3,CLIENT ID".split(',') {
+        for line in
+            "SET k v,GET k,FLUSHALL,INFO,CLUSTER NODES,MULTI,EVAL a 0,PING,HELLO 3,CLIENT ID"
+                .split(',')
+        {
             check(connection, line, "-NOAUTH...");
         }
         check(connection, login, reply);
@@ -162,4 +168,25 @@ fn rolling_restarts_enable_tls_with_roles() {
         let error = block_on(cluster.admin().backup(dir.join("stolen"))).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn port_for_clients_serves_tls_only() {
+    let (mut cluster, ca) = (Cluster::new(1, 1, &[]), Authority::new("ours"));
+    let args = tls_args(&cluster.dir.path().join("tls"), &ca, "");
+    cluster[0].args.extend(args[..2].iter().map(|it| it.replacen("--", "--listen-", 1)));
+    cluster.start_all();
+    assert!(!read_until_closed(send_raw(&cluster[0], "PING\r\nQUIT\r\n")).contains("PONG"));
+
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(ca.pem().as_bytes()).unwrap()).unwrap();
+    let config = ClientConfig::builder_with_provider(rustls_graviola::default_provider().into());
+    let config = config.with_safe_default_protocol_versions().unwrap();
+    let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
+    let tls = ClientConnection::new(config, "127.0.0.1".try_into().unwrap()).unwrap();
+    let mut stream = StreamOwned::new(tls, send_raw(&cluster[0], ""));
+    stream.write_all(b"SETRANGE k 3999999 x\nGET k\nGET k\n").unwrap();
+    let mut replies = vec![0; 10 + 2 * 4_000_012];
+    stream.read_exact(&mut replies).unwrap();
+    assert!(replies.starts_with(b":4000000\r\n") && replies.ends_with(b"x\r\n"));
 }

@@ -1,8 +1,8 @@
 //! The commands of one connection that have started, in the order of their replies.
 //!
-//! The router orders the writes of a shard, its reads and its scripts, but not one kind with another.
-//! So a command waits here for the connection's earlier ones of another kind in its slot. A command
-//! with several steps waits for all earlier commands, and all later ones wait for it.
+//! The router orders the writes of a shard, its reads and its scripts, but not one kind with
+//! another. So a command waits here for earlier ones of another kind in its slot. A command with
+//! several steps waits for all earlier commands, and all later ones wait for it.
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -1,7 +1,7 @@
 //! Finds the sources of scripts by their SHA-1.
 //!
-//! Each machine caches the scripts that it has seen. `SCRIPT LOAD` also stores a script in the first
-//! shard, because a client's next connection may reach another machine.
+//! Each machine caches the scripts that it has seen. `SCRIPT LOAD` also stores a script in the
+//! first shard, because a client's next connection may reach another machine.
 
 use std::collections::HashMap;
 use std::sync::Arc;

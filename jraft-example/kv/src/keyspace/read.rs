@@ -81,7 +81,7 @@ impl Keyspace<'_> {
         Ok(Reply::Array(reply))
     }
 
-    /// Returns the cursor of the next page, or 0 at the end, and the matching names with their rows.
+    /// Returns the cursor of the next page, or 0 at the end, and the matching names and rows.
     pub(super) fn scan(
         &mut self,
         prefix: &[u8],

@@ -2,7 +2,7 @@
 //!
 //! Each shard has one worker for writes, one for reads and one for scripts. A worker has one batch
 //! in flight, and the operations that arrive meanwhile form the next. So the operations of a
-//! connection take effect in order, and those of all connections share a log entry or a read barrier.
+//! connection take effect in order, and all connections share a log entry or a read barrier.
 
 mod senders;
 mod worker;

@@ -88,12 +88,20 @@ pub(super) struct Programs {
     /// The time in scripts since the queue was last empty, by the ID of the connection.
     used: HashMap<i64, Duration>,
     last_commit_time: Duration,
+    /// Whether the last commit was incomplete, so that the shard may be reserved.
+    may_have_reservation: bool,
 }
 
 impl Programs {
     pub(super) fn new(shard: Shard) -> Self {
         let owner = fastrand::u64(..);
-        Self { shard, owner, used: HashMap::new(), last_commit_time: Duration::ZERO }
+        Self {
+            shard,
+            owner,
+            used: HashMap::new(),
+            last_commit_time: Duration::ZERO,
+            may_have_reservation: false,
+        }
     }
 
     fn used_by(&self, queued: &Queued<Program>) -> Duration {
@@ -141,7 +149,8 @@ impl Sender<Program> for Programs {
             replies.extend(evaluation.reply);
             writes.extend(evaluation.replay.map(Write::Replay));
         }
-        if writes.is_empty() {
+        // An empty commit releases the reservation.
+        if writes.is_empty() && !self.may_have_reservation {
             return Ok(replies);
         }
         // The programs that need a commit are the last ones.
@@ -151,6 +160,7 @@ impl Sender<Program> for Programs {
         let ms = time.clamp(MIN_RESERVATION, MAX_RESERVATION).as_millis() as u64;
         let results = propose(&self.shard, writes, Some(Reserve { owner: self.owner, ms })).await;
         self.last_commit_time = started_at.elapsed() - evaluation_time;
+        self.may_have_reservation = results.len() < tentative.len();
         let confirm = |(result, reply)| if result == Reply::Ok { reply } else { result };
         replies.extend(results.into_iter().zip(tentative).map(confirm));
         Ok(replies)

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use redis::{Connection, RedisResult, Value};
 
 use super::history::{Call, History};
+use super::styles::{self, STYLES};
 use crate::support::{connect, wait_for};
 
 /// The number of keys in use at a time. Few keys cause contention.
@@ -70,8 +71,8 @@ impl Clients {
         };
         let (key, call) = self.random_call();
         let result = self.send(client, connection, key, call);
-        // The reply may still arrive, and must not be taken for that of the next command.
-        if result.as_ref().is_err_and(redis::RedisError::is_io_error) {
+        // The reply may still arrive, or a key may still be watched.
+        if result.is_err() {
             connections.remove(address);
         }
         result
@@ -104,7 +105,14 @@ impl Clients {
         call: Call,
     ) -> RedisResult<()> {
         let invocation = self.history.lock().invoke(client, key, call);
-        let result = call.command(key).query(connection);
+        let style = fastrand::choice(STYLES).unwrap();
+        // A transaction that `WATCH` has prevented must have no effect, so the history omits it.
+        let Some(result) = styles::send(connection, style, key, call).transpose() else {
+            return Ok(());
+        };
+        if result.is_ok() {
+            *self.history.lock().outcomes.entry(style).or_default() += 1;
+        }
         self.history.lock().complete(invocation, &result);
         if let Call::Register(RegisterCall::Write(new) | RegisterCall::CompareAndSet { new, .. }) =
             call

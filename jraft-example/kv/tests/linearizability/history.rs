@@ -55,7 +55,7 @@ pub(super) struct History {
     time: u64,
     registers: Vec<(usize, Operation<RegisterCall, RegisterResponse>)>,
     counters: BTreeMap<usize, Vec<Operation<CounterCall, u64>>>,
-    /// The number of commands for each of [`SUCCESSES`], "unknown" and "not executed".
+    /// The number of commands for each of [`SUCCESSES`], each style, "unknown" and "not executed".
     pub(super) outcomes: BTreeMap<&'static str, usize>,
 }
 

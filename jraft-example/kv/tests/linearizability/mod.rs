@@ -10,6 +10,7 @@ mod clients;
 mod history;
 mod injector;
 mod network;
+mod styles;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
@@ -48,7 +49,7 @@ fn publish_addresses(injector: &Injector, clients: &Clients) {
 fn missing_coverage(injector: &Injector, clients: &Clients) -> Vec<String> {
     let history = clients.history.lock();
     let faults = Fault::ALL.iter().filter(|fault| !injector.faults.contains_key(fault));
-    let outcomes = SUCCESSES.iter().chain(&["unknown"]);
+    let outcomes = SUCCESSES.iter().chain(&styles::STYLES).chain(&["unknown"]);
     let outcomes = outcomes.filter(|outcome| !history.outcomes.contains_key(*outcome));
     let mut missing: Vec<_> = faults.map(|fault| format!("{fault:?}")).collect();
     missing.extend(outcomes.map(|outcome| (*outcome).to_owned()));

@@ -25,11 +25,16 @@ pub(crate) fn show(value: &Value) -> String {
     }
 }
 
-/// Sends a command whose words are separated by spaces, and returns the reply as [`show`] does.
+/// Sends a command whose words are separated by spaces, and returns the reply as [`show`] does. A
+/// word in backticks may be empty, or contain spaces.
 #[track_caller]
-pub(crate) fn call(connection: &mut dyn ConnectionLike, line: &str) -> String {
+pub(crate) fn call<'a>(connection: &mut dyn ConnectionLike, line: &'a str) -> String {
     let mut command = redis::Cmd::new();
-    for word in line.split(' ') {
+    let split = |(index, part): (usize, &'a str)| match index % 2 {
+        0 => part.trim_start().split_terminator(' ').collect(),
+        _ => vec![part],
+    };
+    for word in line.split('`').enumerate().flat_map(split) {
         command.arg(word);
     }
     match connection.req_command(&command) {

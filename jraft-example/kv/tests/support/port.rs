@@ -13,6 +13,15 @@ const PORTS: Range<u16> = 11_000..13_000;
 pub(crate) struct Port(UdpSocket);
 
 impl Port {
+    /// Returns the value of a series at this status port, or 0 if it is absent.
+    pub(crate) fn metric(&self, series: &str) -> usize {
+        let mut socket = std::net::TcpStream::connect(self.address()).unwrap();
+        let request = format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", self.address());
+        std::io::Write::write_all(&mut socket, request.as_bytes()).unwrap();
+        let (text, prefix) = (std::io::read_to_string(socket).unwrap(), format!("jraft_{series} "));
+        text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
+    }
+
     pub(crate) fn reserve() -> Self {
         let first = fastrand::u16(PORTS);
         (first..PORTS.end).chain(PORTS.start..first).find_map(Self::lock).expect("a free port")

@@ -2,6 +2,7 @@
 
 mod formats;
 mod model;
+mod replay;
 mod replicas;
 
 use std::io;
@@ -12,11 +13,9 @@ use jraft_core::store::{Location, MetadataChange, Store};
 use jraft_db::rows::{self, Rows};
 use tempfile::TempDir;
 
-use super::HASH_BITS;
-use super::api::{Expiry, Read, Write};
-use super::layout::{Item, expiry_key, items_from, split_row_key};
-use super::transaction::Transaction;
-use super::view::View;
+use super::layout::{EXPIRY_INDEX, FIELDS, ITEMS, Item, Value, row_key, split_row_key};
+use super::{HASH_BITS, Header, Keyspace, ReplyDigest};
+use crate::api::{Batch, Expiry, Operation, Read, Replay, Reserve, Scan, Write};
 use crate::command::{self, Command};
 use crate::limits::MAX_VALUE_BYTES;
 use crate::resp::Reply;
@@ -56,15 +55,15 @@ impl Database {
         Self(Rows::open(&Location::new(dir.path(), "shard".parse().unwrap())).unwrap(), dir)
     }
 
-    fn commit<T>(&self, f: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> T {
+    fn commit<T>(&self, f: impl FnOnce(&mut Keyspace<'_>) -> io::Result<T>) -> T {
         let db = self.0.begin().unwrap();
-        let result = Transaction::run(&db, f).unwrap();
+        let result = Keyspace::update(&db, f).unwrap();
         self.0.commit(db, &MetadataChange::default()).unwrap();
         result
     }
 
     fn execute(&self, batch: Vec<Write>) -> Vec<Reply> {
-        self.commit(|it| it.execute_batch(batch))
+        self.commit(|it| it.write_batch(Batch(batch, None)))
     }
 
     fn run(&self, lines: impl IntoIterator<Item = impl AsRef<str>>) {
@@ -81,42 +80,48 @@ impl Database {
     }
 }
 
-fn view(rows: &rows::View) -> View<'_> {
-    View::new(rows).unwrap()
+fn header(rows: &rows::View) -> Header {
+    Header::read(rows).unwrap()
+}
+
+/// Returns the replies, and whether a key has expired by `now` only.
+fn read_at(rows: &rows::View, batch: &[Read], now: u64) -> (Vec<Reply>, bool) {
+    let db = rows.fork();
+    let mut keyspace = Keyspace::new(&db, now).unwrap();
+    (keyspace.read_batch(batch).unwrap(), keyspace.is_outdated)
 }
 
 /// A key with its value and expiry.
 #[derive(Clone, Debug, PartialEq)]
-struct Record(Bytes, Bytes, Option<Expiry>);
+struct Record(Bytes, Value, Option<Expiry>);
 
 /// Returns all stored records, including expired ones, after comparing them with the count in the
-/// header and with the expiry index.
+/// header, the expiry index and the rows of fields.
 fn checked_records(rows: &rows::View) -> Vec<Record> {
-    let record = |row: io::Result<(Bytes, Bytes)>| {
-        let (key, row) = row.unwrap();
-        let Item { value, expiry } = Item::decode(row).unwrap();
-        Record(key.slice_ref(split_row_key(&key).unwrap().1), value, expiry)
+    let all = |prefix| {
+        let rows = rows.prefix(prefix).map(Result::unwrap);
+        rows.map(move |(key, row)| (split_row_key(prefix, &key).unwrap(), row))
     };
-    let (header, records) =
-        (view(rows).header, Vec::from_iter(rows.range(items_from(0)).map(record)));
-    assert_eq!(header.count, records.len() as u64);
-    let entry = |Record(key, _, expiry): &Record| Some((expiry.as_ref()?.deadline, key.to_vec()));
+    let items = all(ITEMS).map(|((_, key), row)| (key, Item::decode(row).unwrap()));
+    let mut records = Vec::from_iter(items.map(|(key, it)| Record(key, it.value, it.expiry)));
+    let entry = |Record(key, _, expiry): &Record| Some((expiry.as_ref()?.deadline, key.clone()));
     let mut expected: Vec<_> = records.iter().filter_map(entry).collect();
     expected.sort();
-    let index = rows.range(expiry_key(0, &[])..).map(|row| {
-        let row_key = row.unwrap().0;
-        split_row_key(&row_key).map(|(deadline, key)| (deadline, key.to_vec())).unwrap()
-    });
-    assert_eq!(index.collect::<Vec<_>>(), expected);
+    assert_eq!(Vec::from_iter(all(EXPIRY_INDEX).map(|it| it.0)), expected);
+    let fields = |it: &Record| if let Value::Hash(fields) = it.1 { fields.count } else { 0 };
+    assert_eq!(all(FIELDS).count() as u64, records.iter().map(fields).sum::<u64>());
+    records.retain(|it| it.1 != Value::Absent);
+    assert_eq!(header(rows).count, records.len() as u64);
     records
 }
 
 /// Returns the sorted keys of a complete scan, and the number of its pages.
-fn scan(view: &View<'_>, count: u64, pattern: Option<Bytes>) -> (Vec<Bytes>, usize) {
+fn scan(view: &rows::View, count: u64, pattern: Option<Bytes>) -> (Vec<Bytes>, usize) {
     let (mut from, mut keys, mut pages) = (0, Vec::new(), 0);
     while pages == 0 || from > 0 {
-        let batch = [Read::Scan { from, count, pattern: pattern.clone() }];
-        let replies = view.execute_batch(&batch, 0).unwrap().0;
+        let batch =
+            [Read::Scan(Scan { cursor: from, count, pattern: pattern.clone(), type_name: None })];
+        let replies = read_at(view, &batch, 0).0;
         let [Reply::Array(page)] = &replies[..] else { panic!("{replies:?}") };
         for reply in page {
             match reply {
@@ -142,12 +147,12 @@ fn expired_keys_are_deleted_in_bounded_batches() {
         database.run(lines);
         database.run(["set later v px 20"]);
         for (now, count) in (10..).zip(counts) {
-            assert_eq!(view(&database.rows()).header.next_deadline, Some(10));
+            assert_eq!(header(&database.rows()).next_deadline, Some(10));
             database.commit(|it| it.advance_time(now).and_then(|()| it.advance_time(now)));
             assert_eq!(checked_records(&database.rows()).len(), count);
-            assert_eq!(scan(&view(&database.rows()), 100, None).0, ["later"]);
+            assert_eq!(scan(&database.rows(), 100, None).0, ["later"]);
         }
-        assert_eq!(view(&database.rows()).header.next_deadline, Some(20));
+        assert_eq!(header(&database.rows()).next_deadline, Some(20));
     }
 }
 
@@ -172,15 +177,15 @@ fn batch_of_reads_and_pages_end_at_their_budgets() {
     let database = Database::new();
     database.run((0..5).map(|i| format!("setrange k{i} 600000 v")));
     let rows = database.rows();
-    assert_eq!(view(&rows).execute_batch(&vec![read("strlen k0"); 9], 0).unwrap().0.len(), 2);
+    assert_eq!(read_at(&rows, &vec![read("strlen k0"); 9], 0).0.len(), 2);
     assert_eq!(checked_records(&rows).len(), 5);
-    let (keys, pages) = scan(&view(&rows), u64::MAX, None);
+    let (keys, pages) = scan(&rows, u64::MAX, None);
     assert_eq!((keys.len(), pages), (5, 3));
 
     // Matching one of these keys may take 10 million steps.
     database.execute(vec![Write::Flush]);
     database.run((0..5).map(|i| format!("set {i:010000} v")));
-    let (keys, pages) = scan(&view(&database.rows()), 10, Some("*".repeat(1000).into()));
+    let (keys, pages) = scan(&database.rows(), 10, Some("*".repeat(1000).into()));
     assert_eq!((keys.len(), pages), (5, 3));
 }
 
@@ -188,9 +193,41 @@ fn batch_of_reads_and_pages_end_at_their_budgets() {
 fn only_time_in_log_expires_key() {
     let database = Database::new();
     database.run(["set k v px 10"]);
-    let get = |now| view(&database.rows()).execute_batch(&[read("get k")], now).unwrap();
+    let get = |now| read_at(&database.rows(), &[read("get k")], now);
     assert_eq!(get(9), (vec![Reply::string("v")], false));
     assert_eq!(get(10), (vec![Reply::string("v")], true));
     database.set_time(10);
     assert_eq!(get(0), (vec![Reply::Null], false));
+}
+
+#[test]
+fn fields_are_deleted_with_their_key() {
+    let database = Database::new();
+    for lines in [
+        "del k",
+        "set k v",
+        "hdel k a b",
+        "pexpire k 0",
+        "hset {k} c 3,rename {k} k",
+        "pexpire k 5",
+    ] {
+        database.run(["del k", "watch k", "hset k a 1 b 2"].into_iter().chain(lines.split(',')));
+        checked_records(&database.rows());
+    }
+    // The key has expired, but is still stored.
+    database.set_time(5);
+    database.run(["hset k c 3", "pexpire k 5"]);
+    assert_eq!(database.rows().prefix(FIELDS).count(), 1);
+    database.commit(|it| it.advance_time(10));
+    assert_eq!(checked_records(&database.rows()), []);
+}
+
+#[test]
+fn absolute_deadline_ignores_delay_of_command_but_not_wrong_clock() {
+    for (applied_at, ttl) in [(0, 9000), (8000, 1000), (9000, -2), (3_600_000, 9000)] {
+        let database = Database::new();
+        database.set_time(applied_at);
+        database.run(["set k v pxat 9000"]);
+        assert_eq!(read_at(&database.rows(), &[read("pttl k")], 0).0, [Reply::Integer(ttl)]);
+    }
 }

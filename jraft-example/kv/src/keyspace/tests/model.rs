@@ -58,13 +58,13 @@ impl Model {
         (write(&line), reply)
     }
 
-    fn assert_matches(&self, view: &View<'_>, scan_count: u64) {
+    fn assert_matches(&self, view: &rows::View, scan_count: u64) {
         for key in (0..KEYS).map(|i| format!("{{t}}{i}")) {
             let expected = self.keys.get(&key).map_or((Reply::Null, -2), |(value, deadline)| {
                 (Reply::string(value), deadline.map_or(-1, |it| (it - self.now).cast_signed()))
             });
             let batch = [read(&format!("get {key}")), read(&format!("pttl {key}"))];
-            let replies = view.execute_batch(&batch, self.now).unwrap();
+            let replies = read_at(view, &batch, self.now);
             assert_eq!(replies, (vec![expected.0, Reply::Integer(expected.1)], false), "{key}");
         }
         assert_eq!(scan(view, scan_count, None).0, Vec::from_iter(self.keys.keys().cloned()));
@@ -88,11 +88,11 @@ fn shard_matches_model() {
             (0..rng.usize(..8)).map(|_| model.step(&mut rng)).unzip();
         assert_eq!(database.execute(batch.clone()), replies, "{batch:?}");
         let rows = database.rows();
-        let (records, view) = (checked_records(&rows), view(&rows));
+        let records = checked_records(&rows);
         assert!(!deletes_expired || records.len() == model.keys.len());
-        let next_deadline = view.header.next_deadline.unwrap_or(u64::MAX);
+        let next_deadline = header(&rows).next_deadline.unwrap_or(u64::MAX);
         assert!(records.iter().filter_map(|it| it.2).all(|it| next_deadline <= it.deadline));
-        model.assert_matches(&view, rng.u64(1..=KEYS as u64 + 1));
+        model.assert_matches(&rows, rng.u64(1..=KEYS as u64 + 1));
     }
 }
 
@@ -101,7 +101,7 @@ fn scan_returns_keys_with_equal_hashes_in_one_page() {
     let database = Database::new();
     let db = database.0.begin().unwrap();
     for (hash, key) in [(0, ""), (0, "a"), (1, "b"), (1, "c"), ((1 << HASH_BITS) - 1, "d")] {
-        db.put([&items_from(hash).start, key.as_bytes()].concat(), [0]);
+        db.put(row_key(ITEMS, hash, key.as_bytes()), [0; 10]);
     }
-    assert_eq!(scan(&view(&db), 1, None), (["", "a", "b", "c", "d"].map(Bytes::from).into(), 3));
+    assert_eq!(scan(&db, 1, None), (["", "a", "b", "c", "d"].map(Bytes::from).into(), 3));
 }

@@ -8,8 +8,8 @@ use jraft_core::{RaftGroupService, Runtime, StoredHandle, block_on};
 use tokio::task::block_in_place;
 
 use super::*;
+use crate::api::{Answer, Query, ShardApi};
 use crate::shard::Shard;
-use crate::shard::api::ShardApi;
 
 struct Replica {
     service: RaftGroupService<StoredHandle<Shard>>,
@@ -35,11 +35,13 @@ impl Replica {
 
     async fn write(&self, lines: impl IntoIterator<Item = String>) {
         let batch: Vec<_> = lines.into_iter().map(|line| write(&line)).collect();
-        assert_eq!(batch.len(), self.client.propose(batch).await.unwrap().len());
+        assert_eq!(batch.len(), self.client.propose(Batch(batch, None)).await.unwrap().len());
     }
 
     async fn read(&self, read: Read) -> Reply {
-        self.client.query(vec![read]).await.unwrap().remove(0)
+        let answer = self.client.query(Query::Read(vec![read])).await.unwrap();
+        let Answer::Read(mut replies) = answer else { panic!("{answer:?}") };
+        replies.remove(0)
     }
 
     fn rows(&self) -> rows::View {
@@ -72,7 +74,7 @@ async fn snapshot_gives_new_replica_equal_state() {
     a.write(["pexpire k0 1".into()]).await;
     b.read(Read::Count).await;
     for replica in [&a, &b] {
-        let count = || view(&replica.rows()).header.count;
+        let count = || header(&replica.rows()).count;
         block_in_place(|| wait_for(|| (count() == 102).then_some(())));
     }
     let (cli, status) = (CliService::new(&runtime), a.service.node().status());
@@ -102,7 +104,7 @@ async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
             }
             assert!(now[0].min(now[1]) <= expiry.deadline, "read a key that had expired");
         }
-        assert!(view(&replica.rows()).header.time >= expiry.deadline);
+        assert!(header(&replica.rows()).time >= expiry.deadline);
         assert_eq!(other.read(read("get k")).await, Reply::Null);
     }
     runtime.shutdown().await.unwrap();
