@@ -14,8 +14,9 @@ init:
   # Disable it to restore a backup, or if your tool runs `helm template`, which cannot distinguish
   # an upgrade from an installation.
   enabled: true
-  # Can never change. Allow at least four per pod, for the largest size of the cluster.
-  shards: 16
+  # Can never change. One is fastest on three pods, and lets jraft-kv combine any keys. To grow
+  # beyond three pods, allow at least four per pod, for the largest size of the cluster.
+  shards: 1
   # 3 or 5. With fewer pods, each pod has a replica of every shard.
   replicasPerShard: 3
 

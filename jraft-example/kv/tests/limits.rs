@@ -113,7 +113,7 @@ fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
     }
     check(connection, "INCR large", "-ERR...");
     assert_eq!(status.metric("kv_command_seconds_count{command=\"set\"}"), 1);
-    assert_eq!(status.metric("kv_command_errors_total{command=\"incr\"}"), 1);
+    assert_eq!(status.metric("kv_errors_total{code=\"other\"}"), 1);
     wait_until("gauges", || {
         ["kv_keys{}", "kv_connections{}"].map(|it| status.metric(it)) == [1; 2]
     });

@@ -13,9 +13,13 @@ use crate::command::COMMANDS;
 use crate::memory::Budget;
 use crate::resp::Reply;
 
+/// All but the first indicate a problem of the cluster.
+const ERROR_CODES: [&str; 5] = ["other", "CLUSTERDOWN", "LOADING", "OOM", "UNKNOWN"];
+
 pub(super) struct Metrics {
-    /// The latencies and the errors of each of [`COMMANDS`], and last of all unknown commands.
-    commands: Vec<(Histogram, AtomicUsize)>,
+    /// Those of each of [`COMMANDS`], and last those of all unknown commands.
+    latencies: Vec<Histogram>,
+    errors: [AtomicUsize; ERROR_CODES.len()],
     pub(super) connections: AtomicUsize,
     pub(super) rejected: AtomicUsize,
     pub(super) evicted: AtomicUsize,
@@ -27,12 +31,11 @@ type Metric = (&'static str, &'static str, fn(&Metrics) -> Samples);
 
 const METRICS: [Metric; 6] = [
     ("kv_command_seconds", "Time from reading a `command` to its reply", |it| {
-        let all = it.by_command(|latencies, _| latencies.snapshot());
+        let names = COMMANDS.iter().map(|spec| spec.name).chain(["unknown"]);
+        let all = labels("command", names).zip(it.latencies.iter().map(Histogram::snapshot));
         Samples::Histogram(all.filter(|(_, latencies)| latencies.count() > 0).collect())
     }),
-    ("kv_command_errors_total", "Error replies to each `command`", |it| {
-        Samples::Counter(it.by_command(|_, errors| errors.load(Relaxed) as f64).collect())
-    }),
+    ("kv_errors_total", "Error replies, by `code`", |it| counters("code", ERROR_CODES, &it.errors)),
     ("kv_keys", "Keys in the whole cluster", |it| {
         Samples::gauge(it.keys.lock().map(|it| it as f64))
     }),
@@ -40,10 +43,7 @@ const METRICS: [Metric; 6] = [
         Samples::gauge(Some(it.connections.load(Relaxed) as f64))
     }),
     ("kv_connections_dropped_total", "Connections that were closed because of a `limit`", |it| {
-        let sample = |limit: &str, count: &AtomicUsize| {
-            (vec![("limit", limit.into())], count.load(Relaxed) as f64)
-        };
-        Samples::Counter(vec![sample("clients", &it.rejected), sample("memory", &it.evicted)])
+        counters("limit", ["clients", "memory"], [&it.rejected, &it.evicted])
     }),
     ("kv_client_memory_bytes", "Memory of requests and replies", |it| {
         Samples::gauge(Some(it.budget.used() as f64))
@@ -52,9 +52,9 @@ const METRICS: [Metric; 6] = [
 
 impl Metrics {
     pub(super) fn new(budget: Arc<Budget>) -> Arc<Self> {
-        let commands = (0..=COMMANDS.len()).map(|_| Default::default()).collect();
-        let (connections, rejected, evicted, keys) = Default::default();
-        Arc::new(Self { commands, connections, rejected, evicted, keys, budget })
+        let latencies = (0..=COMMANDS.len()).map(|_| Default::default()).collect();
+        let (errors, connections, rejected, evicted, keys) = Default::default();
+        Arc::new(Self { latencies, errors, connections, rejected, evicted, keys, budget })
     }
 
     pub(super) fn register(self: &Arc<Self>, runtime: &Runtime) {
@@ -66,19 +66,26 @@ impl Metrics {
 
     /// Records a reply to the command at a position in [`COMMANDS`].
     pub(super) fn record(&self, command: Option<usize>, latency: Duration, reply: &Reply) {
-        let (latencies, errors) = &self.commands[command.unwrap_or(COMMANDS.len())];
-        latencies.record(latency, 1);
-        if matches!(reply, Reply::Error(_)) {
-            errors.fetch_add(1, Relaxed);
+        self.latencies[command.unwrap_or(COMMANDS.len())].record(latency, 1);
+        if let Reply::Error(text) = reply {
+            let code = ERROR_CODES.iter().position(|code| text.starts_with(code));
+            self.errors[code.unwrap_or(0)].fetch_add(1, Relaxed);
         }
     }
+}
 
-    fn by_command<T>(
-        &self,
-        read: fn(&Histogram, &AtomicUsize) -> T,
-    ) -> impl Iterator<Item = (Labels, T)> {
-        let names = COMMANDS.iter().map(|spec| spec.name).chain(["unknown"]);
-        let labels = names.map(|name| vec![("command", name.to_owned())]);
-        labels.zip(self.commands.iter().map(move |(latencies, errors)| read(latencies, errors)))
-    }
+fn labels(
+    name: &'static str,
+    values: impl IntoIterator<Item = &'static str>,
+) -> impl Iterator<Item = Labels> {
+    values.into_iter().map(move |value| vec![(name, value.to_owned())])
+}
+
+fn counters<'a>(
+    label: &'static str,
+    values: impl IntoIterator<Item = &'static str>,
+    counts: impl IntoIterator<Item = &'a AtomicUsize>,
+) -> Samples {
+    let counts = counts.into_iter().map(|count| count.load(Relaxed) as f64);
+    Samples::Counter(labels(label, values).zip(counts).collect())
 }

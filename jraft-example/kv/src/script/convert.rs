@@ -1,17 +1,17 @@
 //! Converts between Lua's values and replies, as Redis does for RESP2, and between them and JSON.
 
-use std::io;
-
 use bytes::Bytes;
 use mlua::serde::SerializeOptions;
-use mlua::{Error, Lua, LuaSerdeExt, LuaString, Result, Value};
-use serde::Serialize;
+use mlua::{Error, Lua, LuaSerdeExt, LuaString, Result, Table, Value};
+use serde_json::Value as Json;
 
 use crate::limits::{MAX_MESSAGE_BYTES, MAX_VALUE_BYTES};
 use crate::resp::Reply;
 
 /// The maximum nesting of a reply. The library limits that of its messages.
 const MAX_DEPTH: usize = 32;
+/// The maximum nesting that `serde_json` decodes.
+const MAX_JSON_DEPTH: usize = 127;
 
 /// Converts the arguments of `redis.call`.
 pub(super) fn to_request(arguments: &[Value]) -> std::result::Result<Vec<Bytes>, Reply> {
@@ -87,28 +87,46 @@ pub(super) fn to_reply(value: Value, depth: usize, room: &mut usize) -> Result<R
     Ok(items.map_or(reply, Reply::Array))
 }
 
-pub(super) fn to_json(lua: &Lua, value: Value) -> Result<LuaString> {
-    /// By default, a binary string would silently become a list of numbers.
-    struct TextOnly;
+pub(super) fn to_json(_: &Lua, value: Value) -> Result<String> {
+    Ok(json_value(value, /* depth */ 0)?.to_string())
+}
 
-    impl serde_json::ser::Formatter for TextOnly {
-        fn write_byte_array<W: ?Sized + io::Write>(
-            &mut self,
-            _: &mut W,
-            _: &[u8],
-        ) -> io::Result<()> {
-            Err(io::Error::other("a string is not valid UTF-8"))
+fn json_value(value: Value, depth: usize) -> Result<Json> {
+    let problem = match value {
+        _ if value.is_nil() || value.is_null() => return Ok(Json::Null),
+        Value::Boolean(it) => return Ok(it.into()),
+        Value::Integer(it) => return Ok(it.into()),
+        Value::Number(it) if it.is_finite() => return Ok(it.into()),
+        Value::Number(_) => "NaN or infinity",
+        Value::String(text) => match text.to_str() {
+            Ok(text) => return Ok((*text).into()),
+            Err(_) => "a string that is not UTF-8",
+        },
+        Value::Table(table) if depth < MAX_JSON_DEPTH => return json_table(&table, depth + 1),
+        Value::Table(_) => "excessive nesting",
+        other => other.type_name(),
+    };
+    Err(Error::external(format!("Cannot serialise {problem}")))
+}
+
+/// As in `cjson`, a table is an array if it has keys, and all are positive integers.
+fn json_table(table: &Table, depth: usize) -> Result<Json> {
+    let keys =
+        table.pairs::<Value, Value>().map(|pair| pair.ok()?.0.as_usize().filter(|it| *it > 0));
+    let indexes = keys.collect::<Option<Vec<_>>>().unwrap_or_default();
+    match indexes.iter().max() {
+        Some(&len) if len > 10.max(2 * indexes.len()) => {
+            Err(Error::external("Cannot serialise an excessively sparse array"))
+        }
+        Some(&len) => (1..=len).map(|index| json_value(table.raw_get(index)?, depth)).collect(),
+        None => {
+            let field = |(name, value): (String, _)| Ok((name, json_value(value, depth)?));
+            table.pairs().map(|pair| field(pair?)).collect()
         }
     }
-
-    let mut json = serde_json::Serializer::with_formatter(Vec::new(), TextOnly);
-    let value = value.to_serializable().detect_mixed_tables(true);
-    value.serialize(&mut json).map_err(Error::external)?;
-    lua.create_string(json.into_inner())
 }
 
 pub(super) fn from_json(lua: &Lua, text: LuaString) -> Result<Value> {
-    let json: serde_json::Value =
-        serde_json::from_slice(&text.as_bytes()).map_err(Error::external)?;
+    let json: Json = serde_json::from_slice(&text.as_bytes()).map_err(Error::external)?;
     lua.to_value_with(&json, SerializeOptions::new().set_array_metatable(false))
 }

@@ -29,6 +29,7 @@ local function error_text(problem)
 end
 
 local redis = { pcall = host.call, LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
+redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.0.0", 0x070000
 
 function redis.call(...)
   local reply = host.call(...)
