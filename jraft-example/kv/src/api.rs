@@ -18,7 +18,8 @@ pub struct ShardApi;
 
 impl Api for ShardApi {
     type Command = Batch;
-    type Reply = Vec<Reply>;
+    /// Absent if the shard is reserved for the scripts of another sender.
+    type Reply = Option<Vec<Reply>>;
     type Query = Query;
     type Answer = Answer;
 }
@@ -40,8 +41,8 @@ pub struct Reserve {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Query {
     Read(Vec<Read>),
-    /// Runs programs in order, each with its time limit, and then discards their writes.
-    Evaluate(Vec<(Program, Duration)>),
+    /// Runs programs in order, each with this time limit, and then discards their writes.
+    Evaluate(Vec<Program>, Duration),
 }
 
 /// The results of a prefix of a [`Query`].
@@ -125,7 +126,7 @@ pub struct Evaluation {
 /// replies again, which proves that the program would do the same now. Otherwise they *conflict*.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Replay {
-    /// The group time of the evaluation, from which each time to live counts.
+    /// The group time of the evaluation, at which each time to live is read.
     pub time: u64,
     pub operations: Vec<Operation>,
     /// The SHA-256 of the replies.

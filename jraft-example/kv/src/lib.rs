@@ -1,4 +1,4 @@
-//! A sharded, durable key-value server that speaks the Redis protocol. The README of this package
+//! A store for locks and sessions that speaks the Redis protocol. The README of this package
 //! describes it for users. This library exists for the binary, its tests and its fuzz target.
 //!
 //! A command passes through these modules:

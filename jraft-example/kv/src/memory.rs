@@ -40,6 +40,8 @@ pub(crate) struct Account {
     /// The ID of the connection.
     pub(crate) id: i64,
     pub(crate) is_authenticated: AtomicBool,
+    /// Once set, the queued commands of the connection are dropped.
+    pub(crate) is_closed: AtomicBool,
     budget: Arc<Budget>,
     used: AtomicUsize,
 }
@@ -47,7 +49,13 @@ pub(crate) struct Account {
 impl Account {
     pub(crate) fn new(budget: &Arc<Budget>, id: i64) -> Arc<Self> {
         let budget = Arc::clone(budget);
-        Arc::new(Self { id, is_authenticated: false.into(), budget, used: 0.into() })
+        Arc::new(Self {
+            id,
+            is_authenticated: false.into(),
+            is_closed: false.into(),
+            budget,
+            used: 0.into(),
+        })
     }
 
     pub(crate) fn used(&self) -> usize {

@@ -19,13 +19,13 @@ pub struct Shard;
 impl StoredApp for Shard {
     type Store = Rows;
     type Command = Batch;
-    type Reply = Vec<Reply>;
+    type Reply = Option<Vec<Reply>>;
 
     fn apply(
         db: &rows::Transaction,
         _: &ApplyContext,
         batch: Batch,
-    ) -> Result<Vec<Reply>, ApplyError> {
+    ) -> Result<Self::Reply, ApplyError> {
         Ok(Keyspace::update(db, |it| it.write_batch(batch))?)
     }
 
@@ -62,10 +62,13 @@ impl Sharded for Shard {
             Query::Read(batch) => {
                 read(&replica, batch, now.unwrap_or(u64::MAX)).await.map(Answer::Read)
             }
-            Query::Evaluate(programs) => {
+            Query::Evaluate(programs, time) => {
                 let now = now.ok_or_else(|| failed("the replica does not know the group time"))?;
                 let db = replica.read_local(rows::View::fork).await?;
-                script::evaluate(db, now, programs).await.map(Answer::Evaluate).map_err(failed)
+                script::evaluate(db, now, programs, time)
+                    .await
+                    .map(Answer::Evaluate)
+                    .map_err(failed)
             }
         }
     }

@@ -170,3 +170,26 @@ fn server_under_nohup_ignores_hang_up() {
     wait_until("writes", || call(connection, "INCR n") == ":5");
     assert!(child.wait().unwrap().success());
 }
+
+#[test]
+fn queued_commands_of_reset_connection_are_dropped() {
+    let cluster = start(&["--timeout-ms", "600000"]);
+    let connection = &mut cluster[0].connect();
+    // At one per second, these would outlast the wait below.
+    let script = format!("EVAL 'while true do end' 0 {}\n", text(10_000));
+    let socket = send_raw(&cluster[0], "PING\n".repeat(100) + &script.repeat(150));
+    wait_until("the queue", || info(connection, "client_memory_bytes") > 1_000_000);
+    drop(socket);
+    wait_until("memory to be released", || info(connection, "client_memory_bytes") < 1024);
+}
+
+#[test]
+fn cheap_command_overtakes_pipeline_of_expensive_ones() {
+    let cluster = start(&[]);
+    let connection = &mut cluster[0].connect();
+    let expensive = "SETRANGE large 2100000 x\nINCR n\n".repeat(300);
+    let _socket = send_raw(&cluster[0], "PING\n".repeat(100) + &expensive);
+    wait_until("the pipeline", || call(connection, "EXISTS n") == ":1");
+    let executed: usize = call(connection, "INCRBY n 0")[1..].parse().unwrap();
+    assert!(executed < 300, "{executed}");
+}

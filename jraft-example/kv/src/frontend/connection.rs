@@ -160,7 +160,8 @@ impl<'a> Connection<'a> {
             }
         }
         self.resize_buffers(needs_input);
-        let lacks_memory = self.has_large_request() && self.server.budget.is_exhausted();
+        let is_large = self.has_large_request() || self.transaction.bytes > BASIC_BUFFER_BYTES;
+        let lacks_memory = is_large && self.server.budget.is_exhausted();
         needs_input && !self.is_closing && !lacks_memory
     }
 
@@ -280,6 +281,12 @@ impl<'a> Connection<'a> {
         let now = Instant::now();
         !self.session.is_authenticated && now >= login_deadline
             || self.progress.is_some_and(|(deadline, _)| now >= deadline)
+    }
+}
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        self.buffers.account.is_closed.store(true, Ordering::Relaxed);
     }
 }
 

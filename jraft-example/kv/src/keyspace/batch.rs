@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 
 use super::layout::{Item, Reservation, Value};
 use super::state::{Failure, Keyspace, Result};
-use crate::api::{Batch, Expiry, Operation, Replay, Reserve, SetReply, Watched, Write};
+use crate::api::{Batch, Expiry, HashWrite, Operation, Replay, Reserve, SetReply, Watched, Write};
 use crate::limits::{MAX_MESSAGE_BYTES, MAX_WATCH_MS};
 use crate::resp::{Protocol, Reply};
 
@@ -18,10 +18,14 @@ const BATCH_REPLY_BYTES: usize = 48 << 10;
 const BATCH_WORK_BYTES: usize = 2 << 20;
 
 impl Keyspace<'_> {
-    /// Executes a prefix of a batch. Its length is the same on every replica.
-    pub(crate) fn write_batch(&mut self, Batch(writes, reserve): Batch) -> io::Result<Vec<Reply>> {
+    /// Executes a prefix of a batch. Its length is the same on every replica. Returns `None` if
+    /// the shard is reserved.
+    pub(crate) fn write_batch(
+        &mut self,
+        Batch(writes, reserve): Batch,
+    ) -> io::Result<Option<Vec<Reply>>> {
         if self.is_reserved_by_other(reserve) {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         let (mut replies, mut reply_bytes) = (Vec::with_capacity(writes.len()), 0);
         let mut has_conflict = false;
@@ -41,7 +45,7 @@ impl Keyspace<'_> {
         if let Some(reserve) = reserve {
             self.header.reservation = self.next_reservation(reserve).filter(|_| has_conflict);
         }
-        Ok(replies)
+        Ok(Some(replies))
     }
 
     fn is_reserved_by_other(&self, reserve: Option<Reserve>) -> bool {
@@ -62,6 +66,7 @@ impl Keyspace<'_> {
     fn write_if_reply_fits(&mut self, write: Write, room: usize) -> Result {
         use Write::{GetDelete, GetExpire, Replay, Set, Transaction, Watch};
         let may_be_undone = matches!(write, Set { reply: SetReply::Previous, .. })
+            || matches!(write, Write::Hash(_, HashWrite::Delete(_)))
             || matches!(
                 write,
                 GetDelete(_) | GetExpire(..) | Watch(_) | Transaction(..) | Replay(_)

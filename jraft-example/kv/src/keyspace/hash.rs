@@ -1,5 +1,7 @@
 //! Executes the commands on hashes, which have a row for each field.
 
+use std::ops::Bound::Excluded;
+
 use bytes::Bytes;
 
 use super::layout::{Fields, Value, hashed_key, split_row_key};
@@ -8,6 +10,9 @@ use super::write::increment;
 use crate::api::{HashRead, HashWrite, TtlChange};
 use crate::limits::MAX_MESSAGE_BYTES;
 use crate::resp::Reply;
+
+/// The work of finding the neighbours of a row.
+const SEEK_WORK: usize = 512;
 
 impl Keyspace<'_> {
     pub(super) fn read_hash(&mut self, key: &[u8], read: &HashRead) -> Result {
@@ -62,6 +67,19 @@ impl Keyspace<'_> {
         Ok(reply)
     }
 
+    /// Clears the whole range between the neighbours of a field. A scan steps over each single
+    /// deletion that is still buffered, which differs between replicas and so cannot be limited.
+    fn delete_field(&mut self, fields: Fields, row_key: &[u8]) -> Result<()> {
+        let (start, end) = (fields.prefix(), Fields { id: fields.id + 1, count: 0 }.prefix());
+        let before = self.db.range(&start[..]..row_key).next_back().transpose()?;
+        let after = self.db.range(row_key..&end[..]).nth(1).transpose()?;
+        let bytes: usize = before.iter().chain(&after).map(|it| it.0.len() + it.1.len()).sum();
+        let start = before.map_or(start, |it| it.0.into());
+        let end = after.map_or(end, |it| it.0.into());
+        self.db.clear_range::<Vec<u8>>((Excluded(start), Excluded(end)));
+        self.add_work(SEEK_WORK + bytes)
+    }
+
     /// Returns the reply, and whether a field was written.
     fn write_fields(&mut self, fields: &mut Fields, write: HashWrite) -> Result<(Reply, bool)> {
         let (prefix, old_count) = (fields.prefix(), fields.count);
@@ -90,7 +108,7 @@ impl Keyspace<'_> {
             HashWrite::Delete(names) => {
                 for row_key in names.iter().map(|name| hashed_key(&prefix, name)) {
                     if self.get_row(&row_key)?.is_some() {
-                        self.db.delete(row_key);
+                        self.delete_field(*fields, &row_key)?;
                         fields.count -= 1;
                     }
                 }

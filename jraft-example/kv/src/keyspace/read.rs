@@ -63,7 +63,9 @@ impl Keyspace<'_> {
         let lookup = self.lookup(key)?;
         let Some(item) = lookup.item() else { return Ok(Reply::Integer(-2)) };
         let Some(expiry) = item.expiry else { return Ok(Reply::Integer(-1)) };
-        let remaining = expiry.deadline.saturating_sub(self.now);
+        let is_delayed = self.delayed_deadlines.contains(&expiry.deadline);
+        let remaining =
+            expiry.deadline.saturating_sub(if is_delayed { self.header.time } else { self.now });
         let ms = if absolute { expiry.unix_ms.try_into().unwrap_or(0) } else { remaining };
         Ok(Reply::count(if in_seconds { ms.saturating_add(500) / 1000 } else { ms }))
     }
@@ -95,6 +97,7 @@ impl Keyspace<'_> {
             let is_full = examined >= scan.count || self.work >= max_work;
             // A cursor cannot point between two names with the same hash.
             if previous_hash.replace(hash).is_some_and(|it| it != hash) && is_full {
+                self.add_work(row.len())?;
                 return Ok((hash, rows));
             }
             let steps = name.len() * scan.pattern.as_ref().map_or(0, Bytes::len);

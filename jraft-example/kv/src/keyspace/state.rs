@@ -1,5 +1,6 @@
 //! Looks up and stores keys, and keeps their count, their fields and the expiry index up to date.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use jraft_db::rows;
 
 use super::layout::{EXPIRY_INDEX, Fields, Header, ITEMS, Item, Value};
 use super::layout::{hashed_key, row_key, split_row_key};
-use crate::api::{Expiry, TtlChange};
+use crate::api::{Expiry, Ttl, TtlChange};
 use crate::limits::MAX_WORK_BYTES;
 use crate::resp::Reply;
 
@@ -21,7 +22,7 @@ pub(super) const ROW_OVERHEAD: usize = 64;
 pub(crate) struct Keyspace<'db> {
     pub(super) db: &'db rows::Transaction,
     pub(super) header: Header,
-    /// The group time from which a time to live counts. Only the time in the header expires a key,
+    /// The group time at which a time to live is read. Only the time in the header expires a key,
     /// so that a key that one client has seen expire cannot reappear for another.
     pub(crate) now: u64,
     /// Whether a key was found that has expired by `now`, but not yet by the time in the header.
@@ -30,6 +31,8 @@ pub(crate) struct Keyspace<'db> {
     /// every replica.
     pub(crate) work: usize,
     pub(super) max_work: usize,
+    /// The deadlines that a replay has counted from its commit instead of from `now`.
+    pub(super) delayed_deadlines: BTreeSet<u64>,
 }
 
 /// Why a command has no regular reply.
@@ -112,7 +115,15 @@ impl<'db> Keyspace<'db> {
     pub(crate) fn new(db: &'db rows::Transaction, now: u64) -> io::Result<Self> {
         let header = Header::read(db)?;
         let now = now.max(header.time);
-        Ok(Self { db, header, now, is_outdated: false, work: 0, max_work: usize::MAX })
+        Ok(Self {
+            db,
+            header,
+            now,
+            is_outdated: false,
+            work: 0,
+            max_work: usize::MAX,
+            delayed_deadlines: BTreeSet::new(),
+        })
     }
 
     /// Runs `f`, and then stores the header if it has changed.
@@ -135,6 +146,7 @@ impl<'db> Keyspace<'db> {
         self.max_work = self.work + MAX_WORK_BYTES;
         let result = self.db.savepoint(|| f(self)).inspect_err(|_| self.header = header);
         (self.now, self.max_work) = (now, usize::MAX);
+        self.delayed_deadlines.clear();
         self.header.version += 1;
         result
     }
@@ -172,12 +184,22 @@ impl<'db> Keyspace<'db> {
         deadline <= self.header.time
     }
 
+    /// A script takes effect at its commit, so a time to live must not count from earlier.
+    pub(super) fn expiry_after(&mut self, ttl: Ttl) -> Expiry {
+        if ttl.is_absolute || self.now >= self.header.time {
+            return ttl.starting_at(self.now);
+        }
+        let expiry = ttl.starting_at(self.header.time);
+        self.delayed_deadlines.insert(expiry.deadline);
+        expiry
+    }
+
     pub(super) fn store_value(&mut self, lookup: Lookup<'_>, value: Value, ttl: TtlChange) {
         let expiry = match ttl {
             TtlChange::Keep => lookup.item().and_then(|item| item.expiry),
             TtlChange::Clear => None,
             TtlChange::Set(ttl) if ttl.ms == 0 => return self.store(lookup, None),
-            TtlChange::Set(ttl) => Some(ttl.starting_at(self.now)),
+            TtlChange::Set(ttl) => Some(self.expiry_after(ttl)),
         };
         self.store(lookup, Some(Item { value, expiry, version: self.header.version }));
     }

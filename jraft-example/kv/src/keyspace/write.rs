@@ -157,7 +157,7 @@ impl Keyspace<'_> {
     }
 
     fn expire(&mut self, key: &[u8], ttl: Ttl, conditions: &[ExpireCondition]) -> Result {
-        let new = ttl.starting_at(self.now);
+        let new = self.expiry_after(ttl);
         let all_hold = |old: Option<Expiry>| {
             let order = match old {
                 None => Ordering::Less,
@@ -188,12 +188,14 @@ impl Keyspace<'_> {
         Ok(if only_if_absent { true.into() } else { Reply::Ok })
     }
 
-    /// Stores a script if there is room for it.
+    /// Stores a script. If there is no room, it replaces all others.
     fn store_script(&mut self, row_key: &[u8], source: &[u8]) -> Result {
-        let total = self.header.script_bytes + ROW_OVERHEAD + source.len();
-        if total <= MAX_SCRIPT_CACHE_BYTES && self.get_row(row_key)?.is_none() {
+        if self.get_row(row_key)?.is_none() {
+            if self.header.script_bytes > MAX_SCRIPT_CACHE_BYTES {
+                self.write(Write::FlushScripts)?;
+            }
             self.put_row(row_key, source);
-            self.header.script_bytes = total;
+            self.header.script_bytes += ROW_OVERHEAD + source.len();
         }
         Ok(Reply::Ok)
     }

@@ -1,9 +1,15 @@
 //! Forms batches from a queue of operations, and delivers their replies.
+//!
+//! If expensive operations cut batches short, every second batch starts with the cheapest
+//! connections, and the others with the oldest operations. So no connection can starve another.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::memory::Charge;
 use crate::resp::Reply;
@@ -11,8 +17,13 @@ use crate::resp::Reply;
 /// The maximum number of operations in a batch, and their size. A larger operation is sent alone.
 const MAX_BATCH_LEN: usize = 1024;
 const MAX_BATCH_BYTES: usize = 512 << 10;
-/// The longest pause before a batch is sent again to a shard that is reserved.
-const MAX_BACKOFF: Duration = Duration::from_millis(20);
+/// How often the operations of closed connections are dropped while a batch is in flight.
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(50);
+/// The attempts for which an operation stays first, so that it can use its reservation.
+const MAX_ATTEMPTS: u32 = 4;
+/// The number of connections whose cost a worker remembers, and the cost of all others.
+const MAX_CONNECTIONS: usize = 16_384;
+const UNKNOWN_COST: Duration = Duration::from_millis(30);
 
 /// The reply to an operation, with the memory that it occupies.
 pub(crate) type Response = oneshot::Receiver<(Reply, Charge)>;
@@ -30,17 +41,29 @@ pub(crate) fn not_executed(reason: impl std::fmt::Display) -> Reply {
 
 /// Sends the batches of one kind of operation to one shard.
 pub(super) trait Sender<O>: Send + 'static {
-    /// May reorder the operations of different connections before each batch.
-    fn prioritize(&mut self, _waiting: &mut [Queued<O>]) {}
-
-    /// Called when no operation is left.
-    fn on_idle(&mut self) {}
-
     /// Returns the replies to a prefix of `batch`, or the error for all of it.
     fn send(
         &mut self,
         batch: &[Queued<O>],
+        costs: &mut Costs,
     ) -> impl Future<Output = Result<Vec<Reply>, Reply>> + Send;
+}
+
+/// How long the operations of each connection occupy a shard, by the ID of the connection.
+#[derive(Default)]
+pub(super) struct Costs(HashMap<i64, Duration>);
+
+impl Costs {
+    pub(super) fn get<O>(&self, queued: &Queued<O>) -> Duration {
+        self.0.get(&queued.charge.account.id).copied().unwrap_or(UNKNOWN_COST)
+    }
+
+    pub(super) fn set<O>(&mut self, queued: &Queued<O>, cost: Duration) {
+        if self.0.len() >= MAX_CONNECTIONS {
+            self.0.clear();
+        }
+        self.0.insert(queued.charge.account.id, cost);
+    }
 }
 
 /// Each operation holds a [`Charge`], so the memory budget bounds the queue.
@@ -48,7 +71,7 @@ pub(crate) struct Queue<O>(mpsc::UnboundedSender<Queued<O>>);
 
 pub(super) struct Queued<O> {
     pub(super) operation: O,
-    pub(super) charge: Charge,
+    charge: Charge,
     queued_at: Instant,
     reply: oneshot::Sender<(Reply, Charge)>,
 }
@@ -56,7 +79,7 @@ pub(super) struct Queued<O> {
 impl<O: Send + Sync + 'static> Queue<O> {
     pub(super) fn start(sender: impl Sender<O>, timeout: Duration) -> Self {
         let (queue, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(run(sender, timeout, receiver));
+        tokio::spawn(run(sender, Backlog { receiver, waiting: VecDeque::new(), timeout }));
         Self(queue)
     }
 
@@ -74,60 +97,84 @@ impl<O: Send + Sync + 'static> Queue<O> {
     }
 }
 
-async fn run<O>(
-    mut sender: impl Sender<O>,
-    timeout: Duration,
-    mut queue: mpsc::UnboundedReceiver<Queued<O>>,
-) {
-    let (mut waiting, mut max_len, mut failed_attempts) = (VecDeque::new(), MAX_BATCH_LEN, 0);
-    loop {
-        if waiting.is_empty() {
-            sender.on_idle();
-            waiting.shrink_to(MAX_BATCH_LEN);
-            let Some(first) = queue.recv().await else { return };
-            waiting.push_back(first);
+async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
+    let (mut costs, mut max_len, mut partial_batches) = (Costs::default(), MAX_BATCH_LEN, 0_u64);
+    let mut failed_attempts = 0;
+    let mut cleanups = interval(CLEANUP_INTERVAL);
+    cleanups.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while let Some(batch) = backlog.next_batch(max_len).await {
+        let replies = {
+            let mut send = pin!(sender.send(&batch, &mut costs));
+            loop {
+                tokio::select! {
+                    biased;
+                    result = &mut send => break result.unwrap_or_else(|it| vec![it; batch.len()]),
+                    _ = cleanups.tick() => backlog.update(),
+                }
+            }
+        };
+        let (executed, mut rest) = (replies.len(), batch.into_iter());
+        replies.into_iter().zip(&mut rest).for_each(|(reply, queued)| queued.complete(reply));
+        let is_partial = rest.len() > 0;
+        // The rest of a batch is sent again, so keep it short.
+        max_len = MAX_BATCH_LEN.min(if is_partial && executed > 0 {
+            2 * executed + 32
+        } else {
+            2 * max_len
+        });
+        rest.rev().for_each(|queued| backlog.waiting.push_front(queued));
+        failed_attempts = if executed == 0 { (failed_attempts + 1) % MAX_ATTEMPTS } else { 0 };
+        if is_partial && failed_attempts == 0 {
+            partial_batches += 1;
+            backlog.sort((partial_batches % 2 == 1).then_some(&costs));
         }
-        waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-        sender.prioritize(waiting.make_contiguous());
-        while let Some(late) = waiting.pop_front_if(|it| it.queued_at.elapsed() >= timeout) {
-            late.complete(not_executed(
-                "the shard is busy with other commands, or does not respond",
-            ));
-        }
-        let batch = next_batch(waiting.make_contiguous(), max_len, timeout);
-        if batch.is_empty() {
-            continue;
-        }
-        let replies = sender.send(batch).await.unwrap_or_else(|error| vec![error; batch.len()]);
-        let executed = replies.len().min(batch.len());
-        if executed == 0 {
-            failed_attempts += 1;
-            back_off(failed_attempts).await;
-            continue;
-        }
-        // The rest of a batch that was executed in part is sent again, so keep that rest short.
-        max_len =
-            (2 * if executed < batch.len() { executed + 16 } else { max_len }).min(MAX_BATCH_LEN);
-        failed_attempts = 0;
-        waiting.drain(..executed).zip(replies).for_each(|(queued, reply)| queued.complete(reply));
     }
 }
 
-fn next_batch<O>(waiting: &[Queued<O>], max_len: usize, timeout: Duration) -> &[Queued<O>] {
-    let (mut bytes, now) = (0, Instant::now());
-    let fits = |queued: &&Queued<O>| {
-        bytes += queued.charge.bytes();
-        bytes <= MAX_BATCH_BYTES && now - queued.queued_at < timeout
-    };
-    let len = waiting.iter().take(max_len).take_while(fits).count();
-    &waiting[..len.max(1).min(waiting.len())]
+/// The operations that are not in flight.
+struct Backlog<O> {
+    receiver: mpsc::UnboundedReceiver<Queued<O>>,
+    waiting: VecDeque<Queued<O>>,
+    timeout: Duration,
 }
 
-/// Most reservations end within a few attempts. Each attempt adds an entry to the log.
-async fn back_off(failed_attempts: u64) {
-    let delay = Duration::from_millis(failed_attempts / 4).min(MAX_BACKOFF);
-    if !delay.is_zero() {
-        tokio::time::sleep(delay).await;
+impl<O> Backlog<O> {
+    fn update(&mut self) {
+        self.waiting.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()));
+        self.waiting.retain(|it| !it.charge.account.is_closed.load(Relaxed));
+    }
+
+    /// Sorts by cost, if given, and then by age. Each connection keeps its order.
+    fn sort(&mut self, costs: Option<&Costs>) {
+        self.update();
+        let cost = |it: &_| costs.map(|costs| costs.get(it).as_millis() / 10);
+        self.waiting.make_contiguous().sort_by_cached_key(|it| (cost(it), it.queued_at));
+    }
+
+    /// Waits for a batch, and rejects the operations that have waited too long.
+    async fn next_batch(&mut self, max_len: usize) -> Option<Vec<Queued<O>>> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.is_empty() {
+            if self.waiting.is_empty() {
+                self.waiting.shrink_to(MAX_BATCH_LEN);
+                self.waiting.push_back(self.receiver.recv().await?);
+            }
+            self.waiting.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(max_len));
+            let now = Instant::now();
+            while batch.len() < max_len
+                && let Some(next) = self
+                    .waiting
+                    .pop_front_if(|it| bytes == 0 || bytes + it.charge.bytes() <= MAX_BATCH_BYTES)
+            {
+                if now - next.queued_at < self.timeout {
+                    bytes += next.charge.bytes();
+                    batch.push(next);
+                } else {
+                    next.complete(not_executed("the shard is overloaded, or does not respond"));
+                }
+            }
+        }
+        Some(batch)
     }
 }
 

@@ -12,6 +12,7 @@ use crate::resp::Reply;
 const MAX_DEPTH: usize = 32;
 /// The maximum nesting that `serde_json` decodes.
 const MAX_JSON_DEPTH: usize = 127;
+const RESP3_TAGS: [&str; 5] = ["double", "map", "set", "big_number", "verbatim_string"];
 
 /// Converts the arguments of `redis.call`.
 pub(super) fn to_request(arguments: &[Value]) -> std::result::Result<Vec<Bytes>, Reply> {
@@ -72,6 +73,9 @@ pub(super) fn to_reply(value: Value, depth: usize, room: &mut usize) -> Result<R
         Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
             (Value::String(text), _) => Reply::Error(text.to_string_lossy()),
             (_, Value::String(text)) => Reply::Status(text.to_string_lossy().into()),
+            _ if RESP3_TAGS.iter().any(|tag| !matches!(table.raw_get(*tag), Ok(Value::Nil))) => {
+                return Err(Error::external("a script cannot return the types of RESP3"));
+            }
             _ if depth == MAX_DEPTH => Reply::error("reached lua stack limit"),
             _ => {
                 let convert = |item: Result<Value>| to_reply(item?, depth + 1, room);

@@ -28,10 +28,13 @@ static COMPILATIONS: Semaphore = Semaphore::const_new(2);
 pub(crate) async fn evaluate(
     db: rows::Transaction,
     now: u64,
-    programs: Vec<(Program, Duration)>,
+    programs: Vec<Program>,
+    time: Duration,
 ) -> io::Result<Vec<Evaluation>> {
-    run_blocking(&EVALUATIONS, move || evaluate_batch(&mut Keyspace::new(&db, now)?, programs))
-        .await
+    run_blocking(&EVALUATIONS, move || {
+        evaluate_batch(&mut Keyspace::new(&db, now)?, programs, time)
+    })
+    .await
 }
 
 /// Checks the syntax of a script, and returns `OK` or the error.
@@ -55,11 +58,12 @@ async fn run_blocking<T: Send + 'static>(
 
 fn evaluate_batch(
     keyspace: &mut Keyspace<'_>,
-    programs: Vec<(Program, Duration)>,
+    programs: Vec<Program>,
+    time: Duration,
 ) -> io::Result<Vec<Evaluation>> {
     let (mut evaluations, mut bytes, mut needs_commit) = (Vec::new(), 0, false);
     let deadline = Instant::now() + TIME_SLICE;
-    for (program, time) in programs {
+    for program in programs {
         let started_at = Instant::now();
         let mut recorder = Recorder { slots: program.slots, time, ..Recorder::default() };
         let result = keyspace.atomically(|keyspace| recorder.run(keyspace, program));

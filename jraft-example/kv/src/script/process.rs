@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::process::{Pid, setpriority_process};
 
 use super::protocol::{Event, Request, receive, send};
 use crate::keyspace::{Failure, Result};
@@ -18,6 +19,9 @@ use crate::resp::Reply;
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the time limit is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// After this time, a script gets a lower priority than replication and short scripts.
+const HIGH_PRIORITY_TIME: Duration = Duration::from_millis(150);
+const LOW_PRIORITY: i32 = 10;
 
 static IDLE: Mutex<Vec<Process>> = Mutex::new(Vec::new());
 
@@ -33,8 +37,10 @@ pub(super) fn execute(
     })?;
     process.set_time_limit(*time);
     let result = process.execute(request, call);
-    *time = process.socket.get_ref().remaining;
+    *time = time.saturating_sub(process.socket.get_ref().used);
     match result {
+        // Only a privileged process could restore the priority.
+        Ok(result) if process.socket.get_ref().used > HIGH_PRIORITY_TIME => result,
         Ok(result) => result.inspect(|_| IDLE.lock().push(process)),
         Err(_) if time.is_zero() => Err(Failure::Retry),
         Err(_) => Err(Failure::Abort(Reply::error("the script crashed the Lua interpreter"))),
@@ -70,14 +76,17 @@ impl Process {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        let socket = TimedSocket { stream, remaining: START_TIMEOUT, checked_at: Instant::now() };
+        let (pid, checked_at) = (None, Instant::now());
+        let socket =
+            TimedSocket { stream, pid, limit: START_TIMEOUT, used: Duration::ZERO, checked_at };
         let mut process = Self { child, socket: BufReader::new(socket) };
         receive::<Event>(&mut process.socket).map(|_| process)
     }
 
     fn set_time_limit(&mut self, limit: Duration) {
         let socket = self.socket.get_mut();
-        (socket.remaining, socket.checked_at) = (limit, Instant::now());
+        (socket.limit, socket.used, socket.checked_at) = (limit, Duration::ZERO, Instant::now());
+        socket.pid = Some(Pid::from_child(&self.child));
     }
 
     /// The outer error is that of the socket.
@@ -110,17 +119,23 @@ impl Drop for Process {
 /// A socket whose reads fail once its time has run out.
 struct TimedSocket {
     stream: UnixStream,
-    remaining: Duration,
+    /// The process, while it runs a script with its initial priority.
+    pid: Option<Pid>,
+    limit: Duration,
+    used: Duration,
     checked_at: Instant,
 }
 
 impl Read for TimedSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !self.remaining.is_zero() {
+        while self.used < self.limit {
             let (result, now) = (self.stream.read(buffer), Instant::now());
             // A pause of this process or of its disk is not the script's fault.
             let elapsed = (now - self.checked_at).min(4 * CHECK_INTERVAL);
-            (self.remaining, self.checked_at) = (self.remaining.saturating_sub(elapsed), now);
+            (self.used, self.checked_at) = (self.used + elapsed, now);
+            if let Some(pid) = self.pid.take_if(|_| self.used > HIGH_PRIORITY_TIME) {
+                _ = setpriority_process(Some(pid), LOW_PRIORITY);
+            }
             if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
                 return result;
             }

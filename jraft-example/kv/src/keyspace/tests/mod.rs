@@ -63,7 +63,7 @@ impl Database {
     }
 
     fn execute(&self, batch: Vec<Write>) -> Vec<Reply> {
-        self.commit(|it| it.write_batch(Batch(batch, None)))
+        self.commit(|it| it.write_batch(Batch(batch, None))).unwrap()
     }
 
     fn run(&self, lines: impl IntoIterator<Item = impl AsRef<str>>) {
@@ -229,5 +229,23 @@ fn absolute_deadline_ignores_delay_of_command_but_not_wrong_clock() {
         database.set_time(applied_at);
         database.run(["set k v pxat 9000"]);
         assert_eq!(read_at(&database.rows(), &[read("pttl k")], 0).0, [Reply::Integer(ttl)]);
+    }
+}
+
+#[test]
+fn deleting_field_keeps_all_other_rows() {
+    let (database, mut rng) = (Database::new(), fastrand::Rng::with_seed(1));
+    let mut model = std::collections::BTreeSet::new();
+    for step in 0..600 {
+        let field = format!("h{} {}", rng.u8(..3), rng.u8(..6));
+        let (line, expected) = match rng.bool() {
+            true => (format!("hset {field} v"), model.insert(field)),
+            false => (format!("hdel {field}"), model.remove(&field)),
+        };
+        assert_eq!(database.execute(vec![write(&line)]), [expected.into()], "{line}");
+        checked_records(&database.rows());
+        if step % 100 == 50 {
+            database.0.sync().unwrap();
+        }
     }
 }

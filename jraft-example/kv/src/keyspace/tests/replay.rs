@@ -31,11 +31,14 @@ fn conflict_undoes_script_and_ends_batch() {
 fn late_script_sees_its_own_time_and_writes() {
     let database = Database::new();
     database.run(["set lock a px 100"]);
-    let replay = evaluate(&database, &["pttl lock", "pexpire lock 200", "set k v px 1", "get k"]);
+    let replay = evaluate(
+        &database,
+        &["pttl lock", "pexpire lock 200", "pttl lock", "set k v pxat 1", "get k"],
+    );
     database.set_time(50);
     assert_eq!(database.execute(vec![replay]), [Reply::Ok]);
     let replies = read_at(&database.rows(), &[read("pttl lock"), read("get k")], 0).0;
-    assert_eq!(replies, [Reply::Integer(150), Reply::Null]);
+    assert_eq!(replies, [Reply::Integer(200), Reply::Null]);
 }
 
 #[test]
@@ -44,7 +47,7 @@ fn conflicts_exclude_other_scripts_and_then_all_writes_until_commit_or_timeout()
     let (stale, valid) = (evaluate(&database, &["incr n"]), write("incr n"));
     let send = |write: &Write, owner: Option<u64>| {
         let batch = Batch(vec![write.clone()], owner.map(|owner| Reserve { owner, ms: 10 }));
-        database.commit(|it| it.write_batch(batch)).len() == 1
+        database.commit(|it| it.write_batch(batch)).is_some_and(|it| it.len() == 1)
     };
     let others = || (send(&valid, Some(2)), send(&valid, None));
     let ends: [&dyn Fn(); 3] =

@@ -35,7 +35,10 @@ impl Replica {
 
     async fn write(&self, lines: impl IntoIterator<Item = String>) {
         let batch: Vec<_> = lines.into_iter().map(|line| write(&line)).collect();
-        assert_eq!(batch.len(), self.client.propose(Batch(batch, None)).await.unwrap().len());
+        assert_eq!(
+            batch.len(),
+            self.client.propose(Batch(batch, None)).await.unwrap().unwrap().len()
+        );
     }
 
     async fn read(&self, read: Read) -> Reply {
