@@ -119,6 +119,7 @@ pub struct Evaluation {
     pub reply: Option<Reply>,
     /// What must be committed for the reply to be valid, if anything.
     pub replay: Option<Replay>,
+    /// The part of the time limit that it has used.
     pub elapsed: Duration,
 }
 

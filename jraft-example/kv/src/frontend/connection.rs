@@ -31,7 +31,7 @@ const BASIC_BUFFER_BYTES: usize = 4 * READ_BYTES;
 /// any reply, so it must be large.
 const MAX_UNSENT_BYTES: usize = 32 << 20;
 /// How often the deadlines of a connection are checked, unless it is idle.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a client may take to authenticate, and to transfer `MIN_PROGRESS_BYTES` while it
 /// occupies large buffers.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,13 +8,14 @@ use super::worker::{Costs, Queued, Sender, not_executed};
 use crate::api::{Answer, Batch, Evaluation, Program, Query, Read, Reserve, ShardApi, Write};
 use crate::limits::MAX_SCRIPT_TIME;
 use crate::resp::Reply;
-use crate::script::TIME_SLICE;
 
 type Shard = jraft_cluster::Shard<ShardApi>;
 type Replies = Result<Vec<Reply>, Reply>;
 
+/// A script that takes this long is *slow*.
+const TIME_SLICE: Duration = Duration::from_millis(100);
 /// A reservation lasts for twice the time of an attempt, within these bounds.
-const MIN_RESERVATION: Duration = Duration::from_millis(100);
+const MIN_RESERVATION: Duration = Duration::from_millis(250);
 const MAX_RESERVATION: Duration = Duration::from_secs(2);
 /// The longest pause before a batch is sent again to a shard that is reserved.
 const MAX_BACKOFF: Duration = Duration::from_millis(10);

@@ -18,7 +18,7 @@ use crate::resp::Reply;
 const MAX_BATCH_LEN: usize = 1024;
 const MAX_BATCH_BYTES: usize = 512 << 10;
 /// How often the operations of closed connections are dropped while a batch is in flight.
-const CLEANUP_INTERVAL: Duration = Duration::from_millis(50);
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 /// The attempts for which an operation stays first, so that it can use its reservation.
 const MAX_ATTEMPTS: u32 = 4;
 /// The number of connections whose cost a worker remembers, and the cost of all others.

@@ -17,7 +17,7 @@ use crate::resp::Reply;
 use crate::unix_ms;
 
 /// No further program of a batch starts after this time, or once the results have this size.
-pub(crate) const TIME_SLICE: Duration = Duration::from_millis(100);
+const BATCH_TIME: Duration = Duration::from_millis(500);
 const BATCH_BYTES: usize = 1 << 20;
 
 /// The interpreters that may run at a time. Each machine needs at most one for each shard.
@@ -62,11 +62,11 @@ fn evaluate_batch(
     time: Duration,
 ) -> io::Result<Vec<Evaluation>> {
     let (mut evaluations, mut bytes, mut needs_commit) = (Vec::new(), 0, false);
-    let deadline = Instant::now() + TIME_SLICE;
+    let deadline = Instant::now() + BATCH_TIME;
     for program in programs {
-        let started_at = Instant::now();
         let mut recorder = Recorder { slots: program.slots, time, ..Recorder::default() };
         let result = keyspace.atomically(|keyspace| recorder.run(keyspace, program));
+        let elapsed = time - recorder.time;
         if result.is_err() {
             recorder = Recorder::default();
         }
@@ -77,7 +77,7 @@ fn evaluate_batch(
         let replay = Replay { time: keyspace.now, operations, digest: recorder.digest.finish() };
         bytes += recorder.bytes + reply.as_ref().map_or(0, Reply::size);
         let is_last = reply.is_none() || bytes + keyspace.work >= BATCH_BYTES;
-        let (replay, elapsed) = (needs_commit.then_some(replay), started_at.elapsed());
+        let replay = needs_commit.then_some(replay);
         evaluations.push(Evaluation { reply, replay, elapsed });
         if is_last || Instant::now() >= deadline {
             break;
@@ -119,8 +119,9 @@ impl Recorder {
             Step::Script(script) => {
                 let (is_read_only, mut time, now_ms) = (script.is_read_only, self.time, unix_ms());
                 let call = |request| self.call(keyspace, request, is_read_only, now_ms);
-                process::execute(&Request::Run(script), &mut time, call)
-                    .inspect(|_| self.time = time)
+                let result = process::execute(&Request::Run(script), &mut time, call);
+                self.time = time;
+                result
             }
         }
     }

@@ -13,5 +13,5 @@ mod interpreter;
 mod process;
 mod protocol;
 
-pub(crate) use self::evaluate::{TIME_SLICE, compile, evaluate};
+pub(crate) use self::evaluate::{compile, evaluate};
 pub(crate) use self::interpreter::run as run_interpreter;
