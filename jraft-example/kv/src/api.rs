@@ -29,7 +29,7 @@ impl Api for ShardApi {
 pub struct Batch(pub Vec<Write>, pub Option<Reserve>);
 
 /// Asks to reserve the shard if a [`Replay`] conflicts, so that the next attempt succeeds.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
     /// A random number that identifies the sender.
     pub owner: u64,

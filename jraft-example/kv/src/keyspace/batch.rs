@@ -24,7 +24,7 @@ impl Keyspace<'_> {
         &mut self,
         Batch(writes, reserve): Batch,
     ) -> io::Result<Option<Vec<Reply>>> {
-        if self.is_reserved_by_other(reserve) {
+        if self.must_wait(reserve) {
             return Ok(None);
         }
         let (mut replies, mut reply_bytes) = (Vec::with_capacity(writes.len()), 0);
@@ -43,23 +43,36 @@ impl Keyspace<'_> {
             }
         }
         if let Some(reserve) = reserve {
-            self.header.reservation = self.next_reservation(reserve).filter(|_| has_conflict);
+            self.header.reservation = self.next_reservation(reserve, has_conflict);
         }
         Ok(Some(replies))
     }
 
-    fn is_reserved_by_other(&self, reserve: Option<Reserve>) -> bool {
-        let held = self.header.reservation.filter(|it| it.deadline > self.header.time);
-        held.is_some_and(|held| reserve.map_or(held.is_exclusive, |it| it.owner != held.owner))
+    /// Returns whether another sender has reserved the shard, and records this one as waiting.
+    fn must_wait(&mut self, reserve: Option<Reserve>) -> bool {
+        let held = self.header.reservation.as_mut().filter(|it| it.deadline > self.header.time);
+        let Some(held) = held else { return false };
+        let Some(reserve) = reserve else { return held.is_exclusive };
+        if reserve.owner != held.owner {
+            held.successor.get_or_insert(reserve);
+        }
+        reserve.owner != held.owner
     }
 
-    /// The first conflict in a row excludes other scripts, and the second all writes. The third
-    /// releases the shard, so that these do not starve either.
-    fn next_reservation(&self, Reserve { owner, ms }: Reserve) -> Option<Reservation> {
-        let own = self.header.reservation.filter(|it| it.owner == owner);
-        let deadline = self.header.time.saturating_add(ms);
-        let next = Reservation { owner, deadline, is_exclusive: own.is_some() };
-        own.is_none_or(|it| !it.is_exclusive).then_some(next)
+    /// A conflict excludes other scripts, and another one all writes. A third releases the shard,
+    /// so that these do not starve either.
+    fn next_reservation(&self, reserve: Reserve, has_conflict: bool) -> Option<Reservation> {
+        let grant = |Reserve { owner, ms }| {
+            let deadline = self.header.time.saturating_add(ms);
+            Reservation { owner, deadline, is_exclusive: false, successor: None }
+        };
+        match self.header.reservation.filter(|it| it.owner == reserve.owner) {
+            None => has_conflict.then(|| grant(reserve)),
+            Some(Reservation { is_exclusive: false, successor, .. }) if has_conflict => {
+                Some(Reservation { is_exclusive: true, successor, ..grant(reserve) })
+            }
+            Some(own) => own.successor.map(grant),
+        }
     }
 
     /// If a reply is too large to be stored, a failover should affect no other command.

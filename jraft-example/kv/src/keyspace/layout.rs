@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut, Bytes};
 use jraft_db::rows::{Transaction, View};
 use serde::{Deserialize, Serialize};
 
-use crate::api::Expiry;
+use crate::api::{Expiry, Reserve};
 
 /// The number of bits in the hash of a key. Ten more bits of a cursor name the shard. Some clients
 /// store a cursor as a double, which is exact up to 53 bits.
@@ -72,6 +72,8 @@ pub(super) struct Reservation {
     pub(super) deadline: u64,
     /// Whether all other writes wait too.
     pub(super) is_exclusive: bool,
+    /// The first sender that had to wait. It gets the next reservation.
+    pub(super) successor: Option<Reserve>,
 }
 
 impl Header {

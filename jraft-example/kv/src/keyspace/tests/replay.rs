@@ -59,6 +59,9 @@ fn conflicts_exclude_other_scripts_and_then_all_writes_until_commit_or_timeout()
         assert_eq!((send(&stale, Some(1)), others()), (false, (false, true)));
         assert_eq!((send(&stale, Some(1)), others()), (false, (false, false)));
         end();
+        // The sender that has waited is next, unless the reservation has timed out.
+        assert_eq!(send(&valid, Some(3)), header(&database.rows()).time == 10);
         assert_eq!(others(), (true, true));
+        assert!(send(&valid, Some(3)));
     }
 }
