@@ -77,7 +77,10 @@ def main():
             with contextlib.suppress(OSError):
                 path.write_bytes(bytes(600 << 20))
             cluster.start(index)
-        cluster.within_a_minute("ready", cluster.is_ready)
+        # `cluster status` fails while a disk is full.
+        cluster.within_a_minute(
+            "ready", lambda: all(Connection(port).call("DBSIZE") for port in cluster.ports)
+        )
         client = Connection(cluster.ports[0])
         delete(client, range(1, keys, 4))
         for path in others:
