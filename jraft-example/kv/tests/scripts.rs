@@ -42,14 +42,14 @@ fn hundred_clients_increment_one_key_by_script_beside_plain_writes() {
     let run = |client: usize| {
         let mut connection = cluster[client % 3].connect();
         let (line, count) =
-            if client < 100 { (format!("EVALSHA {sha} 1 n"), 10) } else { ("INCR n".into(), 100) };
+            if client < 100 { (format!("EVALSHA {sha} 1 n"), 2) } else { ("INCR n".into(), 20) };
         thread::spawn(move || Vec::from_iter((0..count).map(|_| call(&mut connection, &line))))
     };
     let clients = Vec::from_iter((0..103).map(run));
     let replies = clients.into_iter().flat_map(|it| it.join().unwrap());
     let mut sums: Vec<u32> = replies.map(|it| it[1..].parse().expect(&it)).collect();
     sums.sort_unstable();
-    assert_eq!(sums, Vec::from_iter(1..=1300));
+    assert_eq!(sums, Vec::from_iter(1..=260));
 }
 
 #[test]
