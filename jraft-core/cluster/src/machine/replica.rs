@@ -80,6 +80,10 @@ async fn run_once(
     let is_drained = || host.placement().is_ok_and(|it| !it.machines.contains_key(&host.me));
     let mut result = destroy.await;
     while !host.record(group, "delete its replica", result) && !is_drained() {
+        // A failed deletion must not keep the group's next replica from starting.
+        if is_hosted(host, group) {
+            return Ok(false);
+        }
         host.env.sleep(RETRY_DELAY).await;
         let retry = host.runtime.destroy_stored_group(host.data.raft(), node.group());
         result = retry.await.map_err(Error::from);
