@@ -236,7 +236,7 @@ fn format_status(status: &ClusterStatus) -> String {
             it.metadata.clone(),
         ]
     };
-    let header = ["MACHINE", "ZONE", "SHARDS", "LEADS", "STATE", ""].map(String::from);
+    let header = ["MACHINE", "ZONE", "SHARDS", "LEADS", "STATE", "METADATA"].map(String::from);
     let rows = Vec::from_iter([header].into_iter().chain(status.machines.iter().map(row)));
     let mut lines = align(&rows, |column| matches!(column, 2 | 3));
     let moving = status.groups.iter().filter(|it| !it.joining.is_empty() || !it.leaving.is_empty());

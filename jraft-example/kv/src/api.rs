@@ -24,18 +24,12 @@ impl Api for ShardApi {
     type Answer = Answer;
 }
 
-/// The content of a log entry.
+/// The content of a log entry. An empty one releases the sender's reservation of the shard.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Batch(pub Vec<Write>, pub Option<Reserve>);
+pub struct Batch(pub Vec<Write>, pub SenderId);
 
-/// Asks to reserve the shard if a [`Replay`] conflicts, so that the next attempt succeeds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reserve {
-    /// A random number that identifies the sender.
-    pub owner: u64,
-    /// The time after which the reservation ends, in case the sender has failed.
-    pub ms: u64,
-}
+/// A random number that identifies a worker of the router.
+pub type SenderId = u32;
 
 /// A batch that does not change the shard.
 #[derive(Debug, Serialize, Deserialize)]

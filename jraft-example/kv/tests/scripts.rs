@@ -18,6 +18,7 @@ fn scripts_convert_values_and_share_no_state() {
         EVAL `return {1.9, true, false, {ok='a'}, {KEYS[1], ARGV[1]}, nil, 2}` 1 k v => [:1 :1 nil a [k v]]
         EVAL `redis.call('hset', 'h', 2^53, 0.5) return redis.call('hgetall', 'h')` 0 => [9007199254740992 0.5]
         EVAL `redis.call('set', '{h}', 1) redis.call('get', 'h')` 1 h => -WRONGTYPE...
+        EVAL `local v = redis.call('get', 'h')` 1 h => -WRONGTYPE Operation against a key holding the wrong kind of value script: f3b7e4f3e12a2d7a400de38ba064fc4d5cf98b49, on @user_script:1.
         EVAL_RO `return {redis.call('get', '{h}'), redis.pcall('del', 'h')}` 1 h => [1 -ERR Write commands...
         EVAL `return cjson.encode(cjson.decode(ARGV[1]))` 0 {"a":[1,2.5,null,{}]} => {"a":[1,2.5,null,{}]}
         EVAL `return cjson.encode('\255')` 0 => -ERR Cannot serialise a string that is not UTF-8...
@@ -42,14 +43,14 @@ fn hundred_clients_increment_one_key_by_script_beside_plain_writes() {
     let run = |client: usize| {
         let mut connection = cluster[client % 3].connect();
         let (line, count) =
-            if client < 100 { (format!("EVALSHA {sha} 1 n"), 2) } else { ("INCR n".into(), 20) };
+            if client < 100 { (format!("EVALSHA {sha} 1 n"), 10) } else { ("INCR n".into(), 100) };
         thread::spawn(move || Vec::from_iter((0..count).map(|_| call(&mut connection, &line))))
     };
     let clients = Vec::from_iter((0..103).map(run));
     let replies = clients.into_iter().flat_map(|it| it.join().unwrap());
     let mut sums: Vec<u32> = replies.map(|it| it[1..].parse().expect(&it)).collect();
     sums.sort_unstable();
-    assert_eq!(sums, Vec::from_iter(1..=260));
+    assert_eq!(sums, Vec::from_iter(1..=1300));
 }
 
 #[test]

@@ -153,12 +153,11 @@ impl SharedNet {
         if !self.member_hosts.lock().insert(host.to_owned()) {
             return;
         }
-        // `lists_members` returns whether `TlsFiles::members` is set.
         if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
             slog::warn!(
                 log,
-                "`TlsFiles::members` is not set: any client with a certificate signed by \
-                 the CA can write to the Raft log"
+                "no member names are set (`TlsFiles::members` or `--member`): any client with a \
+                 certificate signed by the CA can write to the Raft log"
             );
         }
         // `register_host` returns the name that peers expect, if the local certificate lacks it.

@@ -22,6 +22,8 @@ pub enum Command {
     Session(Session),
     /// Has a fixed reply.
     Constant(Reply),
+    /// Has already changed the transaction of the connection, with this reply.
+    Completed(Reply),
 }
 
 /// A command that takes several steps, or involves all machines.

@@ -201,7 +201,7 @@ impl<'a> Connection<'a> {
                 received.protocol = self.session.protocol;
                 reply
             }
-            (_, Err(reply), _) | (Err(reply), ..) => reply,
+            (_, Err(reply), _) | (Ok(Command::Completed(reply)) | Err(reply), ..) => reply,
             (_, _, None) => {
                 Reply::Error("LOADING this machine is starting, or waits for `cluster init`".into())
             }

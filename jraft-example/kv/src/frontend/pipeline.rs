@@ -145,7 +145,7 @@ impl<'a> Pipeline<'a> {
                 State::Steps(global::execute(server, router, it, charge).boxed())
             }
             Command::Constant(reply) => return self.push_reply(reply, charge, received),
-            Command::Session(_) | Command::Transaction(_) => {
+            Command::Session(_) | Command::Transaction(_) | Command::Completed(_) => {
                 unreachable!("the connection executes these itself")
             }
         };

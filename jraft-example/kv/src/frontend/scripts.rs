@@ -56,9 +56,10 @@ impl ScriptCache {
         }
         let mut is_complete = program.slots != Slots::None;
         for script in scripts(program) {
+            let charged = source_len(script);
             self.share(script);
             is_complete &= script.source.is_some();
-            charge.set(charge.bytes() + script.source.as_ref().map_or(0, Bytes::len));
+            charge.set(charge.bytes() + source_len(script) - charged);
         }
         is_complete && charge.bytes() <= MAX_MESSAGE_BYTES
     }
@@ -72,7 +73,7 @@ impl ScriptCache {
     ) -> Result {
         for script in scripts(&mut program).filter(|it| it.source.is_none()) {
             self.find(router, &charge.account, script).await;
-            charge.set(charge.bytes() + script.source.as_ref().map_or(0, Bytes::len));
+            charge.set(charge.bytes() + source_len(script));
         }
         if charge.bytes() > MAX_MESSAGE_BYTES {
             return Err(Reply::too_large("the command with its scripts", MAX_MESSAGE_BYTES));
@@ -130,6 +131,10 @@ impl ScriptCache {
         let result = router.shards[0].writes.call(Write::FlushScripts, charge).await;
         result.inspect(|_| *self.0.lock() = Default::default())
     }
+}
+
+fn source_len(script: &Script) -> usize {
+    script.source.as_ref().map_or(0, Bytes::len)
 }
 
 fn scripts(program: &mut Program) -> impl Iterator<Item = &mut Script> {

@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 
 use crate::api::{Read, Write};
 use crate::command;
-use crate::limits::MAX_MESSAGE_BYTES;
 use crate::memory::{Account, Charge};
 use crate::resp::Reply;
 use crate::router::{self, Queues, Response, Router};
@@ -98,10 +97,7 @@ async fn merge_values(
     for (shard, mut response) in responses {
         let reply = router::reply(&mut response).await;
         let Reply::Array(part) = reply else { return Err(reply) };
-        bytes += part.iter().map(|it| it.size() - Reply::Null.size()).sum::<usize>();
-        if bytes > MAX_MESSAGE_BYTES {
-            return Err(Reply::too_large("the reply", MAX_MESSAGE_BYTES));
-        }
+        part.iter().try_for_each(|it| it.add_to_array_size(&mut bytes))?;
         values.insert(shard, part.into_iter());
     }
     let next = |key: &Bytes| values.get_mut(&shard_of(router, key))?.next();

@@ -28,7 +28,7 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// Returns the command to start for a request, or its reply if there is nothing to start.
+    /// Returns the command to start for a request, or its error.
     pub(super) fn receive(&mut self, request: Vec<Bytes>) -> Result<Command, Reply> {
         if self.queued.is_some() {
             let spec = command::check(&request).inspect_err(|_| self.has_failed = true)?;
@@ -37,7 +37,7 @@ impl Transaction {
                 "multi" => return Err(Reply::error("MULTI calls can not be nested")),
                 "watch" => return Err(Reply::error("WATCH inside MULTI is not allowed")),
                 name if spec.is_composable() || name == "unwatch" => {
-                    return Err(self.queue(request)?);
+                    return self.queue(request).map(Command::Completed);
                 }
                 _ => {
                     self.has_failed = true;
@@ -56,7 +56,7 @@ impl Transaction {
             (Command::Write(slots, Write::Watch(keys)), _) => return self.watch(slots, keys),
             (command, _) => return Ok(command),
         }
-        Err(Reply::Ok)
+        Ok(Command::Completed(Reply::Ok))
     }
 
     fn queue(&mut self, request: Vec<Bytes>) -> Result<Reply, Reply> {

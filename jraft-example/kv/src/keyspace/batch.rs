@@ -5,10 +5,10 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest, Sha256};
 
-use super::layout::{Item, Reservation, Value};
+use super::layout::{Item, Value};
 use super::state::{Failure, Keyspace, Result};
-use crate::api::{Batch, Expiry, HashWrite, Operation, Replay, Reserve, SetReply, Watched, Write};
-use crate::limits::{MAX_MESSAGE_BYTES, MAX_WATCH_MS};
+use crate::api::{Batch, Expiry, HashWrite, Operation, Replay, SetReply, Watched, Write};
+use crate::limits::MAX_WATCH_MS;
 use crate::resp::{Protocol, Reply};
 
 /// A batch ends once its replies reach this size. The library stores replies of up to 64 KiB, so
@@ -19,22 +19,33 @@ const BATCH_WORK_BYTES: usize = 2 << 20;
 
 impl Keyspace<'_> {
     /// Executes a prefix of a batch. Its length is the same on every replica. Returns `None` if
-    /// the shard is reserved.
+    /// the batch must wait for other senders.
     pub(crate) fn write_batch(
         &mut self,
-        Batch(writes, reserve): Batch,
+        Batch(writes, sender): Batch,
     ) -> io::Result<Option<Vec<Reply>>> {
-        if self.must_wait(reserve) {
+        let now = self.header.time;
+        if !writes.is_empty() && !self.header.reservation.admit(sender, now) {
             return Ok(None);
         }
+        let (replies, has_conflict) = self.write_prefix(writes)?;
+        if !has_conflict {
+            self.header.reservation.release(sender, now);
+        } else if !self.header.reservation.acquire(sender, now) && replies.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(replies))
+    }
+
+    /// Returns the replies, and whether the next write is a script that has conflicted.
+    fn write_prefix(&mut self, writes: Vec<Write>) -> io::Result<(Vec<Reply>, bool)> {
         let (mut replies, mut reply_bytes) = (Vec::with_capacity(writes.len()), 0);
-        let mut has_conflict = false;
         for write in writes {
+            let is_script = matches!(write, Write::Replay(_));
             let room =
                 if replies.is_empty() { usize::MAX } else { BATCH_REPLY_BYTES - reply_bytes };
             let Some(reply) = Failure::resolve(self.write_if_reply_fits(write, room))? else {
-                has_conflict = true;
-                break;
+                return Ok((replies, is_script));
             };
             reply_bytes += reply.size();
             replies.push(reply);
@@ -42,37 +53,7 @@ impl Keyspace<'_> {
                 break;
             }
         }
-        if let Some(reserve) = reserve {
-            self.header.reservation = self.next_reservation(reserve, has_conflict);
-        }
-        Ok(Some(replies))
-    }
-
-    /// Returns whether another sender has reserved the shard, and records this one as waiting.
-    fn must_wait(&mut self, reserve: Option<Reserve>) -> bool {
-        let held = self.header.reservation.as_mut().filter(|it| it.deadline > self.header.time);
-        let Some(held) = held else { return false };
-        let Some(reserve) = reserve else { return held.is_exclusive };
-        if reserve.owner != held.owner {
-            held.successor.get_or_insert(reserve);
-        }
-        reserve.owner != held.owner
-    }
-
-    /// A conflict excludes other scripts, and another one all writes. A third releases the shard,
-    /// so that these do not starve either.
-    fn next_reservation(&self, reserve: Reserve, has_conflict: bool) -> Option<Reservation> {
-        let grant = |Reserve { owner, ms }| {
-            let deadline = self.header.time.saturating_add(ms);
-            Reservation { owner, deadline, is_exclusive: false, successor: None }
-        };
-        match self.header.reservation.filter(|it| it.owner == reserve.owner) {
-            None => has_conflict.then(|| grant(reserve)),
-            Some(Reservation { is_exclusive: false, successor, .. }) if has_conflict => {
-                Some(Reservation { is_exclusive: true, successor, ..grant(reserve) })
-            }
-            Some(own) => own.successor.map(grant),
-        }
+        Ok((replies, false))
     }
 
     /// If a reply is too large to be stored, a failover should affect no other command.
@@ -147,10 +128,7 @@ impl Keyspace<'_> {
         let (mut replies, mut bytes) = (Vec::new(), 0);
         for item in items {
             let item = item?;
-            bytes += item.size() - Reply::Null.size();
-            if bytes > MAX_MESSAGE_BYTES {
-                return Err(Failure::Abort(Reply::too_large("the reply", MAX_MESSAGE_BYTES)));
-            }
+            item.add_to_array_size(&mut bytes).map_err(Failure::Abort)?;
             replies.push(item);
         }
         Ok(Reply::Array(replies))

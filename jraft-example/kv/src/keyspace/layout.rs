@@ -17,7 +17,8 @@ use bytes::{Buf, BufMut, Bytes};
 use jraft_db::rows::{Transaction, View};
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Expiry, Reserve};
+use super::reservation::Reservation;
+use crate::api::Expiry;
 
 /// The number of bits in the hash of a key. Ten more bits of a cursor name the shard. Some clients
 /// store a cursor as a double, which is exact up to 53 bits.
@@ -49,7 +50,7 @@ pub(super) fn split_row_key(prefix: &[u8], row_key: &Bytes) -> io::Result<(u64, 
 }
 
 /// The state of a shard apart from its keys.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Header {
     /// The group time of the last applied entry, in milliseconds.
     pub(crate) time: u64,
@@ -62,18 +63,7 @@ pub(crate) struct Header {
     pub(super) last_fields_id: u64,
     /// The size of the stored scripts.
     pub(super) script_bytes: usize,
-    pub(super) reservation: Option<Reservation>,
-}
-
-/// Makes the scripts of all other machines wait.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Reservation {
-    pub(super) owner: u64,
-    pub(super) deadline: u64,
-    /// Whether all other writes wait too.
-    pub(super) is_exclusive: bool,
-    /// The first sender that had to wait. It gets the next reservation.
-    pub(super) successor: Option<Reserve>,
+    pub(super) reservation: Reservation,
 }
 
 impl Header {
@@ -101,8 +91,8 @@ pub(super) struct Item {
 pub(super) enum Value {
     String(Bytes),
     Hash(Fields),
-    /// The key does not exist, but is watched. Without this item, `EXEC` could not tell that the
-    /// key was created and deleted again.
+    /// The key does not exist, but is watched. Its version lets `EXEC` detect that the key was
+    /// created and deleted again.
     Absent,
 }
 

@@ -5,6 +5,7 @@ mod hash;
 mod layout;
 mod pattern;
 mod read;
+mod reservation;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -132,7 +132,7 @@ impl<'db> Keyspace<'db> {
         f: impl FnOnce(&mut Self) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut keyspace = Self::new(db, /* now */ 0)?;
-        let header = keyspace.header;
+        let header = keyspace.header.clone();
         let result = f(&mut keyspace)?;
         if keyspace.header != header {
             keyspace.header.write(db)?;
@@ -142,7 +142,7 @@ impl<'db> Keyspace<'db> {
 
     /// Runs `f` as one write with a limit on its work, and undoes it if it fails.
     pub(crate) fn atomically(&mut self, f: impl FnOnce(&mut Self) -> Result) -> Result {
-        let (header, now) = (self.header, self.now);
+        let (header, now) = (self.header.clone(), self.now);
         self.max_work = self.work + MAX_WORK_BYTES;
         let result = self.db.savepoint(|| f(self)).inspect_err(|_| self.header = header);
         (self.now, self.max_work) = (now, usize::MAX);

@@ -6,6 +6,8 @@ use std::fmt::{Display, Write};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use crate::limits::MAX_MESSAGE_BYTES;
+
 /// The protocol version of a connection, which `HELLO` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
@@ -76,6 +78,15 @@ impl Reply {
             Self::Array(items) => items.iter().map(Self::size).sum(),
             Self::Map(fields) => fields.iter().map(|(name, value)| name.len() + value.size()).sum(),
         }
+    }
+
+    /// Adds this element to the size of an array, and fails if that exceeds the limit of a reply.
+    pub(crate) fn add_to_array_size(&self, bytes: &mut usize) -> Result<(), Self> {
+        *bytes += self.size() - Self::Null.size();
+        if *bytes > MAX_MESSAGE_BYTES {
+            return Err(Self::too_large("the reply", MAX_MESSAGE_BYTES));
+        }
+        Ok(())
     }
 
     /// Converts an error reply to `Err`.

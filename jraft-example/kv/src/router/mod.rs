@@ -40,7 +40,7 @@ impl Router {
         let [cluster, for_scripts] = [(); 2].map(|()| cluster.with_timeout(timeout));
         let first_placement = cluster.topology().placement;
         let start = |number| Queues {
-            writes: Queue::start(Writes(cluster.shard(number)), timeout),
+            writes: Queue::start(Writes::new(cluster.shard(number)), timeout),
             reads: Queue::start(Reads(cluster.shard(number)), timeout),
             programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout),
         };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use jraft_core::{Error, Rejection};
 
 use super::worker::{Costs, Queued, Sender, not_executed};
-use crate::api::{Answer, Batch, Evaluation, Program, Query, Read, Reserve, ShardApi, Write};
+use crate::api::{Answer, Batch, Evaluation, Program, Query, Read, SenderId, ShardApi, Write};
 use crate::limits::MAX_SCRIPT_TIME;
 use crate::resp::Reply;
 
@@ -14,9 +14,8 @@ type Replies = Result<Vec<Reply>, Reply>;
 
 /// A script that takes this long is *slow*.
 const TIME_SLICE: Duration = Duration::from_millis(100);
-/// A reservation lasts for twice the time of an attempt, within these bounds.
-const MIN_RESERVATION: Duration = Duration::from_millis(250);
-const MAX_RESERVATION: Duration = Duration::from_secs(2);
+/// How long a batch waits for a reserved shard, until the worker checks its timeouts again.
+const MAX_WAIT: Duration = Duration::from_secs(5);
 /// The longest pause before a batch is sent again to a shard that is reserved.
 const MAX_BACKOFF: Duration = Duration::from_millis(10);
 
@@ -44,71 +43,68 @@ impl Sender<Read> for Reads {
     }
 }
 
-pub(super) struct Writes(pub(super) Shard);
+pub(super) struct Writes {
+    shard: Shard,
+    id: SenderId,
+}
 
 impl Sender<Write> for Writes {
     async fn send(&mut self, batch: &[Queued<Write>], costs: &mut Costs) -> Replies {
-        let replies = propose(&self.0, || operations(batch), /* reserve */ None).await;
-        Ok(record_cost(batch, replies, costs))
+        Ok(record_cost(batch, self.propose(|| operations(batch)).await, costs))
     }
 }
 
-/// Returns the replies to a prefix of `writes`. Waits for the end of another's reservation.
-async fn propose(
-    shard: &Shard,
-    writes: impl Fn() -> Vec<Write>,
-    reserve: Option<Reserve>,
-) -> Vec<Reply> {
-    let started_at = Instant::now();
-    while started_at.elapsed() < MAX_RESERVATION {
-        if let Some(replies) = try_propose(shard, writes(), reserve).await {
-            return replies;
-        }
-        // Each attempt adds an entry to the log.
-        tokio::time::sleep((started_at.elapsed() / 8).min(MAX_BACKOFF)).await;
+impl Writes {
+    pub(super) fn new(shard: Shard) -> Self {
+        Self { shard, id: fastrand::u32(1..) }
     }
-    Vec::new()
+
+    /// Returns the replies to a prefix of `writes`. Waits for the reservations of other senders.
+    async fn propose(&self, writes: impl Fn() -> Vec<Write>) -> Vec<Reply> {
+        let started_at = Instant::now();
+        while started_at.elapsed() < MAX_WAIT {
+            let mut result = self.shard.propose(Batch(writes(), self.id)).await;
+            if let Err(Error::Rejected(Rejection::NoSpace(reason))) = result {
+                let error = Reply::Error(format!("OOM the command was not executed: {reason}"));
+                result = self.propose_deletions(writes(), error).await;
+            }
+            match result {
+                Ok(Some(replies)) => return replies,
+                // Each attempt adds an entry to the log.
+                Ok(None) => tokio::time::sleep((started_at.elapsed() / 8).min(MAX_BACKOFF)).await,
+                Err(error) => return vec![error_reply(error); writes().len()],
+            }
+        }
+        Vec::new()
+    }
+
+    /// Sends only the writes that free space, and replies to the others with `error`. Returns the
+    /// replies up to the first deletion that was not executed.
+    async fn propose_deletions(
+        &self,
+        writes: Vec<Write>,
+        error: Reply,
+    ) -> Result<Option<Vec<Reply>>, Error> {
+        let mut replies = vec![error; writes.len()];
+        let deletions = writes.into_iter().enumerate().filter(|(_, write)| write.frees_space());
+        let (positions, deletions): (Vec<_>, _) = deletions.unzip();
+        if positions.is_empty() {
+            return Ok(Some(replies));
+        }
+        Ok(self.shard.propose(Batch(deletions, self.id)).await?.map(|executed| {
+            replies.truncate(positions.get(executed.len()).copied().unwrap_or(usize::MAX));
+            positions.into_iter().zip(executed).for_each(|(at, reply)| replies[at] = reply);
+            replies
+        }))
+    }
 }
 
-/// Returns `None` if the shard is reserved.
-async fn try_propose(
-    shard: &Shard,
-    writes: Vec<Write>,
-    reserve: Option<Reserve>,
-) -> Option<Vec<Reply>> {
-    let deletions = writes.iter().enumerate().filter(|(_, write)| write.frees_space());
-    let (positions, deletions) = deletions.map(|(position, it)| (position, it.clone())).unzip();
-    let len = writes.len();
-    let result = match shard.propose(Batch(writes, reserve)).await {
-        Err(Error::Rejected(Rejection::NoSpace(reason))) => {
-            let error = Reply::Error(format!("OOM the command was not executed: {reason}"));
-            propose_deletions(shard, Batch(deletions, reserve), positions, vec![error; len]).await
-        }
-        result => result,
-    };
-    let error_reply = |error| match error {
+fn error_reply(error: Error) -> Reply {
+    match error {
         Error::Rejected(rejection) => not_executed(rejection),
         // Even an evicted reply leaves it open how much of the batch was executed.
         other => Reply::Error(format!("UNKNOWN the write may or may not take effect: {other}")),
-    };
-    result.unwrap_or_else(|error| Some(vec![error_reply(error); len]))
-}
-
-/// Sends the deletions of a batch that was rejected for lack of space. Each has a position in
-/// `replies`. Returns the replies up to the first deletion that was not executed.
-async fn propose_deletions(
-    shard: &Shard,
-    deletions: Batch,
-    positions: Vec<usize>,
-    mut replies: Vec<Reply>,
-) -> Result<Option<Vec<Reply>>, Error> {
-    if positions.is_empty() {
-        return Ok(Some(replies));
     }
-    let Some(executed) = shard.propose(deletions).await? else { return Ok(None) };
-    replies.truncate(positions.get(executed.len()).copied().unwrap_or(usize::MAX));
-    positions.into_iter().zip(executed).for_each(|(position, reply)| replies[position] = reply);
-    Ok(Some(replies))
 }
 
 /// Evaluates programs, and commits their commands.
@@ -116,17 +112,14 @@ async fn propose_deletions(
 /// A program first gets one [`TIME_SLICE`], unless the last one of its connection took longer. If
 /// that is not enough, it starts again with the full limit.
 pub(super) struct Programs {
-    shard: Shard,
-    owner: u64,
-    last_commit_time: Duration,
+    commits: Writes,
     /// Whether the last commit was incomplete, so that the shard may be reserved.
     may_have_reservation: bool,
 }
 
 impl Programs {
     pub(super) fn new(shard: Shard) -> Self {
-        let owner = fastrand::u64(..);
-        Self { shard, owner, last_commit_time: Duration::ZERO, may_have_reservation: false }
+        Self { commits: Writes::new(shard), may_have_reservation: false }
     }
 
     /// Evaluates a prefix of `batch`. Each of the results has a reply.
@@ -143,7 +136,7 @@ impl Programs {
         };
         let query = Query::Evaluate(operations(batch), limit);
         let Answer::Evaluate(mut evaluations) =
-            self.shard.query(query).await.map_err(not_executed)?
+            self.commits.shard.query(query).await.map_err(not_executed)?
         else {
             return Err(not_executed("the answer is of the wrong kind"));
         };
@@ -161,7 +154,7 @@ impl Programs {
 
 impl Sender<Program> for Programs {
     async fn send(&mut self, batch: &[Queued<Program>], costs: &mut Costs) -> Replies {
-        let (started_at, mut replies, mut writes) = (Instant::now(), Vec::new(), Vec::new());
+        let (mut replies, mut writes) = (Vec::new(), Vec::new());
         for evaluation in self.evaluate(batch, costs).await? {
             replies.extend(evaluation.reply);
             writes.extend(evaluation.replay.map(Write::Replay));
@@ -172,12 +165,7 @@ impl Sender<Program> for Programs {
         }
         // The programs that need a commit are the last ones.
         let tentative = replies.split_off(replies.len() - writes.len());
-        let evaluation_time = started_at.elapsed();
-        let time = 2 * (evaluation_time + self.last_commit_time);
-        let ms = time.clamp(MIN_RESERVATION, MAX_RESERVATION).as_millis() as u64;
-        let results =
-            propose(&self.shard, || writes.clone(), Some(Reserve { owner: self.owner, ms })).await;
-        self.last_commit_time = started_at.elapsed() - evaluation_time;
+        let results = self.commits.propose(|| writes.clone()).await;
         self.may_have_reservation = results.len() < tentative.len();
         let confirm = |(result, reply)| if result == Reply::Ok { reply } else { result };
         replies.extend(results.into_iter().zip(tentative).map(confirm));

@@ -33,7 +33,11 @@ redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = "7.0.0", 0x070000
 
 function redis.call(...)
   local reply = host.call(...)
-  if type(reply) == "table" and reply.err then error(reply) end
+  if type(reply) == "table" and reply.err then
+    -- `error` prepends the position of the script's call, such as "user_script:3: ".
+    reply.source = select(2, pcall(error, "", 3)):match("^user_script:%d+")
+    error(reply)
+  end
   return reply
 end
 
@@ -124,7 +128,9 @@ return function(sha, source, keys, arguments, seed, is_compile_only)
     local text = error_text(result)
     local code = (type(result) == "table" and type(text) == "string") and "" or "ERR "
     problem = tostring(text)
-    result = { err = code .. problem .. " script: " .. sha }
+    local source = code == "" and rawget(result, "source")
+    local position = type(source) == "string" and ", on @" .. source .. "." or ""
+    result = { err = code .. problem .. " script: " .. sha .. position }
   end
   reset()
   return problem ~= nil and problem:find("not enough memory$") ~= nil, result

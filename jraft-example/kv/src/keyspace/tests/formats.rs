@@ -33,7 +33,13 @@ const WRITES: &[(&str, &[u8])] = &[
 #[test]
 fn encoding_of_writes_is_stable() {
     let writes = WRITES.iter().map(|(line, bytes)| (write(line), *bytes));
-    for (write, bytes) in writes.chain([(Write::Flush, &b"\xa5Flush"[..])]) {
+    let operations = vec![Operation::Write(Write::Flush), Operation::Read(Read::Count)];
+    #[rustfmt::skip]
+    let composed: [(_, &[u8]); _] = [
+        (Write::Transaction(vec![("k".into(), 1)], operations), b"\x81\xabTransaction\x92\x91\x92\xc4\x01k\x01\x92\x81\xa5Write\xa5Flush\x81\xa4Read\xa5Count"),
+        (Write::Replay(Replay { time: 1, operations: Vec::new(), digest: "d".into() }), b"\x81\xa6Replay\x83\xa4time\x01\xaaoperations\x90\xa6digest\xc4\x01d"),
+    ];
+    for (write, bytes) in writes.chain(composed) {
         assert_eq!(Bytes::from(rmp_serde::to_vec_named(&write).unwrap()), bytes, "{write:?}");
         assert_eq!(rmp_serde::from_slice::<Write>(bytes).unwrap(), write);
     }
@@ -50,7 +56,7 @@ fn layout_of_rows_is_stable() {
     // The XXH3 hashes of "" and "a", from the reference implementation.
     let [empty, a] = [0x2d06_8005_38d3_94c2_u64, 0xe6c6_32b6_1e96_4e1f].map(|hash| hash >> 21);
     let expected = [
-        "00 = 97 10 15 02 02 01 00 c0".into(),
+        "00 = 97 10 15 02 02 01 00 93 90 c2 00".into(),
         format!("02 {empty:016x} = 0000000000000000 00 01 0000000000000001 0000000000000001"),
         format!("02 {a:016x} 61 = 0000000000000001 01 0000000000000015 0000000000000005 00 77"),
         format!("03 0000000000000001 {a:016x} 61 = 76"),

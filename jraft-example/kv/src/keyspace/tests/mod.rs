@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::layout::{EXPIRY_INDEX, FIELDS, ITEMS, Item, Value, row_key, split_row_key};
 use super::{HASH_BITS, Header, Keyspace, ReplyDigest};
-use crate::api::{Batch, Expiry, Operation, Read, Replay, Reserve, Scan, Write};
+use crate::api::{Batch, Expiry, Operation, Read, Replay, Scan, Write};
 use crate::command::{self, Command};
 use crate::limits::MAX_VALUE_BYTES;
 use crate::resp::Reply;
@@ -63,7 +63,7 @@ impl Database {
     }
 
     fn execute(&self, batch: Vec<Write>) -> Vec<Reply> {
-        self.commit(|it| it.write_batch(Batch(batch, None))).unwrap()
+        self.commit(|it| it.write_batch(Batch(batch, 0))).unwrap()
     }
 
     fn run(&self, lines: impl IntoIterator<Item = impl AsRef<str>>) {

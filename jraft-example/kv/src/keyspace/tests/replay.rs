@@ -42,26 +42,31 @@ fn late_script_sees_its_own_time_and_writes() {
 }
 
 #[test]
-fn conflicts_exclude_other_scripts_and_then_all_writes_until_commit_or_timeout() {
+fn senders_reserve_the_shard_in_the_order_in_which_they_waited() {
     let database = Database::new();
     let (stale, valid) = (evaluate(&database, &["incr n"]), write("incr n"));
-    let send = |write: &Write, owner: Option<u64>| {
-        let batch = Batch(vec![write.clone()], owner.map(|owner| Reserve { owner, ms: 10 }));
-        database.commit(|it| it.write_batch(batch)).is_some_and(|it| it.len() == 1)
+    let send = |write: &Write, sender| match database
+        .commit(|it| it.write_batch(Batch(vec![write.clone()], sender)))
+        .as_deref()
+    {
+        None => "waits",
+        Some([]) => "reserves",
+        Some(_) => "commits",
     };
-    let others = || (send(&valid, Some(2)), send(&valid, None));
-    let ends: [&dyn Fn(); 3] =
-        [&|| assert!(send(&valid, Some(1))), &|| assert!(!send(&stale, Some(1))), &|| {
-            database.set_time(10)
-        }];
     database.run(["incr n"]);
-    for end in ends {
-        assert_eq!((send(&stale, Some(1)), others()), (false, (false, true)));
-        assert_eq!((send(&stale, Some(1)), others()), (false, (false, false)));
-        end();
-        // The sender that has waited is next, unless the reservation has timed out.
-        assert_eq!(send(&valid, Some(3)), header(&database.rows()).time == 10);
-        assert_eq!(others(), (true, true));
-        assert!(send(&valid, Some(3)));
-    }
+    assert_eq!([send(&stale, 1), send(&valid, 2), send(&stale, 3)], ["reserves", "waits", "waits"]);
+    // A second conflict ends the reservation. No script can overtake the plain write.
+    assert_eq!([send(&stale, 1), send(&stale, 3), send(&valid, 2)], ["waits", "waits", "commits"]);
+    assert_eq!(
+        [send(&valid, 4), send(&stale, 1), send(&stale, 3)],
+        ["commits", "waits", "reserves"]
+    );
+    // Sender 3 has failed.
+    database.set_time(super::super::reservation::TIMEOUT_MS);
+    assert_eq!([send(&stale, 2), send(&stale, 1)], ["waits", "reserves"]);
+    database.commit(|it| it.write_batch(Batch(Vec::new(), 1)));
+    assert_eq!(
+        [send(&stale, 2), send(&valid, 2), send(&valid, 1)],
+        ["reserves", "commits", "commits"]
+    );
 }

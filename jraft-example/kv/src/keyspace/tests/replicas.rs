@@ -35,10 +35,7 @@ impl Replica {
 
     async fn write(&self, lines: impl IntoIterator<Item = String>) {
         let batch: Vec<_> = lines.into_iter().map(|line| write(&line)).collect();
-        assert_eq!(
-            batch.len(),
-            self.client.propose(Batch(batch, None)).await.unwrap().unwrap().len()
-        );
+        assert_eq!(batch.len(), self.client.propose(Batch(batch, 0)).await.unwrap().unwrap().len());
     }
 
     async fn read(&self, read: Read) -> Reply {
