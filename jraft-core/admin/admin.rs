@@ -1,23 +1,17 @@
-//! Dispatches the commands, and collects the inventory from which most of them start.
+//! The state that all commands share, and the inventory from which most of them start.
 
-use std::slice;
 use std::time::Duration;
 
-use indicatif::ProgressBar;
 use jraft_core::admin::CliService;
-use jraft_core::admin::health::{ClusterHealth, Group, Inventory, Listing};
+use jraft_core::admin::health::{ClusterHealth, Inventory, Listing};
 use jraft_core::members::Endpoint;
-use jraft_core::{Configuration, Error, GroupId, PeerId, RaftError, Rejection, Runtime};
+use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use serde_json::json;
 
-use crate::args::Command;
-use crate::members::{LEADER_TIMEOUT, Members};
-use crate::output::{Failure, Output, count_groups, rejection, summarize};
+use crate::output::{Failure, Output, count_groups};
 
 /// How long to wait for each page of a process's groups.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of groups whose states are hashed at a time.
-const CONCURRENT_HASH_CHECKS: usize = 8;
 
 /// Runs commands against one group or all groups of a cluster.
 pub(crate) struct Admin {
@@ -33,40 +27,6 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    pub(crate) async fn run(
-        &self,
-        command: &Command,
-        bar: &ProgressBar,
-    ) -> Result<Output, Failure> {
-        let members = self.group.as_ref().map(|group| Members { admin: self, group });
-        match command {
-            Command::Status => Ok(self.status().await),
-            Command::Groups(filter) => self.list_groups(filter).await,
-            Command::Why(args) => self.why(args).await,
-            Command::Top { once } => Ok(self.top(*once).await),
-            Command::Dashboard { listen } => self.dashboard(listen).await,
-            Command::Cluster(command) => {
-                let seeds = crate::cluster::join(&endpoints(&self.peers));
-                let admin = jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?;
-                command.run(admin.timeout(self.timeout), bar).await
-            }
-            Command::OneGroup(command) => {
-                members.expect("the arguments were checked").run(command).await
-            }
-            Command::Replace { old, new } => match members {
-                Some(members) => members.replace(old, new).await,
-                None => self.replace_everywhere(old.endpoint(), new.endpoint()).await,
-            },
-            Command::Snapshot { on } => self.snapshot(&on.clone().unwrap_or_default()).await,
-            Command::CheckHash => self.check_hash().await,
-            Command::Rebalance { groups } if groups.is_empty() && self.group.is_none() => {
-                self.rebalance_everywhere().await
-            }
-            Command::Rebalance { groups } => self.rebalance(groups).await,
-            Command::ResetPeers { survivors, yes } => self.reset_peers(survivors, *yes).await,
-        }
-    }
-
     /// Lists the selected groups, starting from PEERS and from `others`.
     pub(crate) async fn try_inventory(&self, others: &[PeerId]) -> Inventory {
         let seeds = [self.peers.peers(), self.peers.learners(), others].concat();
@@ -130,79 +90,6 @@ impl Admin {
             output.json["not_covered"][address.to_string()] = json!(gap);
         }
         output
-    }
-
-    async fn replace_everywhere(&self, old: &Endpoint, new: &Endpoint) -> Result<Output, Failure> {
-        let results = self.cli.replace_everywhere(&endpoints(&self.peers), old, new).await?;
-        let mut output = summarize(&format!("replaced {old} with {new} in"), &results);
-        output.hint = Some(match output.exit_code {
-            0 if results.is_empty() => {
-                format!("{old} is in no group, and {new} is already a member.")
-            }
-            0 => format!(
-                "Run `rebalance` to give {new} its share of the leaders. From now on, do not start \
-                 a group with a member list that contains {old}."
-            ),
-            _ => "Run the command again to continue with the remaining groups.".to_owned(),
-        });
-        let inventory = self.try_inventory(&[new.clone().into()]).await;
-        Ok(self.add_coverage(output, &inventory, slice::from_ref(old)))
-    }
-
-    async fn rebalance_everywhere(&self) -> Result<Output, Failure> {
-        let mut results = self.cli.rebalance_everywhere(&endpoints(&self.peers)).await?;
-        let inventory = self.try_inventory(&[]).await;
-        let health = self.assess(&inventory, /* previous */ None);
-        // Groups without a leader and unhealthy members were left out of the balance.
-        for group in &health.groups {
-            if let Some(problem) = group.problems.first() {
-                let error = rejection(RaftError::EAGAIN, problem.cause.clone());
-                results.entry(group.group.clone()).or_insert(Err(error));
-            }
-        }
-        let mut output = summarize("transferred the leadership of", &results);
-        for process in health.processes.iter().filter(|process| process.groups > 0) {
-            output.text += &format!(
-                "\n{} leads {} of {}",
-                process.address,
-                process.leaders,
-                count_groups(process.groups)
-            );
-        }
-        output.json["processes"] = json!(health.processes);
-        Ok(self.add_coverage(output, &inventory, &[]))
-    }
-
-    /// Rebalances the named groups, and the one of `--group`.
-    async fn rebalance(&self, groups: &[GroupId]) -> Result<Output, Failure> {
-        let groups = [groups, self.group.as_slice()].concat();
-        let leaders = self.cli.rebalance(&groups, &self.peers).await?;
-        let lines = leaders.iter().map(|(group, leader)| format!("{group}  {leader}"));
-        Ok(Output::new(Vec::from_iter(lines).join("\n"), json!({ "leaders": leaders })))
-    }
-
-    async fn check_hash(&self) -> Result<Output, Failure> {
-        let inventory = self.inventory(&[]).await?;
-        let checks = inventory
-            .groups
-            .iter()
-            .map(|(name, group)| async move { (name.clone(), self.check_hash_of(group).await) });
-        let results = self.cli.run_for_groups(checks.collect(), CONCURRENT_HASH_CHECKS).await;
-        let output = summarize("the hashes match in", &results).fail_if(results.is_empty());
-        Ok(self.add_coverage(output, &inventory, &[]))
-    }
-
-    async fn check_hash_of(&self, group: &Group) -> Result<(), Error> {
-        group.check_same_group().map_err(Rejection::Invalid)?;
-        let view = &group.view().status;
-        self.cli.wait_for_leader(&view.group, &view.conf, LEADER_TIMEOUT).await?;
-        let check = self.cli.check_hash(&view.group, &view.conf).await?;
-        if check.is_consistent() {
-            return Ok(());
-        }
-        // `summarize` shows one example per code, so an incomplete check must not hide a mismatch.
-        let code = if check.has_diverged() { RaftError::ESTATEMACHINE } else { RaftError::EAGAIN };
-        Err(rejection(code, check.to_string()))
     }
 }
 
