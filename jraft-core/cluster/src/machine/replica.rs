@@ -68,27 +68,35 @@ async fn run_once(
     let may_delete = match end {
         End::Restart => false,
         End::Superseded => true,
-        // A node that runs could be added again while the confirmation is on its way.
+        // A node that runs could be added again while the confirmation is in flight.
         End::Removed => {
             node.shutdown().await.is_ok() && confirm_removal(host, group, &node).await.is_ok()
         }
     };
-    if !may_delete {
-        return Ok(false);
-    }
+    Ok(may_delete && delete(host, group, node.group(), destroy).await)
+}
+
+/// Runs `destroy`, and retries a failed deletion. Returns `false` if the group is assigned to this
+/// machine again before an attempt succeeds.
+async fn delete(
+    host: &Host,
+    group: Group,
+    name: &GroupId,
+    destroy: impl Future<Output = Result<()>>,
+) -> bool {
     // A full disk may have no room to record a deletion. A drained machine deletes all its files.
     let is_drained = || host.placement().is_ok_and(|it| !it.machines.contains_key(&host.me));
     let mut result = destroy.await;
     while !host.record(group, "delete its replica", result) && !is_drained() {
         // A failed deletion must not keep the group's next replica from starting.
         if is_hosted(host, group) {
-            return Ok(false);
+            return false;
         }
         host.env.sleep(RETRY_DELAY).await;
-        let retry = host.runtime.destroy_stored_group(host.data.raft(), node.group());
+        let retry = host.runtime.destroy_stored_group(host.data.raft(), name);
         result = retry.await.map_err(Error::from);
     }
-    Ok(true)
+    true
 }
 
 fn is_hosted(host: &Host, group: Group) -> bool {
