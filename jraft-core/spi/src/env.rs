@@ -187,6 +187,17 @@ impl Env {
     pub fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         self.clock.sleep_until(self.clock.now() + duration)
     }
+
+    /// Awaits `future` for at most `duration` from the first poll. Returns `None` on a timeout.
+    /// A future that is ready takes precedence over an expired timer.
+    #[doc(hidden)]
+    pub async fn timeout<F: Future>(&self, duration: Duration, future: F) -> Option<F::Output> {
+        tokio::select! {
+            biased;
+            output = future => Some(output),
+            () = self.sleep(duration) => None,
+        }
+    }
 }
 
 impl fmt::Debug for Env {

@@ -225,11 +225,7 @@ impl NodeImpl {
         let subscriber = self.lifecycle.drain_subscriber.lock().take();
         let (guard, drained) = oneshot::channel();
         if subscriber.is_some_and(|subscriber| subscriber.send(guard).is_ok()) {
-            tokio::select! {
-                biased;
-                _ = drained => {}
-                () = self.env.sleep(timeout) => {}
-            }
+            self.env.timeout(timeout, drained).await;
         }
     }
 

@@ -57,13 +57,11 @@ impl Resolver {
         self.lookup.lock().get_or_insert_with(|| net.addresses(to));
         let has_addresses = !self.last_addresses.lock().is_empty();
         let timeout = if has_addresses { timeout.min(REFRESH_TIMEOUT) } else { timeout };
-        let problem = tokio::select! {
-            biased;
-            result = poll_fn(|context| self.poll_lookup(context)) => match result {
-                Ok(()) => return Ok(()),
-                Err(error) => format!("failed: {error}"),
-            },
-            () = env.sleep(timeout) => format!("did not complete within {timeout:?}"),
+        let problem = match env.timeout(timeout, poll_fn(|context| self.poll_lookup(context))).await
+        {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(error)) => format!("failed: {error}"),
+            None => format!("did not complete within {timeout:?}"),
         };
         Err(format!("DNS lookup of {} {problem}", to.host()))
     }

@@ -173,10 +173,9 @@ impl Shared {
                     {
                         connection.evict();
                     }
-                    tokio::select! {
-                        biased;
-                        () = self.stop_signal.notified() => return None,
-                        () = self.context.env.sleep(RETRY_INTERVAL) => {}
+                    let stopped = self.stop_signal.notified();
+                    if self.context.env.timeout(RETRY_INTERVAL, stopped).await.is_some() {
+                        return None;
                     }
                 }
             }

@@ -70,10 +70,8 @@ pub(in crate::command) fn spawn_periodic_check(member: Member, term: Term) {
         loop {
             let leadership_lost =
                 watch.until_or_shutdown(|node| !node.role.is_leader_like() || node.term != term);
-            tokio::select! {
-                biased;
-                _ = leadership_lost => return,
-                () = env.sleep(delay) => {}
+            if env.timeout(delay, leadership_lost).await.is_some() {
+                return;
             }
             // Skip the check if it would block commands for too long.
             let is_encoding_fast = member.forwarding.snapshot_encoding_time() < MAX_ENCODING_TIME;

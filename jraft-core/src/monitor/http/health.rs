@@ -33,11 +33,7 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
         env.spawn_on_loop("health", async move {
             let _ = sender.send(());
         });
-        let is_responsive = tokio::select! {
-            biased;
-            result = receiver => result.is_ok(),
-            () = runtime.env().sleep(LIVENESS_TIMEOUT) => false,
-        };
+        let is_responsive = runtime.env().timeout(LIVENESS_TIMEOUT, receiver).await == Some(Ok(()));
         let problem = (!is_responsive).then(|| "not responding".to_owned());
         checks.push((format!("event loop {number}"), problem));
     }

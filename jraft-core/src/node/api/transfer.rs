@@ -59,26 +59,20 @@ impl NodeImpl {
                 status.leader.is_some() || !role.is_active() || removal_rejection(status).is_some()
             }
         });
-        tokio::select! {
-            biased;
-            status = leader_known_or_node_inactive => {
-                if let Some(reason) = removal_rejection(&status) {
-                    return Err(reason);
-                }
-                status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
-                    let text = format!("{} is {}", status.id, status.role);
-                    Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
-                })
+        let Some(status) = self.env.timeout(timeout, leader_known_or_node_inactive).await else {
+            let mut text = format!("no leader within {} ms", timeout.as_millis());
+            if let Some(reason) = self.view.status().no_leader {
+                text += &format!(": {}", reason.message());
             }
-            () = self.env.sleep(timeout) => {
-                let mut text = format!("no leader within {} ms", timeout.as_millis());
-                // `no_leader` is the node's diagnosis of why the group has no leader.
-                if let Some(reason) = self.view.status().no_leader {
-                    text += &format!(": {}", reason.message());
-                }
-                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)))
-            }
+            return Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, text)));
+        };
+        if let Some(reason) = removal_rejection(&status) {
+            return Err(reason);
         }
+        status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
+            let text = format!("{} is {}", status.id, status.role);
+            Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
+        })
     }
 
     pub(in crate::node) fn election_timeout(&self) -> Duration {

@@ -134,13 +134,10 @@ impl NodeImpl {
             request.grant();
         }
         loop {
-            tokio::select! {
-                biased;
-                request = requests.recv() => match request {
-                    Some(request) => request.grant(),
-                    None => return slot,
-                },
-                () = self.env.sleep(STALL_TIMEOUT) => return Slot::default(),
+            match self.env.timeout(STALL_TIMEOUT, requests.recv()).await {
+                Some(Some(request)) => request.grant(),
+                Some(None) => return slot,
+                None => return Slot::default(),
             }
         }
     }

@@ -45,11 +45,8 @@ impl NodeImpl {
             return;
         }
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
-        let result = tokio::select! {
-            biased;
-            result = self.snapshot(SnapshotPurpose::Shutdown) => result,
-            () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
-        };
+        let result = self.env.timeout(timeout, self.snapshot(SnapshotPurpose::Shutdown)).await;
+        let result = result.unwrap_or_else(|| Err(Status::new(RaftError::ETIMEDOUT, "timed out")));
         if let Err(reason) = result {
             slog::warn!(self.env.log, "failed to save a checkpoint before shutdown"; "reason" => %reason);
         }

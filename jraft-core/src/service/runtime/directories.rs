@@ -169,11 +169,7 @@ impl Directories {
         let latest = entry.lock_owned().await;
         let engine = latest.as_ref().and_then(|latest| latest.engine.upgrade());
         if let Some(closing) = latest.as_ref().filter(|_| engine.is_none()) {
-            tokio::select! {
-                biased;
-                () = closing.worker.thread.wait_stopped() => {}
-                () = env.sleep(CLOSE_TIMEOUT) => {}
-            }
+            env.timeout(CLOSE_TIMEOUT, closing.worker.thread.wait_stopped()).await;
         }
         (latest, engine)
     }

@@ -68,11 +68,7 @@ impl Members {
     async fn wait_for_release(&self, id: &NodeId, env: &Env) {
         let claimed = self.entries.lock().get(id).map(|entry| Arc::clone(&entry.claimed));
         let Some(claimed) = claimed else { return };
-        tokio::select! {
-            biased;
-            _ = claimed.acquire() => {}
-            () = env.sleep(RELEASE_TIMEOUT) => {}
-        }
+        env.timeout(RELEASE_TIMEOUT, claimed.acquire()).await;
     }
 
     /// Stops all groups concurrently. Members of the same group stop one after another, so that a

@@ -381,11 +381,7 @@ impl Runtime {
     /// stops. Gives up after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
     pub(super) async fn flush_logger(&self) {
         let Some(thread) = &self.inner.log else { return };
-        tokio::select! {
-            biased;
-            _ = thread.flush() => {}
-            () = self.env().sleep(LOG_FLUSH_TIMEOUT) => {}
-        }
+        self.env().timeout(LOG_FLUSH_TIMEOUT, thread.flush()).await;
     }
 
     /// Selects the event loop for a new group, round-robin.

@@ -198,12 +198,7 @@ impl LogThread {
     /// Runs the log's only timer until the worker stops. It waits for each command to complete, so
     /// commands do not accumulate while the disk is stalled.
     async fn maintain_periodically(self: Arc<Self>, env: Env) {
-        loop {
-            tokio::select! {
-                biased;
-                () = self.thread.wait_stopped() => return,
-                () = env.sleep(MAINTENANCE_INTERVAL) => {}
-            }
+        while env.timeout(MAINTENANCE_INTERVAL, self.thread.wait_stopped()).await.is_none() {
             let (sender, receiver) = oneshot::channel();
             self.thread.push(Command::Maintain(sender));
             // An error means that the worker has stopped.

@@ -73,11 +73,7 @@ impl TlsAcceptor {
                 })
             }
             _ => {
-                tokio::select! {
-                    biased;
-                    () = reject_plaintext(stream) => {}
-                    () = self.shared.env.sleep(REJECT_LINGER) => {}
-                }
+                self.shared.env.timeout(REJECT_LINGER, reject_plaintext(stream)).await;
                 let protocol = match first_bytes[0] {
                     BOLT_V1 | BOLT_V2 => "a plaintext Bolt RPC request".to_owned(),
                     _ => guess_protocol(first_bytes),
