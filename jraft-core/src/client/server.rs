@@ -60,7 +60,10 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
             // The read may run on the state machine's worker. Move a panic back to the caller.
             let read =
                 move |state: &A::View| catch_unwind(AssertUnwindSafe(|| query(state, request)));
-            async move { Ok(app.read_local(read).await?.unwrap_or_else(|panic| resume_unwind(panic))) }
+            async move {
+                let answer = app.read_local(read).await?;
+                Ok(answer.unwrap_or_else(|panic| resume_unwind(panic)))
+            }
         };
         self.serve_async::<P, _>(allow, answer)
     }
@@ -81,7 +84,11 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     where
         F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
     {
-        self.add_client_server(processor::<P, F>(self.handle().raw().clone(), allow, query))
+        self.add_client_server::<P, F>(
+            self.handle().raw().clone(),
+            Box::new(allow),
+            Box::new(query),
+        )
     }
 }
 
@@ -97,39 +104,37 @@ impl RaftGroupService<RawHandle> {
     where
         F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
     {
-        self.add_client_server(processor::<P, F>(self.handle().clone(), allow, query))
+        self.add_client_server::<P, F>(self.handle().clone(), Box::new(allow), Box::new(query))
     }
 }
 
 impl<H> RaftGroupService<H> {
-    fn add_client_server(&self, server: Arc<dyn UserProcessor>) -> Result<(), StartError> {
-        self.add_processor(Arc::clone(&server))?;
-        *self.node().inner().client_server.lock() = Some(Arc::downgrade(&server));
+    fn add_client_server<P: Api, F>(
+        &self,
+        member: RawHandle,
+        allow: AccessCheck<P>,
+        query: Box<dyn Fn(P::Query) -> F + Send + Sync>,
+    ) -> Result<(), StartError>
+    where
+        F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
+    {
+        let node = member.node().inner();
+        let purpose = format!("client IDs of {} at {}", node.id, node.env.clock.now().as_nanos());
+        let server = Server::<P, F> {
+            name: protocol::request_name(member.node().group()),
+            ids: RandomIds::new(node.env.rng.stream(&purpose)),
+            member,
+            allow,
+            query,
+            inline_bytes: Mutex::new(0),
+            pool_permit: Semaphore::new(1),
+            decoded_query_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+        };
+        let processor: Arc<dyn UserProcessor> = Arc::new(ClientProcessor(Arc::new(server)));
+        self.add_processor(Arc::clone(&processor))?;
+        *self.node().inner().client_server.lock() = Some(Arc::downgrade(&processor));
         Ok(())
     }
-}
-
-fn processor<P: Api, F>(
-    member: RawHandle,
-    allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
-    query: impl Fn(P::Query) -> F + Send + Sync + 'static,
-) -> Arc<dyn UserProcessor>
-where
-    F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
-{
-    let node = member.node().inner();
-    let purpose = format!("client IDs of {} at {}", node.id, node.env.clock.now().as_nanos());
-    let server = Server::<P, F> {
-        name: protocol::request_name(member.node().group()),
-        ids: RandomIds::new(node.env.rng.stream(&purpose)),
-        member,
-        allow: Box::new(allow),
-        query: Box::new(query),
-        inline_bytes: Mutex::new(0),
-        pool_permit: Semaphore::new(1),
-        decoded_query_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
-    };
-    Arc::new(ClientProcessor(Arc::new(server)))
 }
 
 type AccessCheck<P> = Box<dyn Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync>;
@@ -164,7 +169,7 @@ where
         &self.0.name
     }
 
-    /// The application's own check decides.
+    /// Admits any sender, because `authorize` runs the application's access check.
     fn access(&self) -> Access {
         Access::Anyone
     }

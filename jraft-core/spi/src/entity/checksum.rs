@@ -1,4 +1,4 @@
-//! Log entry checksums, compatible with SOFAJRaft's.
+//! Log entry checksums, compatible with SOFAJRaft's, and the checksum of metadata.
 
 use super::crc64::crc64;
 use super::{LogEntry, LogId};
@@ -52,4 +52,9 @@ impl LogEntry {
              realChecksum={actual}"
         )))
     }
+}
+
+/// Returns the CRC-32 (ISO-HDLC) of `bytes`.
+pub(crate) fn crc32(bytes: &[u8]) -> u32 {
+    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }

@@ -26,4 +26,5 @@ pub use peer_id::PeerId;
 pub use peer_map::PeerMap;
 
 pub(crate) use address_hints::address_hint;
+pub(crate) use checksum::crc32;
 pub(crate) use parse::text_conversions;

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use super::names::{CHECKPOINT_FILE, MAX_FILES, check_names};
 use crate::conf::{Configuration, ConfigurationEntry};
-use crate::entity::{GroupId, LogId, LogIndex, PeerId, Term};
+use crate::entity::{GroupId, LogId, LogIndex, PeerId, Term, crc32};
 use crate::pb;
 use crate::storage::StorageError;
 
@@ -137,10 +137,6 @@ impl SnapshotFile {
 /// another field.
 fn checksum_field(checksum: u32) -> Vec<u8> {
     pb::LocalSnapshotPbMeta { checksum: Some(checksum), ..Default::default() }.encode_to_vec()
-}
-
-fn crc32(bytes: &[u8]) -> u32 {
-    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }
 
 fn malformed(reason: impl std::fmt::Display) -> StorageError {

@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::StorageError;
 use crate::conf::{ClusterId, Configuration};
-use crate::entity::{LogIndex, ParseError, PeerId, Term};
+use crate::entity::{LogIndex, ParseError, PeerId, Term, crc32};
 use crate::message::StartMethod;
 use crate::pb;
 
@@ -163,10 +163,6 @@ fn malformed(reason: impl std::fmt::Display) -> StorageError {
 /// Encodes the checksum field, which is appended after all other fields.
 fn checksum_field(checksum: u32) -> Vec<u8> {
     pb::StablePbMeta { checksum: Some(checksum), ..Default::default() }.encode_to_vec()
-}
-
-fn crc32(bytes: &[u8]) -> u32 {
-    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }
 
 #[cfg(test)]

@@ -77,6 +77,11 @@ fn uptime() -> Duration {
     // On macOS, `CLOCK_MONOTONIC` advances while the system is suspended, but `Instant` does not.
     #[cfg(target_vendor = "apple")]
     let clock = rustix::time::ClockId::Monotonic;
+    read_clock(clock)
+}
+
+#[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+fn read_clock(clock: rustix::time::ClockId) -> Duration {
     let time = rustix::time::clock_gettime(clock);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
@@ -127,17 +132,10 @@ impl Clock for OsClock {
     /// Returns the total time for which the system has been suspended since it booted.
     #[cfg(any(target_os = "linux", target_os = "android"))]
     fn suspended(&self) -> Duration {
-        let awake_time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-        uptime().saturating_sub(Duration::new(
-            awake_time.tv_sec.unsigned_abs(),
-            awake_time.tv_nsec as u32,
-        ))
+        let awake_time = read_clock(rustix::time::ClockId::Monotonic);
+        uptime().saturating_sub(awake_time)
     }
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the production implementation of `Clock`"
-    )]
     fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);
     }
@@ -157,7 +155,8 @@ impl Spawner for OsSpawner {
             SpawnTarget::Pool => self.pool.spawn(task),
             SpawnTarget::Thread(thread_name) => {
                 if let Err(error) = start_thread(thread_name, task) {
-                    slog::error!(self.log, "cannot spawn a worker thread"; "thread" => thread_name, "error" => %error);
+                    slog::error!(self.log, "cannot spawn a worker thread";
+                        "thread" => thread_name, "error" => %error);
                 }
             }
         }
