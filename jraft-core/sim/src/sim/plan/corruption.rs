@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::steps::{Steps, add_steps};
 use super::{Action, CrashMode, Damage, Event, Plan};
 use crate::sim::rng::SimRng;
 
@@ -32,8 +33,7 @@ pub(super) fn add_file_corruptions(plan: &mut Plan) {
             break;
         }
         plan.events.retain(|event| !prevents_corruption(event, node, at..end));
-        plan.events
-            .extend(steps.into_iter().map(|(offset, action)| Event { at: at + offset, action }));
+        add_steps(plan, at, steps);
         at = end;
     }
     plan.events.sort_by_key(|event| event.at);
@@ -57,7 +57,7 @@ pub(super) fn prevents_corruption(event: &Event, node: usize, period: Range<u64>
 /// Returns the actions of one corruption, each with its time offset in microseconds. One node stops
 /// early and misses writes. That node restarts together with the corrupt node, often while all
 /// other nodes are down.
-fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Vec<(u64, Action)> {
+fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Steps {
     let lagging = (corrupt + 1 + rng.index(nodes - 1)) % nodes;
     let mut steps = vec![(0, Action::Boot(corrupt)), (0, Action::Crash(lagging, CrashMode::Kill))];
     let mut at = rng.choose(&[50_000, 300_000, 1_000_000]);

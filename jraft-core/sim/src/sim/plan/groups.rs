@@ -2,8 +2,9 @@
 //!
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
-use super::member_faults::{Steps, add_steps, generate_member_fault, lower_thresholds};
+use super::member_faults::{generate_member_fault, lower_thresholds};
 use super::on_disk::enable_on_disk;
+use super::steps::{Steps, add_steps};
 use super::swarm::generate_plan_for_groups;
 use super::{Action, CrashMode, Damage, DiskLatency, Plan, Shortage, Workload};
 use crate::sim::executor::scheduler::Policy;

@@ -3,12 +3,10 @@
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
 use super::options::THRESHOLDS;
-use super::{Action, Callback, CrashMode, Event, Plan};
+use super::steps::{Steps, add_steps};
+use super::{Action, Callback, CrashMode, Plan};
 use crate::sim::fault::points::REMOVAL_POINT;
 use crate::sim::rng::SimRng;
-
-/// The actions of one fault, each with its time offset.
-pub(super) type Steps = Vec<(u64, Action)>;
 
 /// Adds these faults to a third of the plans, and lowers thresholds in another third.
 pub(super) fn add_member_faults(plan: &mut Plan) {
@@ -25,10 +23,6 @@ pub(super) fn add_member_faults(plan: &mut Plan) {
         add_steps(plan, at, steps);
     }
     plan.events.sort_by_key(|event| event.at);
-}
-
-pub(super) fn add_steps(plan: &mut Plan, at: u64, steps: Steps) {
-    plan.events.extend(steps.into_iter().map(|(offset, action)| Event { at: at + offset, action }));
 }
 
 /// Lowers some of the thresholds that the plan has not set.

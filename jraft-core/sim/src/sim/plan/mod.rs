@@ -14,6 +14,7 @@ pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
 mod snapshots;
+mod steps;
 pub mod swarm;
 pub mod text;
 mod wall_clocks;

@@ -3,6 +3,7 @@
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
 use super::snapshots::add_snapshots;
+use super::steps::add_with_restart;
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::points::{SNAPSHOT_POINTS, SYNC_POINTS};
 use crate::sim::rng::SimRng;
@@ -89,12 +90,6 @@ fn add_database_losses(plan: &mut Plan, rng: &mut SimRng) {
 fn add_crash(plan: &mut Plan, rng: &mut SimRng, (at, node): (u64, usize), points: &[&str]) {
     let crash = Action::CrashAt(node, crash_mode(rng), 1, rng.choose(points).to_owned());
     add_with_restart(plan, rng, at, crash);
-}
-
-fn add_with_restart(plan: &mut Plan, rng: &mut SimRng, at: u64, action: Action) {
-    let restart_at = at + rng.choose(&[200_000, 1_000_000, 3_000_000]);
-    let restart = Event { at: restart_at, action: Action::Boot(action.nodes()[0]) };
-    plan.events.extend([Event { at, action }, restart]);
 }
 
 fn crash_mode(rng: &mut SimRng) -> CrashMode {

@@ -9,6 +9,7 @@ use super::DATA_DIR_PARTS;
 use super::corruption::{add_file_corruptions, prevents_corruption};
 use super::on_disk::enable_on_disk;
 use super::snapshots::add_snapshots;
+use super::steps::add_steps;
 use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, Event, Plan};
 use crate::sim::rng::SimRng;
@@ -102,8 +103,8 @@ fn add_corruption(plan: &mut Plan) {
     };
     // Also remove the faults of the preceding second, so that the node is likely to be running.
     plan.events.retain(|event| !prevents_corruption(event, node, at - 1_000_000..at + 600_000));
-    let actions = [(0, Action::Stop(node)), (400_000, fault), (600_000, Action::Boot(node))];
-    plan.events.extend(actions.map(|(offset, action)| Event { at: at + offset, action }));
+    let steps = vec![(0, Action::Stop(node)), (400_000, fault), (600_000, Action::Boot(node))];
+    add_steps(plan, at, steps);
     plan.events.sort_by_key(|event| event.at);
 }
 

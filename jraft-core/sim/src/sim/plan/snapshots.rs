@@ -1,5 +1,6 @@
 //! Adds snapshots and their faults to a plan.
 
+use super::steps::add_with_restart;
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::points::SNAPSHOT_POINTS;
 use crate::sim::rng::SimRng;
@@ -29,9 +30,7 @@ pub(super) fn add_snapshots(plan: &mut Plan, rng: &mut SimRng) {
             _ => CrashMode::Kill,
         };
         let (nth, point) = (rng.choose(&[1, 1, 2]), rng.choose(&SNAPSHOT_POINTS).to_owned());
-        let restart_at = at + rng.choose(&[200_000, 1_000_000, 3_000_000]);
-        plan.events.push(Event { at, action: Action::CrashAt(node, mode, nth, point) });
-        plan.events.push(Event { at: restart_at, action: Action::Boot(node) });
+        add_with_restart(plan, rng, at, Action::CrashAt(node, mode, nth, point));
     }
     for _ in 0..rng.choose(&[0, 0, 3]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));

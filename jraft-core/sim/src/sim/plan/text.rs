@@ -167,9 +167,10 @@ impl<'a> Words<'a> {
         Ok((from.parse().map_err(|_| error())?, to.parse().map_err(|_| error())?))
     }
 
-    fn expect_keyword(&mut self, name: &str) -> Result<(), String> {
+    /// Consumes the keyword `name`, and returns the cursor at the value that follows it.
+    fn after(&mut self, name: &str) -> Result<&mut Self, String> {
         let word = self.word()?;
-        if word == name { Ok(()) } else { Err(format!("expected {name:?}, got {word:?}")) }
+        if word == name { Ok(self) } else { Err(format!("expected {name:?}, got {word:?}")) }
     }
 
     /// Parses the next word, which must be one of two keywords, as a boolean.
@@ -458,12 +459,9 @@ impl Plan {
                 self.net.shares_one_connection = words.word()? == "one-queue";
             }
             "disk" => {
-                words.expect_keyword("log")?;
-                self.disk.log = words.range()?;
-                words.expect_keyword("meta")?;
-                self.disk.meta = words.range()?;
-                words.expect_keyword("segment")?;
-                self.segment_bytes = words.value()?;
+                self.disk.log = words.after("log")?.range()?;
+                self.disk.meta = words.after("meta")?.range()?;
+                self.segment_bytes = words.after("segment")?.value()?;
             }
             "snapshots" => self.snapshots = true,
             "on-disk" => self.on_disk = true,
@@ -622,40 +620,24 @@ impl Words<'_> {
     }
 
     fn net_profile(&mut self) -> Result<NetProfile, String> {
-        self.expect_keyword("delay")?;
-        let delay = self.range()?;
-        // `tail` is written like a range, but its two numbers are the probability of an extra delay
-        // and the maximum length of that delay.
-        self.expect_keyword("tail")?;
-        let tail = self.range()?;
-        self.expect_keyword("loss")?;
-        let loss = self.value()?;
-        self.expect_keyword("duplicate")?;
-        let duplicate = self.value()?;
-        let in_order = self.flag("in-order", "any-order")?;
-        let reports_loss = self.flag("report-loss", "silent-loss")?;
         Ok(NetProfile {
-            delay,
-            tail,
-            loss,
-            duplicate,
-            in_order,
-            reports_loss,
+            delay: self.after("delay")?.range()?,
+            // Not a range: the probability of an extra delay, and its maximum length.
+            tail: self.after("tail")?.range()?,
+            loss: self.after("loss")?.value()?,
+            duplicate: self.after("duplicate")?.value()?,
+            in_order: self.flag("in-order", "any-order")?,
+            reports_loss: self.flag("report-loss", "silent-loss")?,
             ..NetProfile::default()
         })
     }
 
     fn workload(&mut self) -> Result<Workload, String> {
-        self.expect_keyword("clients")?;
-        let clients = self.value()?;
-        self.expect_keyword("keys")?;
-        let keys = self.value()?;
-        self.expect_keyword("think")?;
-        let think_time = self.range()?;
-        self.expect_keyword("payload")?;
-        let payload = self.value()?;
-        self.expect_keyword("timeout")?;
-        let timeout_ms = self.value()?;
+        let clients = self.after("clients")?.value()?;
+        let keys = self.after("keys")?.value()?;
+        let think_time = self.after("think")?.range()?;
+        let payload = self.after("payload")?.value()?;
+        let timeout_ms = self.after("timeout")?.value()?;
         let read_index = match self.0.next() {
             None => false,
             Some("read-index") => true,
