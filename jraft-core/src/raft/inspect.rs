@@ -75,11 +75,6 @@ impl Inspector<'_> {
         self.0.committed()
     }
 
-    /// Returns the highest index that is durable on this node.
-    pub const fn durable(&self) -> LogIndex {
-        self.0.log.durable()
-    }
-
     /// Returns this member's incarnation, which changes when it loses data.
     pub const fn incarnation(&self) -> u64 {
         self.0.membership.incarnation

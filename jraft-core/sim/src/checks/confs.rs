@@ -20,11 +20,6 @@ impl Confs {
         Self { initial, logged: BTreeMap::new() }
     }
 
-    /// Returns the initial configuration.
-    pub const fn initial(&self) -> &ConfigurationEntry {
-        &self.initial
-    }
-
     /// Returns the configuration in entry `id`, if known.
     pub fn get(&self, id: LogId) -> Option<&ConfigurationEntry> {
         self.logged.get(&(id.index, id.term))

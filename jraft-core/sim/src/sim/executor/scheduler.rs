@@ -53,11 +53,6 @@ impl Scheduler {
         }
     }
 
-    /// Returns the current policy.
-    pub const fn policy(&self) -> &Policy {
-        &self.policy
-    }
-
     /// Switches the policy and removes all additional delays.
     pub fn set_policy(&mut self, policy: Policy) {
         self.policy = policy;
