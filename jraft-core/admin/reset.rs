@@ -37,8 +37,8 @@ impl Admin {
             (&self.inventory(survivors.peers()).await?, endpoints(survivors));
         for process in &processes {
             // The first election needs the votes of all voters.
-            let is_listed = check_listed(inventory, process);
-            is_listed.map_err(|failure| failure.hint("All SURVIVORS must be running."))?;
+            check_listed(inventory, process)
+                .map_err(|failure| failure.hint("All SURVIVORS must be running."))?;
         }
         let (mut resets, mut results) = (Vec::new(), GroupResults::new());
         for (name, group) in &inventory.groups {
@@ -109,7 +109,7 @@ impl Admin {
         pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));
         let has_leader = |group: &Group| {
             // Another group with this name may run at the addresses of lost members.
-            let survivor = best_of(group, survivors.peers());
+            let survivor = most_up_to_date(group, survivors.peers());
             group.leader_with_quorum(survivor.unwrap_or_else(|| group.view())).is_some()
         };
         loop {
@@ -139,7 +139,7 @@ impl Admin {
 /// Plans to make `voters` the only members, whether or not they are members now.
 fn plan_exact_voters<'a>(group: &'a Group, voters: &Configuration) -> Result<Plan<'a>, Failure> {
     // Another group with this name may run at the addresses of lost members. Its leader is ignored.
-    let best = best_of(group, voters.peers());
+    let best = most_up_to_date(group, voters.peers());
     if let Some(leader) = best.and_then(|best| group.leader_with_quorum(best)) {
         if leader.status.conf.diff(voters) == (Vec::new(), Vec::new()) {
             return Ok(Plan::Keep);
@@ -151,7 +151,7 @@ fn plan_exact_voters<'a>(group: &'a Group, voters: &Configuration) -> Result<Pla
     let nodes = group.nodes.values().filter(|node| node.may_have_log()).map(|node| &node.status.id);
     let nodes = nodes.filter(|node| voters.contains(node)).collect();
     let with_priority = |voter| inherit_priority(voter, group.nodes.get(voter));
-    Ok(check_plan(group, voters.peers().iter().map(with_priority).collect(), nodes))
+    Ok(plan_force(group, voters.peers().iter().map(with_priority).collect(), nodes))
 }
 
 /// Plans to keep the voters on `survivors`, unless those with data form a quorum. Fails if they do
@@ -190,10 +190,11 @@ fn plan_surviving_voters<'a>(
         let message = format!("{peer} is a running voter of {name}: add it to SURVIVORS");
         return Err(Failure::invalid(message));
     }
-    Ok(check_plan(group, voters, nodes))
+    Ok(plan_force(group, voters, nodes))
 }
 
-fn check_plan<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) -> Plan<'a> {
+/// Plans to force `voters` on `nodes`, unless a voter is missing or omitted, or none has data.
+fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) -> Plan<'a> {
     // Such a voter may have data, and still be starting.
     if let Some(peer) = voters.iter().find(|voter| !group.nodes.contains_key(voter)) {
         let message = format!("{peer} does not run this group: start it there first");
@@ -215,7 +216,7 @@ fn check_plan<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
 
 /// Returns a running node outside `voters` that could elect another leader, or has a longer log.
 fn omitted_voter<'a>(group: &'a Group, voters: &[PeerId]) -> Option<&'a PeerId> {
-    let best = best_of(group, voters).map(|best| &best.status);
+    let best = most_up_to_date(group, voters).map(|best| &best.status);
     let mut omitted = group.nodes.values().filter(|node| {
         let id = &node.status.id;
         let may_vote = node.may_have_log() && !node.removed && !node.status.conf.is_learner(id);
@@ -231,7 +232,7 @@ fn omitted_voter<'a>(group: &'a Group, voters: &[PeerId]) -> Option<&'a PeerId> 
 }
 
 /// Returns the node among `peers` with the most recent log, if any of them has a log.
-fn best_of<'a>(group: &'a Group, peers: &[PeerId]) -> Option<&'a NodeReport> {
+fn most_up_to_date<'a>(group: &'a Group, peers: &[PeerId]) -> Option<&'a NodeReport> {
     let nodes = peers.iter().filter_map(|peer| group.nodes.get(peer));
     nodes.filter(|node| node.may_have_log()).max_by_key(|node| node.status.last_log)
 }

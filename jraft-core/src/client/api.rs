@@ -19,10 +19,10 @@ pub trait Api: 'static {
     type Answer: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// What a client asks for, as the access check of a member sees it.
+/// A client's request, as passed to the access check of a member.
 #[derive(Debug)]
 pub enum Request<'a, P: Api> {
-    /// The client wants to call the group. This is checked for every RPC before its body is read,
+    /// Any call to the group. This is checked for every RPC before its body is read,
     /// so deny it to senders that may make no call at all.
     Connect,
     /// A command that the client proposes.

@@ -24,7 +24,7 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
         return None;
     }
     let leaderless_since = last_leadership.map(|leadership| leadership.ended_at());
-    // Keep the latest report of each member. `record.by` is the member that made the record.
+    // Keep the latest report of each member.
     let mut reports = BTreeMap::new();
     for record in records.iter().filter(|record| record.at >= leaderless_since.unwrap_or_default())
     {
@@ -50,7 +50,6 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let since_text =
         leaderless_since.map_or_else(String::new, |at| format!(" since {}", DateTime(at)));
     let text = format!("No leader{since_text}: {}.", describe(cause, record));
-    // The facts of a diagnosis are the records that support it.
     let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
     Some(Diagnosis {
         at: leaderless_since.unwrap_or(record.at),

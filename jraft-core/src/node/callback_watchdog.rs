@@ -37,7 +37,7 @@ impl NodeImpl {
                 if std::mem::replace(&mut last_shortages, shortages) != shortages
                     || node.event_loop.limits.request_keys.share().is_some()
                 {
-                    node.fsm.request_table_eviction();
+                    node.fsm.request_table_shrink();
                 }
                 true
             }

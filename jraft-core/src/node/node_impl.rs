@@ -97,12 +97,12 @@ pub(crate) struct NodeImpl {
 /// Lifecycle flags shared between threads.
 #[derive(Default)]
 pub(super) struct Lifecycle {
-    /// Whether the node driver, the task that handles the node's events, has been started.
+    /// Whether the node driver has been started.
     pub(super) driver_started: AtomicBool,
     /// Whether `prepare_shutdown` has run, which saves a checkpoint and transfers leadership.
     /// That method holds this lock for its whole duration.
     pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
-    /// The task that completes the pending commands of a forwarding group before a shutdown.
+    /// Signals a forwarding group to complete its pending commands before a shutdown.
     pub(super) drain_subscriber: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
     pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.

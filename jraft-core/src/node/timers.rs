@@ -24,7 +24,7 @@ use crate::worker::Inbox;
 
 /// The groups of an event loop send their heartbeats in this many bursts per interval.
 const HEARTBEAT_PHASES: u32 = 4;
-/// The heartbeat period is one heartbeat interval for each this many nodes on the event loop.
+/// The heartbeat period grows by one interval per this number of nodes on the event loop.
 const NODES_PER_INTERVAL: usize = 100;
 /// The period does not grow beyond this fraction of the leader lease, so that a late heartbeat or
 /// two cause no election.

@@ -45,7 +45,7 @@ impl NodeState {
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
             Event::LogShare(share) => self.snapshots.log_share = share,
             Event::LowSpace(is_low) => self.on_low_space(is_low, step),
-            Event::CheckpointNeeded(index) => self.snapshots.needed_index = index,
+            Event::CheckpointNeeded(index) => self.snapshots.min_checkpoint_index = index,
             Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             // `version` identifies the replicator generation that requested the entries.

@@ -21,7 +21,7 @@ pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> 
 
 type OnOpen = Box<dyn FnOnce(&Node) + Send>;
 
-/// The functions through which a store follows the life of its node.
+/// A store's callbacks for when its node is opened and destroyed.
 #[derive(Default)]
 pub(super) struct Hooks {
     pub(super) on_open: Option<OnOpen>,
@@ -97,7 +97,7 @@ impl StartPlan {
         Ok((engine, workers))
     }
 
-    /// Opens the node, adds it to the listener at its address (`listeners.join`), and starts it.
+    /// Opens the node, adds it to the listener at its address, and starts it.
     pub(super) async fn execute(
         mut self,
         machine: Box<dyn HostedMachine>,
@@ -159,7 +159,9 @@ impl StartPlan {
                 return Err(error);
             }
         }
-        self.hooks.on_open.into_iter().for_each(|hook| hook(&node));
+        if let Some(on_open) = self.hooks.on_open {
+            on_open(&node);
+        }
         member.set_running();
         node.inner().start().await;
         Ok(member)

@@ -315,7 +315,7 @@ const STEP: ReadLimit = ReadLimit { entries: 512, bytes: 64 << 10 };
 const MIN_READ_COST: usize = 4 << 10;
 /// Bytes that one call of [`Maintenance::copy_periodically`] copies.
 const PERIODIC_COPY_BYTES: u64 = 256 << 10;
-/// The same while the disk is full. No write is then delayed, and all wait for the copies.
+/// Replaces [`PERIODIC_COPY_BYTES`] on a full disk, where all writes wait for the copies.
 const FULL_DISK_COPY_BYTES: u64 = 32 << 20;
 /// The number of calls of [`Maintenance::scrub`] in which all entries are verified once.
 const SCRUB_CALLS: u64 = 24 * 60 * 60;

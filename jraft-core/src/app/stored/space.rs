@@ -68,7 +68,7 @@ pub(super) fn export_if_room<S: Store>(
         space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.min_free_bytes / 2))
     };
     // A failed export is retried, and each attempt would fill the disk until commands are rejected.
-    // If in doubt, measure it first.
+    // Unless the room is twice the size of all databases, a dry run first measures the export.
     let max_bytes = room();
     if max_bytes / 2 <= location.used_bytes() {
         export::<S>(view, io::sink(), |bytes| bytes <= max_bytes)?;

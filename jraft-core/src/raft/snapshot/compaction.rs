@@ -51,7 +51,7 @@ impl NodeState {
             return false;
         }
         snapshots.is_corrupt
-            || snapshots.last.index < snapshots.needed_index
+            || snapshots.last.index < snapshots.min_checkpoint_index
             || (!self.is_state_on_disk() && self.peer_awaits_snapshot(applied, step))
             || (snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
             // The node rejects entries, so it cannot wait for `snapshot_log_index_margin`.

@@ -62,8 +62,7 @@ use super::ids::JobId;
 use super::log::{LogShare, Retention};
 use crate::node_status::SnapshotProgress;
 
-/// What the snapshot storage contained at startup: the latest snapshot, and the indexes of older
-/// ones.
+/// What the snapshot storage contained at startup.
 #[derive(Debug, Default)]
 pub(crate) struct OpenedSnapshot {
     /// Whether the node has snapshot storage.
@@ -87,8 +86,6 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             supported: true,
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
-            // `is_install_pending` means that the snapshot came from the leader, and that the
-            // storage's `finish_install` has not been called for it.
             is_install_interrupted: opened.is_install_pending,
             database: None,
         }
@@ -124,8 +121,8 @@ pub(crate) struct Snapshots {
     /// The save for a peer that `job` has suspended, and its event if one has arrived since.
     pub(crate) suspended: Option<(Job, Option<SnapshotEvent>)>,
     job_count: u64,
-    /// A save is due until one covers this index.
-    pub(crate) needed_index: LogIndex,
+    /// A checkpoint is due until one covers this index, so that stored replies can be deleted.
+    pub(crate) min_checkpoint_index: LogIndex,
     /// Callers that requested a snapshot and are waiting for the result.
     pub(crate) requests: Vec<SnapshotRequest>,
     /// No automatic snapshot is saved before this time.
@@ -164,7 +161,7 @@ pub(crate) enum InterruptedInstall {
 pub(crate) enum SnapshotPurpose {
     /// The application or an operator has requested it.
     Backup,
-    /// This queued transfer has got its slots.
+    /// This queued transfer has acquired its slots.
     Transfer(Box<SentRequest>),
     /// The node is shutting down, and the state is on disk.
     Shutdown,
@@ -228,7 +225,7 @@ impl Snapshots {
             job: None,
             suspended: None,
             job_count: 0,
-            needed_index: LogIndex::ZERO,
+            min_checkpoint_index: LogIndex::ZERO,
             requests: Vec::new(),
             no_save_before: now,
             last_completed_at: now,
@@ -242,7 +239,7 @@ impl Snapshots {
         }
     }
 
-    /// Adds a new latest snapshot.
+    /// Records the snapshot that the running job has published.
     pub(crate) fn push(&mut self, last: LogId, bytes: u64) {
         if let Some(checkpoints) = &mut self.checkpoints {
             let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);

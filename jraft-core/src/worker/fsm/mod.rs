@@ -127,7 +127,7 @@ impl Worker for FsmWorker {
                 self.resolve_orphans_and_applied_callbacks();
             }
             FsmCommand::ShrinkTables => {
-                self.handle.is_eviction_queued.store(false, Ordering::SeqCst);
+                self.handle.is_shrink_queued.store(false, Ordering::SeqCst);
                 self.machine.shrink_tables();
             }
             FsmCommand::SaveSnapshot(job_id, kind) => self.save_snapshot(job_id, kind),

@@ -46,7 +46,7 @@ pub(crate) enum FsmCommand {
     CompleteDroppedTask(Callback, Outcome),
     /// Run the [`Waiters`] whose index is already applied.
     RunWaiters,
-    /// Frees the stored replies and request IDs that exceed the group's share of memory.
+    /// Free the stored replies and request IDs that exceed the group's share of memory.
     ShrinkTables,
     /// Capture the state for a snapshot.
     SaveSnapshot(JobId, SnapshotKind),
@@ -98,7 +98,7 @@ pub(crate) struct FsmThread {
     /// Number of pending `Complete` commands at which backpressure applies.
     max_completions: usize,
     /// Whether a `ShrinkTables` command is queued.
-    pub(super) is_eviction_queued: AtomicBool,
+    pub(super) is_shrink_queued: AtomicBool,
 }
 
 impl FsmThread {
@@ -110,13 +110,13 @@ impl FsmThread {
             waiters: Waiters::default(),
             pending_completions: AtomicUsize::new(0),
             max_completions,
-            is_eviction_queued: AtomicBool::new(false),
+            is_shrink_queued: AtomicBool::new(false),
         }
     }
 
     /// Queues `ShrinkTables`, unless it is already queued.
-    pub(crate) fn request_table_eviction(&self) {
-        if !self.is_eviction_queued.swap(true, Ordering::SeqCst) {
+    pub(crate) fn request_table_shrink(&self) {
+        if !self.is_shrink_queued.swap(true, Ordering::SeqCst) {
             self.push(FsmCommand::ShrinkTables);
         }
     }

@@ -343,7 +343,7 @@ pub struct Plan {
     /// Whether a client proposes commands on one member without awaiting the earlier ones. Has an
     /// effect only with `forwarding`.
     pub pipelining: bool,
-    /// The number of remote clients. Requires `forwarding`, and no `real_transport`.
+    /// The number of remote clients. Requires `forwarding`, and excludes `real_transport`.
     pub remote_clients: usize,
     /// Whether messages pass through the real codec and transport.
     pub real_transport: bool,
@@ -377,7 +377,7 @@ pub struct Plan {
     /// Whether the groups must heal after the fault phase while their clients keep their full rate.
     /// Requires that all nodes stay voters.
     pub sustained_load: bool,
-    /// A fault that follows that phase. Requires `sustained_load`.
+    /// A fault that is injected once the groups have healed. Requires `sustained_load`.
     pub shortage: Option<Shortage>,
     /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
     /// while the other nodes stay faulty. That quorum must commit entries.
