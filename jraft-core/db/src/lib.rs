@@ -1,9 +1,9 @@
 //! The databases in which a `StoredApp` of `jraft-core` keeps its replicated state.
 //!
-//! | store | feature | for | files |
+//! | store | feature | for | databases |
 //! | - | - | - | - |
-//! | `sqlite::Sqlite` | `sqlite`; needs a C compiler | SQL | one database per group |
-//! | `rows::Rows` | `rows`, the default; pure Rust | many groups, high write rates | one database per data directory |
+//! | `sqlite::Sqlite` | `sqlite`; needs a C compiler | SQL | one per group |
+//! | `rows::Rows` | `rows` (default); pure Rust | many groups or writes | one per data directory |
 //!
 //! The page "State in a database" in the guide of `jraft-core` has a complete program. For another
 //! database, implement `jraft_core::store::Store`, and test it with the module `contract`.

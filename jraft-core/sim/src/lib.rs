@@ -76,13 +76,13 @@
 //!
 //! | Problem | Example |
 //! | ------- | ------- |
-//! | The state machine reads the clock, entropy or the environment. | `SystemTime::now()` in `apply` |
+//! | The state machine reads the clock, entropy or the environment. | `SystemTime::now()` |
 //! | Members diverge in state or replies after the same commands. | `HashMap` iteration order |
 //! | A member diverges after loading a snapshot. | a `#[serde(skip)]` field that affects results |
 //! | The state machine panics or fails. | an index out of bounds, or a violated SQL constraint |
 //! | An invariant given to [`Sim::always`] is violated. | a negative balance |
 //! | Two versions disagree ([`Sim::upgrade`]). | a new field without a new `App::VERSION` |
-//! | A database is inconsistent after a crash ([`Sim::on_disk`]). | a position stored outside the transaction |
+//! | A database is inconsistent after a crash ([`Sim::on_disk`]). | a position stored separately |
 //! | Client code panics ([`Sim::client`]). | a payment retried without an ID is applied twice |
 //! | A command is lost or duplicated, or a read is stale. | a bug in jraft |
 //!

@@ -69,10 +69,14 @@ struct Step {
 ///
 /// // #[test]
 /// fn old_commands_are_compatible() {
-///     jraft_sim::check_old_commands("tests/version_1.commands", Counter::default, |rng| rng.within(1, 9) as i64);
+///     jraft_sim::check_old_commands("tests/version_1.commands", Counter::default, |rng| {
+///         rng.within(1, 9) as i64
+///     });
 /// }
 /// # let dir = std::env::temp_dir().join(format!("jraft-old-{}", std::process::id()));
-/// # let check = || jraft_sim::check_old_commands(dir.join("1"), Counter::default, |rng| rng.within(1, 9) as i64);
+/// # let check = || jraft_sim::check_old_commands(dir.join("1"), Counter::default, |rng| {
+/// #     rng.within(1, 9) as i64
+/// # });
 /// # assert!(std::panic::catch_unwind(check).is_err());
 /// # check();
 /// # std::fs::remove_dir_all(dir).unwrap();

@@ -123,11 +123,16 @@ impl<A: App> Sim<A> {
     /// outcomes are frequent. Raise that timeout with [`option`](Self::option) if your code needs
     /// more time.
     ///
-    /// | Call | What is checked |
-    /// | ---- | --------------- |
-    /// | `propose`, `propose_once` | A command is applied at most once across retries, and never if all attempts were rejected. Every reply, including the reply to a retry, equals the result of applying the commands in log order. An outcome is *unknown* only for a reason documented on `AppHandle::propose`. |
-    /// | `read` | It observes every command whose reply any client had already received. |
-    /// | `read_local`, `read_after`, `wait_for`, `while_leading` | Nothing. Add your own assertions to the `run` closure. |
+    /// The simulator checks these calls:
+    ///
+    /// - `propose` and `propose_once`: a command is applied at most once across retries, and never
+    ///   if all attempts were rejected. Every reply, including the reply to a retry, equals the
+    ///   result of applying the commands in log order. An outcome is *unknown* only for a reason
+    ///   documented on `AppHandle::propose`.
+    /// - `read`: it observes every command whose reply any client had already received.
+    ///
+    /// For `read_local`, `read_after`, `wait_for` and `while_leading`, add your own assertions to
+    /// the `run` closure.
     ///
     /// **Clients must be deterministic.** Take randomness from the generator and request IDs from
     /// the handle. A client that reads the system clock or entropy fails the test; `tokio::time`

@@ -16,7 +16,9 @@ impl RaftGroupBuilder {
     ///
     /// ```no_run
     /// # use jraft_core::{App, RaftGroupBuilder};
-    /// # async fn example(builder: RaftGroupBuilder, counter: impl App<Command = i64, Reply = i64>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(builder: RaftGroupBuilder,
+    /// #     counter: impl App<Command = i64, Reply = i64>)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let service = builder.data_dir("data").start_app(counter).await?;
     /// assert_eq!(service.handle().propose(5).await?, 5);
     /// # Ok(())

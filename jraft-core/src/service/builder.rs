@@ -284,7 +284,8 @@ impl RaftGroupBuilder {
     /// Opens the storage and the listener and starts the node. Does not wait for a leader.
     ///
     /// ```
-    /// # use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, block_on, memory::Network};
+    /// # use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, block_on};
+    /// # use jraft_core::memory::Network;
     /// # block_on(async {
     /// struct Counter(i64);
     ///

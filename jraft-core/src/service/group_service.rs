@@ -23,7 +23,8 @@ use crate::sync::Mutex;
 ///
 /// ```no_run
 /// # use jraft_core::{App, RaftGroupService};
-/// # async fn example(counter: impl App<Command = i64, Reply = i64>) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn example(counter: impl App<Command = i64, Reply = i64>)
+/// # -> Result<(), Box<dyn std::error::Error>> {
 /// let members = "10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081";
 /// let builder = RaftGroupService::builder("counter", "10.0.0.1:8081").initial_conf(members);
 /// let service = builder.data_dir("data").start_app(counter).await?;
@@ -187,7 +188,8 @@ impl<H> RaftGroupService<H> {
     ///
     /// ```no_run
     /// # async fn serve() {}
-    /// # async fn example(service: jraft_core::RaftGroupService) -> Result<(), jraft_core::Status> {
+    /// # use jraft_core::{RaftGroupService, Status};
+    /// # async fn example(service: RaftGroupService) -> Result<(), Status> {
     /// tokio::select! {
     ///     status = service.stopped() => eprintln!("the node stopped: {status}"),
     ///     _ = tokio::signal::ctrl_c() => service.shutdown().await?,

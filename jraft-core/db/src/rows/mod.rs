@@ -11,8 +11,11 @@
 //!     type Command = (String, String);
 //!     type Reply = bool;
 //!
-//!     fn apply(db: &Transaction, _: &ApplyContext, it: Self::Command) -> Result<bool, ApplyError> {
-//!         let (name, owner) = it;
+//!     fn apply(
+//!         db: &Transaction,
+//!         _: &ApplyContext,
+//!         (name, owner): Self::Command,
+//!     ) -> Result<bool, ApplyError> {
 //!         let is_free = db.get(&name)?.is_none();
 //!         if is_free {
 //!             db.put(name, owner);
