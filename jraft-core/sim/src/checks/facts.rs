@@ -13,7 +13,7 @@ use super::Observation;
 use super::confs::Confs;
 use super::disk_log::Fingerprint;
 use super::node_view::NodeView;
-use super::record::{DiskCopy, DurabilityTracker};
+use super::record::{DiskContents, DurabilityTracker};
 
 /// The drift of a monotonic clock that the group time tolerates, in parts per million.
 pub const MAX_ACCURATE_DRIFT: i64 = 1_000;
@@ -197,7 +197,7 @@ impl Facts {
     fn wipe(&mut self, node: usize) {
         let facts = &mut self.nodes[node];
         (facts.term, facts.voted_for, facts.lost_data) = (Term::ZERO, None, true);
-        facts.durability.lock().replace_contents(DiskCopy::default());
+        facts.durability.lock().replace_contents(DiskContents::default());
     }
 
     /// Declares that no machine will lose power, so a write that has reached the operating system

@@ -42,24 +42,31 @@ impl Durability for SimDisk {
 /// change needs. The number is `None` until the storage reports that the change is complete.
 type Pending<T> = (T, Option<u64>);
 
-/// The contents of a disk backup. Changes that were not durable when the backup was taken may or
-/// may not be part of it.
+/// A member's durable state on a disk or in a backup, and the changes that may not be durable.
 #[derive(Default)]
-pub struct DiskCopy {
+pub struct DiskContents {
+    /// The log after all durable changes. It includes entries that a pending change may remove.
     log: DiskLog,
     log_pending: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
     meta_pending: VecDeque<Pending<RaftMeta>>,
+    /// The last entry of the newest durable snapshot.
     snapshot: LogId,
+    /// The last entry of each snapshot that is completely written (sealed) but not durable yet.
     snapshots_pending: VecDeque<Pending<LogId>>,
 }
 
-impl DiskCopy {
-    /// Returns the highest index that the copy may contain.
+impl DiskContents {
+    /// Returns the highest index that the disk may contain.
     pub fn max_last_index(&self) -> LogIndex {
+        let written = self.written_log().as_slice().last();
+        written.max(self.log.as_slice().last()).max(self.snapshot.index)
+    }
+
+    fn written_log(&self) -> DiskLog {
         let mut log = self.log.clone();
         self.log_pending.iter().for_each(|(change, _)| change.apply(&mut log));
-        log.as_slice().last().max(self.log.as_slice().last()).max(self.snapshot.index)
+        log
     }
 }
 
@@ -78,21 +85,12 @@ pub struct DurabilityTracker {
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
     /// soon as it is flushed to the operating system.
     assumes_no_power_loss: bool,
-    /// The log after all durable changes. Unlike `durable_log()`, it includes entries that a
-    /// pending change may remove.
-    durable_entries: DiskLog,
-    log_pending: VecDeque<Pending<Change>>,
-    meta: Option<RaftMeta>,
-    meta_pending: VecDeque<Pending<RaftMeta>>,
+    contents: DiskContents,
     /// The term that the node recovered at its last start.
     recovered_term: Term,
     /// Every term and vote that was ever durable. Older ones are kept because a node may send a
     /// vote response after it has already persisted a newer term.
     meta_history: Vec<RaftMeta>,
-    /// The last entry of the newest durable snapshot.
-    snapshot: LogId,
-    /// The last entry of each snapshot that is completely written (sealed) but not durable yet.
-    snapshots_pending: VecDeque<Pending<LogId>>,
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
     snapshot_may_be_corrupt: bool,
     /// Whether a file is corrupt, so that the next start may not recover all durable data.
@@ -114,14 +112,9 @@ impl DurabilityTracker {
             disk: Box::new(disk),
             snapshot_dir: PathBuf::new(),
             assumes_no_power_loss: false,
-            durable_entries: DiskLog::default(),
-            log_pending: VecDeque::new(),
-            meta: None,
-            meta_pending: VecDeque::new(),
+            contents: DiskContents::default(),
             recovered_term: Term::ZERO,
             meta_history: Vec::new(),
-            snapshot: LogId::NONE,
-            snapshots_pending: VecDeque::new(),
             snapshot_may_be_corrupt: false,
             may_lose_data: false,
             lost_writes_on_restart: false,
@@ -142,32 +135,35 @@ impl DurabilityTracker {
     }
 
     /// Returns the contents of a backup taken now.
-    pub fn backup(&mut self) -> DiskCopy {
+    pub fn backup(&mut self) -> DiskContents {
         self.advance_durable();
-        DiskCopy {
-            log: self.durable_entries.clone(),
-            log_pending: as_incomplete(&self.log_pending),
-            meta: self.meta.clone(),
-            meta_pending: as_incomplete(&self.meta_pending),
-            snapshot: self.snapshot,
-            snapshots_pending: as_incomplete(&self.snapshots_pending),
+        DiskContents {
+            log: self.contents.log.clone(),
+            log_pending: as_incomplete(&self.contents.log_pending),
+            meta: self.contents.meta.clone(),
+            meta_pending: as_incomplete(&self.contents.meta_pending),
+            snapshot: self.contents.snapshot,
+            snapshots_pending: as_incomplete(&self.contents.snapshots_pending),
         }
     }
 
     /// Replaces the disk's contents. The history of durable votes is retained.
-    pub fn replace_contents(&mut self, contents: DiskCopy) {
-        (self.durable_entries, self.log_pending) = (contents.log, contents.log_pending);
-        (self.meta, self.meta_pending) = (contents.meta, contents.meta_pending);
-        (self.snapshot, self.snapshots_pending) = (contents.snapshot, contents.snapshots_pending);
+    pub fn replace_contents(&mut self, contents: DiskContents) {
+        self.contents = contents;
     }
 
     /// Returns a short description for failure messages.
     pub fn describe(&mut self) -> String {
         let (first, durable_count) =
             (self.durable_log().first, self.durable_log().fingerprints.len());
-        let pending: Vec<String> =
-            self.log_pending.iter().map(|(change, op)| format!("{change}, op {op:?}")).collect();
-        let (total, snapshot) = (self.durable_entries.as_slice().fingerprints.len(), self.snapshot);
+        let pending: Vec<String> = self
+            .contents
+            .log_pending
+            .iter()
+            .map(|(change, op)| format!("{change}, op {op:?}"))
+            .collect();
+        let (total, snapshot) =
+            (self.contents.log.as_slice().fingerprints.len(), self.contents.snapshot);
         format!(
             "{durable_count} of {total} entries durable from index {first}, snapshot \
              {snapshot}, pending {pending:?}"
@@ -198,33 +194,33 @@ impl DurabilityTracker {
     /// Records an append.
     pub fn on_log_appended(&mut self, entries: &[LogEntry]) {
         let fingerprints = entries.iter().map(Fingerprint::from_entry).collect();
-        self.log_pending.push_back((Change::Append(fingerprints), None));
+        self.contents.log_pending.push_back((Change::Append(fingerprints), None));
     }
 
     /// Records the truncation of all entries after `last_kept`.
     pub fn on_log_truncated(&mut self, last_kept: LogIndex) {
-        self.log_pending.push_back((Change::TruncateAfter(last_kept), None));
+        self.contents.log_pending.push_back((Change::TruncateAfter(last_kept), None));
     }
 
     /// Records the compaction of all entries before `first_kept`.
     pub fn on_log_compacted(&mut self, first_kept: LogIndex) {
-        self.log_pending.push_back((Change::CompactBefore(first_kept), None));
+        self.contents.log_pending.push_back((Change::CompactBefore(first_kept), None));
     }
 
     /// Records a log reset. The next entry has index `next`.
     pub fn on_log_reset(&mut self, next: LogIndex) {
-        self.log_pending.push_back((Change::Reset(next), None));
+        self.contents.log_pending.push_back((Change::Reset(next), None));
     }
 
     /// Records that the last log change failed because the disk was full. If it was an append, its
     /// first `written_count` entries were still written.
     pub fn on_disk_full(&mut self, written_count: usize) {
-        if let Some((Change::Append(fingerprints), _)) = self.log_pending.back_mut()
+        if let Some((Change::Append(fingerprints), _)) = self.contents.log_pending.back_mut()
             && written_count > 0
         {
             fingerprints.truncate(written_count);
         } else {
-            self.log_pending.pop_back();
+            self.contents.log_pending.pop_back();
         }
     }
 
@@ -247,8 +243,8 @@ impl DurabilityTracker {
         if self.has_write_failed {
             return;
         }
-        let log = self.log_pending.iter_mut().map(|(_, completed_by)| completed_by);
-        let meta = self.meta_pending.iter_mut().map(|(_, completed_by)| completed_by);
+        let log = self.contents.log_pending.iter_mut().map(|(_, completed_by)| completed_by);
+        let meta = self.contents.meta_pending.iter_mut().map(|(_, completed_by)| completed_by);
         log.chain(meta).for_each(|completed_by| *completed_by = completed_by.or(Some(op)));
     }
 
@@ -259,7 +255,9 @@ impl DurabilityTracker {
         if self.may_lose_data {
             // If a snapshot covers the corrupt entries, the storage may drop them and report no
             // loss.
-            self.log_pending.push_front((Change::CompactBefore(recovered.as_slice().first), None));
+            self.contents
+                .log_pending
+                .push_front((Change::CompactBefore(recovered.as_slice().first), None));
         }
         self.lost_writes_on_restart = self.written_log() != *recovered;
         if self.lost_writes_on_restart && !self.is_valid_after_crash(recovered) {
@@ -275,11 +273,11 @@ impl DurabilityTracker {
         // A member that reopens its log in the same process sees compactions that are not durable.
         let is_compaction = |(change, _): &(Change, _)| matches!(change, Change::CompactBefore(_));
         // It also sees writes that the engine only buffers, and that the next fsync completes.
-        let is_buffered = self.log_pending.back().is_some_and(|(_, op)| op.is_none());
+        let is_buffered = self.contents.log_pending.back().is_some_and(|(_, op)| op.is_none());
         if self.lost_writes_on_restart
-            || !(is_buffered || self.log_pending.iter().all(is_compaction))
+            || !(is_buffered || self.contents.log_pending.iter().all(is_compaction))
         {
-            self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
+            self.contents.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
         }
     }
 
@@ -292,7 +290,7 @@ impl DurabilityTracker {
                 format!("detected_corruption: no file is corrupt, but: {loss}")
             });
         }
-        self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
+        self.contents.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
     }
 
     /// Records whether a file is corrupt.
@@ -302,27 +300,25 @@ impl DurabilityTracker {
 
     /// Returns the fingerprint of the entry `id`, if it is durable or was written later.
     pub fn written_entry(&self, id: LogId) -> Option<Fingerprint> {
-        let pending = self.log_pending.iter().filter_map(|(change, _)| match change {
+        let pending = self.contents.log_pending.iter().filter_map(|(change, _)| match change {
             Change::Append(entries) => entries.iter().find(|entry| entry.id == id),
             Change::Recovered(log) => log.as_slice().get(id.index),
             _ => None,
         });
-        let durable = self.durable_entries.as_slice().get(id.index);
+        let durable = self.contents.log.as_slice().get(id.index);
         durable.into_iter().chain(pending).find(|entry| entry.id == id).copied()
     }
 
     /// Returns the log with all changes applied, durable or not.
     pub fn written_log(&self) -> DiskLog {
-        let mut log = self.durable_entries.clone();
-        self.log_pending.iter().for_each(|(change, _)| change.apply(&mut log));
-        log
+        self.contents.written_log()
     }
 
     /// Returns whether `recovered` equals the durable log with a prefix of the pending changes
     /// applied. If the last applied change is an append, it may be partial.
     fn is_valid_after_crash(&self, recovered: &DiskLog) -> bool {
-        let mut log = self.durable_entries.clone();
-        for (change, _) in &self.log_pending {
+        let mut log = self.contents.log.clone();
+        for (change, _) in &self.contents.log_pending {
             if log == *recovered {
                 return true;
             }
@@ -341,13 +337,13 @@ impl DurabilityTracker {
 
     /// Records that the term and vote were written to the log.
     pub fn on_meta_written(&mut self, meta: &RaftMeta) {
-        self.meta_pending.push_back((meta.clone(), None));
+        self.contents.meta_pending.push_back((meta.clone(), None));
     }
 
     /// Returns the highest term that was written, durable or not.
     pub fn written_term(&self) -> Term {
-        let pending = self.meta_pending.back().map(|(meta, _)| meta);
-        pending.or(self.meta.as_ref()).map(|meta| meta.term).unwrap_or_default()
+        let pending = self.contents.meta_pending.back().map(|(meta, _)| meta);
+        pending.or(self.contents.meta.as_ref()).map(|meta| meta.term).unwrap_or_default()
     }
 
     /// Records the recovered term and vote, and checks that they were either durable or being saved
@@ -356,13 +352,15 @@ impl DurabilityTracker {
     pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, has_lost_data: bool, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
-        let is_known = self.meta.as_ref() == recovered
+        let is_known = self.contents.meta.as_ref() == recovered
             || has_lost_data && recovered.is_none_or(|meta| self.meta_history.contains(meta))
-            || self.meta_pending.iter().any(|(pending, _)| Some(pending) == recovered);
+            || self.contents.meta_pending.iter().any(|(pending, _)| Some(pending) == recovered);
         let last = self.written_log().as_slice().fingerprints.last().map(|entry| entry.id);
         if !is_known {
-            let violation =
-                format!("crash_recovery: recovered {recovered:?}, but {:?} was durable", self.meta);
+            let violation = format!(
+                "crash_recovery: recovered {recovered:?}, but {:?} was durable",
+                self.contents.meta
+            );
             self.violation.get_or_insert(violation);
         } else if let Some(last) = last.filter(|last| last.term > self.recovered_term)
             && !has_lost_data
@@ -373,15 +371,16 @@ impl DurabilityTracker {
         // A member that restarts in the same process sees a write that the engine only buffers. The
         // start waits for an fsync, which completes that write.
         if self
+            .contents
             .meta_pending
             .back()
             .is_some_and(|(meta, op)| Some(meta) == recovered && op.is_none())
         {
             return;
         }
-        self.meta_pending.clear();
+        self.contents.meta_pending.clear();
         if let Some(recovered) = recovered {
-            self.meta_pending.push_back((recovered.clone(), Some(op)));
+            self.contents.meta_pending.push_back((recovered.clone(), Some(op)));
         }
     }
 
@@ -392,23 +391,23 @@ impl DurabilityTracker {
 
     /// Moves pending changes that have become durable into the durable state.
     fn advance_durable(&mut self) {
-        while let Some((change, Some(op))) = self.log_pending.front() {
+        while let Some((change, Some(op))) = self.contents.log_pending.front() {
             if !self.assumes_no_power_loss && !self.disk.is_durable(LOG_DIR.as_ref(), *op) {
                 break;
             }
-            change.apply(&mut self.durable_entries);
-            self.log_pending.pop_front();
+            change.apply(&mut self.contents.log);
+            self.contents.log_pending.pop_front();
         }
         self.advance_durable_snapshots();
-        while let Some((meta, Some(op))) = self.meta_pending.front() {
+        while let Some((meta, Some(op))) = self.contents.meta_pending.front() {
             if !self.disk.is_durable(LOG_DIR.as_ref(), *op) {
                 break;
             }
-            if self.meta.as_ref() != Some(meta) {
+            if self.contents.meta.as_ref() != Some(meta) {
                 self.meta_history.push(meta.clone());
             }
-            self.meta = Some(meta.clone());
-            self.meta_pending.pop_front();
+            self.contents.meta = Some(meta.clone());
+            self.contents.meta_pending.pop_front();
         }
     }
 
@@ -419,27 +418,29 @@ impl DurabilityTracker {
             return Some(Term::ZERO);
         }
         let entry = self.durable_log().get(index).map(|fingerprint| fingerprint.id);
-        let snapshot_last = Some(self.snapshot).filter(|last| last.index == index);
+        let snapshot_last = Some(self.contents.snapshot).filter(|last| last.index == index);
         entry.or(snapshot_last).map(|id| id.term)
     }
 
     /// Returns the durable log, excluding entries that a pending change may remove.
     pub fn durable_log(&mut self) -> LogSlice<'_> {
         self.advance_durable();
-        self.log_pending
+        self.contents
+            .log_pending
             .iter()
-            .fold(self.durable_entries.as_slice(), |log, (change, _)| change.retained_range(log))
+            .fold(self.contents.log.as_slice(), |log, (change, _)| change.retained_range(log))
     }
 
     /// Records that a snapshot up to `last` is complete and may be published.
     pub fn on_snapshot_sealed(&mut self, last: LogId) {
-        self.snapshots_pending.push_back((last, None));
+        self.contents.snapshots_pending.push_back((last, None));
     }
 
     /// Records that the storage published the snapshot, making it the latest one. `op` is the
     /// number of the last disk operation.
     pub fn on_snapshot_published(&mut self, last: LogId, op: u64) {
-        if let Some((_, completed_by)) = self.snapshots_pending.iter_mut().rfind(|it| it.0 == last)
+        if let Some((_, completed_by)) =
+            self.contents.snapshots_pending.iter_mut().rfind(|it| it.0 == last)
         {
             *completed_by = Some(op);
         }
@@ -455,36 +456,38 @@ impl DurabilityTracker {
     /// corrupted.
     pub fn on_snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
-        let is_pending = self.snapshots_pending.iter().any(|(last, _)| *last == recovered);
-        let is_older_after_corruption = recovered.index < self.snapshot.index
+        let is_pending = self.contents.snapshots_pending.iter().any(|(last, _)| *last == recovered);
+        let is_older_after_corruption = recovered.index < self.contents.snapshot.index
             && std::mem::take(&mut self.snapshot_may_be_corrupt);
-        if recovered != self.snapshot && !is_pending && !is_older_after_corruption {
+        if recovered != self.contents.snapshot && !is_pending && !is_older_after_corruption {
             let violation = format!(
                 "crash_recovery: recovered a snapshot up to {recovered}, but one up to {} was \
                  durable",
-                self.snapshot
+                self.contents.snapshot
             );
             self.violation.get_or_insert(violation);
         }
-        self.snapshots_pending.clear();
-        self.snapshots_pending.push_back((recovered, Some(op)));
+        self.contents.snapshots_pending.clear();
+        self.contents.snapshots_pending.push_back((recovered, Some(op)));
     }
 
     fn advance_durable_snapshots(&mut self) {
         let is_durable = |(_, op): &Pending<LogId>| {
             op.is_some_and(|op| self.disk.is_durable(&self.snapshot_dir, op))
         };
-        let Some(newest) = self.snapshots_pending.iter().rposition(is_durable) else { return };
-        let (last, _) = self.snapshots_pending[newest];
+        let Some(newest) = self.contents.snapshots_pending.iter().rposition(is_durable) else {
+            return;
+        };
+        let (last, _) = self.contents.snapshots_pending[newest];
         // Earlier snapshots were either incomplete or are superseded.
-        self.snapshots_pending.drain(..=newest);
-        self.snapshot = last;
+        self.contents.snapshots_pending.drain(..=newest);
+        self.contents.snapshot = last;
     }
 
     /// Returns the last entry of the newest durable snapshot.
     pub fn durable_snapshot(&mut self) -> LogId {
         self.advance_durable();
-        self.snapshot
+        self.contents.snapshot
     }
 
     /// Returns the last index that is durable in the log or the snapshot.
@@ -496,13 +499,13 @@ impl DurabilityTracker {
     /// Returns the durable term and vote.
     pub fn durable_meta(&mut self) -> RaftMeta {
         self.advance_durable();
-        self.meta.clone().unwrap_or_default()
+        self.contents.meta.clone().unwrap_or_default()
     }
 
     /// Returns the node's current term, as durably stored in its metadata.
     pub fn durable_meta_term(&mut self) -> Term {
         self.advance_durable();
-        self.meta.as_ref().map(|meta| meta.term).unwrap_or_default()
+        self.contents.meta.as_ref().map(|meta| meta.term).unwrap_or_default()
     }
 
     /// Returns whether this vote was ever durable, even if a newer term has replaced it or the disk

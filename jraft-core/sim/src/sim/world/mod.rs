@@ -38,7 +38,7 @@ use crate::checks::Observation;
 use crate::checks::confs::Confs;
 use crate::checks::facts::{Facts, MAX_ACCURATE_DRIFT};
 use crate::checks::progress::election_timeouts_until_commit;
-use crate::checks::record::{DiskCopy, DurabilityTracker};
+use crate::checks::record::{DiskContents, DurabilityTracker};
 use crate::checks::time_rate::START_WALL_NANOS;
 
 /// The parts of a node that outlive its processes, and that its groups share.
@@ -77,7 +77,7 @@ pub(crate) struct Backup {
 pub(crate) struct MemberBackup {
     pub(crate) database: Contents<MachineState>,
     /// The checker's record of what the disk contains.
-    pub(crate) tracked_contents: DiskCopy,
+    pub(crate) tracked_contents: DiskContents,
     /// The persisted configuration.
     pub(crate) conf: jraft_core::members::ConfigurationEntry,
 }
