@@ -253,7 +253,7 @@ pub mod sim {
     pub use crate::command::{
         ClientInterceptor, ProposalCallback, RawHandle, RawProposal, apply_standalone, state_hash,
     };
-    pub use crate::node::{Inspector, PeerProgress};
+    pub use crate::node::{Inspector, NodeView, PeerProgress};
     pub use crate::state_machine::ForwardingStateMachine;
     #[doc(inline)]
     pub use jraft_spi::sim::*;

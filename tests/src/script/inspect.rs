@@ -1,6 +1,7 @@
 //! Script commands that assign names to nodes, and commands that print the state of nodes.
 
 use jraft_core::LogIndex;
+use jraft_core::sim::NodeView;
 use jraft_core::status::NodeStatus;
 
 use super::interpreter::{Baseline, CommandResult, Scenario};

@@ -1,9 +1,9 @@
 //! Invariant `bounded_queues`: queues and buffers stay within their limits.
 
 use jraft_core::NodeOptions;
+use jraft_core::sim::NodeView;
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// The maximum number of messages that wait for an fsync before they are sent. A node has two

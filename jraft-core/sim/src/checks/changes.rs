@@ -7,11 +7,11 @@
 //! that a joint configuration needs a majority of both the old and the new voters.
 
 use jraft_core::members::ConfigurationEntry;
+use jraft_core::sim::NodeView;
 
 use super::confs::has_same_members;
 use super::facts::Facts;
 use super::membership::describe_conf;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a leader makes one membership change at a time (`single_change`).

@@ -2,11 +2,11 @@
 //! is durable on a quorum of the configuration in effect at that entry. Other nodes commit only
 //! what a leader has committed.
 
+use jraft_core::sim::NodeView;
 use jraft_core::{LogId, LogIndex, PeerId, Term};
 
 use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks the commit rule (`commit_rule`) by comparing each inspection of a node with the previous

@@ -1,11 +1,11 @@
 //! Invariants `detected_corruption` and `readmission`: a node that has lost entries to a corrupt
 //! file detects the loss, and does not vote until a leader has repaired the node.
 
+use jraft_core::sim::NodeView;
 use jraft_core::{LogId, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that corruption is never silent (`detected_corruption`), and that a node that has lost

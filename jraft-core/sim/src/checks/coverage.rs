@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use jraft_core::sim::NodeView;
 use jraft_core::status::Role;
 use jraft_core::{LogId, LogIndex, Term};
 use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
@@ -10,7 +11,6 @@ use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use super::Observation;
 use super::changes::{appended_conf, is_first_in_term};
 use super::facts::{Facts, NodeFacts};
-use super::node_view::NodeView;
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])+ $name:ident,)+) => {

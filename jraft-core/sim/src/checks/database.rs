@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use jraft_core::sim::NodeView;
 use jraft_core::{LogId, LogIndex};
 use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a database is never ahead of the log (`database_behind_log`), that only full

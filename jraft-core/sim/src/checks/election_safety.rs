@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use jraft_core::sim::NodeView;
 use jraft_core::{PeerId, Term};
 
 use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks election safety (`election_safety`). The map holds, for each term, the index of the node

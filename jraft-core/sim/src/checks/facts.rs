@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use jraft_core::members::ConfigurationEntry;
+use jraft_core::sim::NodeView;
 use jraft_core::status::Role;
 use jraft_core::storage::RaftMeta;
 use jraft_core::{Configuration, LogId, LogIndex, NodeOptions, PeerId, Term};
@@ -12,7 +13,6 @@ use parking_lot::Mutex;
 use super::Observation;
 use super::confs::Confs;
 use super::disk_log::Fingerprint;
-use super::node_view::NodeView;
 use super::record::{DiskContents, DurabilityTracker};
 
 /// The drift of a monotonic clock that the group time tolerates, in parts per million.

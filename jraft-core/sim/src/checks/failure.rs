@@ -4,11 +4,11 @@
 //! A failed node may still send responses that it prepared before the failure. The check therefore
 //! considers only responses to requests that arrived after the failure.
 
+use jraft_core::sim::NodeView;
 use jraft_core::status::Role;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Maximum time that a node may take to enter the error state after a disk error, in nanoseconds.

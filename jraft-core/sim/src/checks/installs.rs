@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use jraft_core::sim::NodeView;
 use jraft_core::{LogId, NodeOptions, Term};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// A snapshot that a leader has sent to a node.

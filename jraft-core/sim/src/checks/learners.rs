@@ -4,11 +4,11 @@
 //! [`super::election_safety`] and [`super::commit_rule`], because those checks count only voters.
 
 use jraft_core::PeerId;
+use jraft_core::sim::NodeView;
 use jraft_core::status::Role;
 use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a learner never campaigns or leads (`learners`).

@@ -3,10 +3,10 @@
 
 use jraft_core::LogId;
 use jraft_core::members::ConfigurationEntry;
+use jraft_core::sim::NodeView;
 
 use super::confs::has_same_members;
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a node uses the newest configuration in its log (`latest_configuration`).

@@ -26,7 +26,6 @@ pub mod log_matching;
 pub mod machine_safety;
 pub mod membership;
 pub mod new_term;
-pub mod node_view;
 pub mod order;
 pub mod pre_votes;
 pub mod progress;
@@ -43,6 +42,7 @@ pub mod votes;
 pub mod write_order;
 
 use jraft_core::members::ConfigurationEntry;
+use jraft_core::sim::NodeView;
 use jraft_core::storage::LogEntry;
 use jraft_core::{GroupTime, LogId, LogIndex, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -50,7 +50,6 @@ use jraft_spi::message::{RaftRequest, RaftResponse};
 use self::coverage::CoverageTracker;
 use self::disk_log::Fingerprint;
 use self::facts::Facts;
-use self::node_view::NodeView;
 
 /// An event that the simulator reports to the checks. While they examine it, the [`Facts`] (their
 /// shared knowledge about the group) still describe the state before the event.

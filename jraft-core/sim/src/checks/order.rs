@@ -4,11 +4,11 @@
 //! A restart resets the commit index. It may also lower the term, but only if the higher term was
 //! not yet durable and the node neither voted nor acknowledged entries in it.
 
+use jraft_core::sim::NodeView;
 use jraft_core::{LogIndex, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 #[derive(Clone, Default)]

@@ -1,11 +1,10 @@
 //! Invariant `match_index`: a leader's match index and next index for each peer are consistent with
 //! each other, and with the log on that peer's disk.
 
-use jraft_core::sim::PeerProgress;
+use jraft_core::sim::{NodeView, PeerProgress};
 use jraft_core::{LogId, LogIndex, PeerId, Term};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// A leader's progress for one peer at the last inspection.

@@ -6,12 +6,12 @@
 //! from the leader.
 
 use jraft_core::members::ConfigurationEntry;
+use jraft_core::sim::NodeView;
 use jraft_core::{LogId, LogIndex};
 
 use super::confs::has_same_members;
 use super::facts::Facts;
 use super::membership::describe_conf;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks snapshot contents (`snapshot_content`) and compaction (part of `index_order`).

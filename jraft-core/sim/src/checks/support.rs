@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::sim::PeerProgress;
+use jraft_core::sim::{NodeView, PeerProgress};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEntry, RaftMeta};
 use jraft_core::{Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, Term};
@@ -20,7 +20,6 @@ use parking_lot::Mutex;
 
 use super::disk_log::Fingerprint;
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::record::{Durability, DurabilityTracker};
 use super::{Check, Observation, Verdict};
 

@@ -8,11 +8,11 @@
 
 use std::collections::BTreeMap;
 
+use jraft_core::sim::NodeView;
 use jraft_core::{GroupTime, LogId, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// The wall-clock time at the start of a run (2023-11-14), in nanoseconds since the Unix epoch.

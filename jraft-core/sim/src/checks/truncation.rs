@@ -8,10 +8,10 @@
 //! term is older than the term in which the entry was committed. Such a node was not part of the
 //! quorum that committed the entry, and will receive it again.
 
+use jraft_core::sim::NodeView;
 use jraft_core::{LogIndex, Term};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that no committed entry is truncated (`truncation`). Holds the terms of each node's

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use jraft_core::sim::NodeView;
 use jraft_core::status::Role;
 use jraft_core::{PeerId, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 
 use super::facts::Facts;
-use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a node casts at most one vote per term (`single_vote`), and persists it first

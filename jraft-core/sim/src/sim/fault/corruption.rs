@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use jraft_core::sim::NodeView;
 use jraft_spi::storage::DATA_LOSS_REMEDY;
 use jraft_storage::sim_disk::{SECTOR, SimDisk};
 

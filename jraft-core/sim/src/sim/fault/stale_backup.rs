@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use jraft_core::LogIndex;
+use jraft_core::sim::NodeView;
 use jraft_storage::sim_disk::Crash;
 
 use super::membership::persisted_conf;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use jraft_core::sim::Inspector;
+use jraft_core::sim::{Inspector, NodeView};
 use jraft_core::status::Role;
 use jraft_core::{LogId, PeerId, Term};
 use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};

@@ -4,6 +4,7 @@
 use std::ffi::OsStr;
 
 use jraft_core::NodeOptions;
+use jraft_core::sim::NodeView;
 use jraft_core::storage::LogUsage;
 
 use super::World;
