@@ -15,6 +15,7 @@ mod counter_options;
 #[path = "../../jraft-example/examples/locks.rs"]
 mod locks;
 mod members;
+mod releases;
 mod scripts;
 mod status_port;
 mod tls;

@@ -1,0 +1,105 @@
+//! One counter for each kind of state. The recordings contain their commands and their state.
+
+use jraft_cluster::Sharded;
+use jraft_core::{App, AppHandle, ApplyContext, ApplyError, StoredApp, client::Api, store::Stored};
+use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StartError};
+use jraft_db::{rows, sqlite};
+
+type Started<A> = Result<RaftGroupService<AppHandle<A>>, StartError>;
+
+/// A command is added to the sum, which is also the reply and the answer.
+pub(super) struct Sum;
+
+impl Api for Sum {
+    type Command = i64;
+    type Reply = i64;
+    type Query = ();
+    type Answer = i64;
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+pub(super) struct InMemory(pub(super) i64);
+
+impl App for InMemory {
+    type Command = i64;
+    type Reply = i64;
+
+    fn apply(&mut self, delta: i64) -> i64 {
+        self.0 += delta;
+        self.0
+    }
+}
+
+impl Sharded for InMemory {
+    type App = Self;
+    type Api = Sum;
+
+    async fn start(builder: RaftGroupBuilder) -> Started<Self> {
+        builder.start_app(Self::default()).await
+    }
+
+    async fn query(replica: AppHandle<Self>, (): ()) -> Result<i64, Rejection> {
+        replica.read_local(|it| it.0).await
+    }
+}
+
+pub(super) struct InRows;
+
+fn read_row(db: &rows::View) -> i64 {
+    db.get("sum").unwrap().map_or(0, |row| i64::from_be_bytes(row[..].try_into().unwrap()))
+}
+
+impl StoredApp for InRows {
+    type Store = rows::Rows;
+    type Command = i64;
+    type Reply = i64;
+
+    fn apply(db: &rows::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
+        db.put("sum", (read_row(db) + delta).to_be_bytes());
+        Ok(read_row(db))
+    }
+}
+
+impl Sharded for InRows {
+    type App = Stored<Self>;
+    type Api = Sum;
+
+    async fn start(builder: RaftGroupBuilder) -> Started<Self::App> {
+        builder.start_stored().await
+    }
+
+    async fn query(replica: AppHandle<Self::App>, (): ()) -> Result<i64, Rejection> {
+        replica.read_local(read_row).await
+    }
+}
+
+pub(super) struct InSqlite;
+
+impl StoredApp for InSqlite {
+    type Store = sqlite::Sqlite;
+    type Command = i64;
+    type Reply = i64;
+
+    fn migrate(db: &sqlite::Transaction, _version: u32) -> Result<(), ApplyError> {
+        Ok(db.execute_batch("CREATE TABLE sum(n INT); INSERT INTO sum VALUES(0)")?)
+    }
+
+    fn apply(db: &sqlite::Transaction, _: &ApplyContext, delta: i64) -> Result<i64, ApplyError> {
+        Ok(db.query_row("UPDATE sum SET n = n + ?1 RETURNING n", [delta], |row| row.get(0))?)
+    }
+}
+
+impl Sharded for InSqlite {
+    type App = Stored<Self>;
+    type Api = Sum;
+
+    async fn start(builder: RaftGroupBuilder) -> Started<Self::App> {
+        builder.start_stored().await
+    }
+
+    async fn query(replica: AppHandle<Self::App>, (): ()) -> Result<i64, Rejection> {
+        replica
+            .read_local(|db| db.query_row("SELECT n FROM sum", [], |it| it.get(0)).unwrap())
+            .await
+    }
+}
