@@ -124,19 +124,17 @@ impl Members<'_> {
     /// Replaces the voter `old` with `new`. Does nothing if `new` has already replaced `old`.
     pub(crate) async fn replace(&self, old: &PeerId, new: &PeerId) -> Result<Output, Failure> {
         self.prepare_change().await?;
-        Ok(Output::voters_after_change(&self.replace_voter(old, new).await?))
-    }
-
-    async fn replace_voter(&self, old: &PeerId, new: &PeerId) -> Result<Vec<PeerId>, Failure> {
         let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
         let members = self.members().await?;
         // `contains` matches only voters, not learners.
         if !members.contains(old) {
-            return if members.contains(new) {
-                self.check_change_committed().await.map(|()| members.peers().to_vec())
-            } else {
-                Err(Failure::invalid(format!("{old} is not a voter of {group}")))
-            };
+            if !members.contains(new) {
+                return Err(Failure::invalid(format!("{old} is not a voter of {group}")));
+            }
+            // This is a retry, or `old` is misspelled.
+            self.check_change_committed().await?;
+            let hint = format!("Nothing was changed: {old} is not a voter, and {new} already is.");
+            return Ok(Output { hint: Some(hint), ..Output::voters_after_change(members.peers()) });
         }
         if old != new && members.contains(new) {
             let message = format!("{new} is already a voter, so the group would lose a member");
@@ -157,7 +155,7 @@ impl Members<'_> {
         }
         let voters = cli.change_peers(group, peers, &voters).await;
         let hint = format!("Retry `replace {old} {new}`.");
-        voters.map_err(|error| Failure::from(error).hint(hint))
+        Ok(Output::voters_after_change(&voters.map_err(|error| Failure::from(error).hint(hint))?))
     }
 
     /// Fails during a joint configuration, in which the leader already lists the new voters

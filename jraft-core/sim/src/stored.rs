@@ -176,6 +176,10 @@ impl<S: Store> Store for SimStore<S> {
         self.call(|store| store.before_entry(transaction))
     }
 
+    fn check_conversion(&self, transaction: &S::Transaction) -> io::Result<()> {
+        self.call(|store| store.check_conversion(transaction))
+    }
+
     fn run_migration(
         &self,
         transaction: &S::Transaction,

@@ -131,8 +131,8 @@ impl Runtime {
     ///
     /// This is [`RaftGroupService::destroy`](crate::RaftGroupService::destroy) for a member that
     /// has been shut down or cannot start, and it has the same consequences. If the group uses a
-    /// custom snapshot storage, the caller must empty that storage too before it starts
-    /// the group again. The data of a custom log engine is not affected.
+    /// custom snapshot storage or a separate `database_dir`, the caller must delete its data there
+    /// before it starts the group again. The data of a custom log engine is not affected.
     ///
     /// # Errors
     /// - [`StorageError::Other`] if the group is running, or its shutdown has timed out and is not

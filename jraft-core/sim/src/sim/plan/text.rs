@@ -456,7 +456,8 @@ impl Plan {
             "net" => self.net = words.net_profile()?,
             "uplink" => {
                 self.net.uplink = words.value()?;
-                self.net.shares_one_connection = words.word()? == "one-queue";
+                self.net.shares_one_connection =
+                    words.one_of(&["one-queue", "two-queues"], |it| it)? == "one-queue";
             }
             "disk" => {
                 self.disk.log = words.after("log")?.range()?;
