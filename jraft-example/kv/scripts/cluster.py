@@ -183,11 +183,11 @@ class Servers(contextlib.AbstractContextManager):
     def create(self):
         """Runs once, after the first start of the servers."""
 
-    def start(self, index):
+    def start(self, index, **options):
         command = [str(argument) for argument in self.command(index)]
         with open(self.directory / f"{index}.log", "ab") as output:
             self.processes[index] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options
             )
 
     def kill(self, *indexes):
