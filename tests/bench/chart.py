@@ -25,6 +25,8 @@ PLACES = {
     "all": "on all members",
     "client": "remote client",
 }
+TABLE_CASES = """propose:leader:1 propose:leader:64 propose:leader:1024 propose:follower:1024
+    propose:client:1024 propose:leader:4096@50000 once:leader:1024 read:leader:1024""".split()
 
 
 def read_medians(name, *case_columns):
@@ -158,7 +160,7 @@ def table(header, rows, text_columns=2):
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-def failover_tables(report):
+def failover_table(report):
     if not report["exact"]:
         sys.exit("the failover run lost, duplicated or reordered a command")
     pauses = [
@@ -171,43 +173,31 @@ def failover_tables(report):
         for fault, verb in [("kills", "killed"), ("stops", "suspended")]
         if report[fault]["count"]
     ]
-    columns = ["acknowledged", "applied", "rejected", "unknown"]
-    places = {"members": "on the other members", "client": "remote", "victim": "on that leader"}
-    outcomes = [
-        [place] + [f"{report[key][column]:,}" for column in columns]
-        for key, place in places.items()
-    ]
     header = "leader, median pause on the other members, maximum, on the client, maximum"
-    return f"{table(header, pauses, 1)}\n{table(', '.join(['callers', *columns]), outcomes, 1)}"
+    return table(header, pauses, 1)
 
 
-def app_tables(conditions, cases):
-    """Returns the Markdown of each generated block, by name."""
+def app_table(conditions, cases):
+    def cells(result):
+        return [f"{result['ops_per_s']:,.0f}", f"{result['p99_us'] / 1000:.1f} ms"]
 
-    def cells(result, *quantiles):
-        latencies = [f"{result[quantile + '_us'] / 1000:.1f} ms" for quantile in quantiles]
-        return [f"{result['ops_per_s']:,.0f}", *latencies]
-
-    closed_loop, open_loop = [], []
-    for case, libraries in cases.items():
+    rows = []
+    for case in TABLE_CASES:
         call, place, callers = case.split(":")
+        callers, _, rate = callers.partition("@")
+        jraft, other = cases[case]["jraft"], not rate and best_dragonboat(cases[case])
         row = [f"`{call.replace('once', 'propose_once')}`", PLACES[place]]
-        jraft, other = libraries["jraft"], best_dragonboat(libraries)
-        if "@" in callers:
-            row.append(f"{int(callers.split('@')[1]):,}")
-            open_loop.append(row + cells(jraft, "p50", "p99", "p999"))
-            continue
-        row += [f"{int(callers):,}", *cells(jraft, "p50", "p99")]
+        row += ["fixed rate" if rate else f"{int(callers):,}", *cells(jraft)]
         if other:
-            row += [*cells(other, "p99"), f"{jraft['ops_per_s'] / other['ops_per_s']:.1f}x"]
-        closed_loop.append(row if other else row + [""] * 3)
+            row += [*cells(other), f"{jraft['ops_per_s'] / other['ops_per_s']:.1f}x"]
+        rows.append(row if other else row + [""] * 3)
+    header = "call, where, callers, calls/s, p99, dragonboat calls/s, p99, ratio"
+    return f"{table(header, rows)}\n{summary(conditions, cases)}"
+
+
+def summary(conditions, cases):
     failed = sum(libraries["jraft"]["failed"] for libraries in cases.values())
-    summary = f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}."
-    header = "call, where, callers, calls/s, p50, p99, dragonboat calls/s, p99, ratio"
-    return {
-        "closed loop": f"{table(header, closed_loop)}\n{summary}\n",
-        "open loop": table("call, where, scheduled/s, calls/s, p50, p99, p99.9", open_loop),
-    }
+    return f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}.\n"
 
 
 def groups_block(conditions, loads, idle):
@@ -225,23 +215,12 @@ def groups_block(conditions, loads, idle):
         "groups, callers, calls/s, p99, dragonboat calls/s, p99, ratio, bound calls/s, share, "
         "CPU per call, of the bound"
     )
-    columns = (
-        "{start_ms:,.0f} ms|{failover_ms:,.0f} ms|{leaders:,.0f}|{idle_cpu_percent:.1f}%|"
-        "{threads:,.0f}|{rss_mib:,.0f} MiB|{peak_rss_mib:,.0f} MiB"
-    )
-    costs = [
-        [f"{int(groups):,}", library, *columns.format(**result).split("|")]
-        for groups, libraries in idle.items()
-        for library, result in libraries.items()
-    ]
-    failed = sum(libraries["jraft"]["failed"] for libraries in loads.values())
-    costs_header = "groups, library, cold start, failover, leaders, idle CPU, threads, memory, peak"
-    return (
-        "![Durable writes per second and memory, by number of groups](images/groups.svg)\n\n"
-        f"{table(writes_header, writes, 0)}\n"
-        f"{table(costs_header, costs)}\n"
-        f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}.\n"
-    )
+    columns = "{start_ms:,.0f} ms|{failover_ms:,.0f} ms|{idle_cpu_percent:.1f}%|{rss_mib:,.0f} MiB"
+    most = max(idle, key=int)
+    costs = [[name, *columns.format(**result).split("|")] for name, result in idle[most].items()]
+    costs_header = f"{int(most):,} groups, cold start, failover, idle CPU, idle memory"
+    tables = [table(writes_header, writes, 0), table(costs_header, costs, 1)]
+    return "\n".join([*tables, summary(conditions, loads)])
 
 
 def fill_in(markdown, blocks):
@@ -257,14 +236,18 @@ if __name__ == "__main__":
     peers = read_medians("benchmarks.csv", "in_flight")
     svg, markdown = DOCS / "images/benchmark.svg", DOCS / "benchmarks.md"
     failover = json.loads((DOCS / "benchmarks-failover.json").read_text())
-    blocks = {**app_tables(*app), "failover": failover_tables(failover)}
-    outputs, blocks["groups"] = {svg: chart(app, peers)}, ""
-    if (DOCS / "benchmarks-groups.csv").exists():
-        conditions, loads = read_medians("benchmarks-groups.csv", "groups", "case")
-        _, idle = read_medians("benchmarks-groups-idle.csv", "groups")
-        outputs[DOCS / "images/groups.svg"] = groups_chart(conditions, loads, idle)
-        blocks["groups"] = groups_block(conditions, loads, idle)
-    outputs[markdown] = fill_in(markdown.read_text(), blocks)
+    conditions, loads = read_medians("benchmarks-groups.csv", "groups", "case")
+    _, idle = read_medians("benchmarks-groups-idle.csv", "groups")
+    blocks = {
+        "app": app_table(*app),
+        "groups": groups_block(conditions, loads, idle),
+        "failover": failover_table(failover),
+    }
+    outputs = {
+        svg: chart(app, peers),
+        DOCS / "images/groups.svg": groups_chart(conditions, loads, idle),
+        markdown: fill_in(markdown.read_text(), blocks),
+    }
     for path, content in outputs.items():
         if not check:
             path.write_text(content)

@@ -29,7 +29,6 @@ require python3 "Python 3" python3
 [ -n "${JRAFT_BENCH:-}" ] || build_rust
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat || exit 2
 cargo build --release --manifest-path tests/bench/peers/raft-rs/Cargo.toml --target-dir "$target/peers" || exit 2
-cargo test --workspace --test all write_cost:: -- --nocapture 2>&1 | grep "per write" || exit 2
 
 data=$(new_dir groups)
 trap 'rm -rf "$data"' EXIT

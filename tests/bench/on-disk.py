@@ -13,6 +13,7 @@ Requires Linux, and disk space for 12 times the state. Takes 10 minutes; keep th
 
 import argparse
 import concurrent.futures
+import itertools
 import json
 import os
 import pathlib
@@ -38,7 +39,7 @@ def log(text):
 
 
 def result(name, value):
-    print(f"| {name} | {value} |", flush=True)
+    print(f"| {store} | {name} | {value} |", flush=True)
 
 
 def spawn(command, log_file):
@@ -68,7 +69,7 @@ class Member:
 
     def __init__(self, data, index, peers):
         self.dir, self.address = data / str(index), ADDRESSES[index]
-        self.command = [args.programs / "disk-store", "--store", args.store, self.dir, self.address]
+        self.command = [args.programs / "disk-store", "--store", store, self.dir, self.address]
         self.command += [",".join(peers)] * bool(peers) + [f"--set={pair}" for pair in args.set]
         self.start()
 
@@ -228,7 +229,7 @@ def part_fsync(data):
 PARTS = {"fsync": part_fsync, "restart": part_restart, "group": part_group}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--only", choices=PARTS, help="run one part")
-parser.add_argument("--store", choices=["rows", "sqlite"], default="rows")
+parser.add_argument("--store", choices=["rows", "sqlite"], nargs="+", default=["rows"], help="default: rows")
 parser.add_argument("--mib", type=int, default=1024, help="size of the state (default: 1024)")
 parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a node option of the store")
 parser.add_argument("--programs", type=pathlib.Path, help="use the binaries in this directory instead of building them")
@@ -236,7 +237,7 @@ args = parser.parse_args()
 if not args.programs:
     subprocess.run("cargo build --release -p jraft-example -p jraft-bench --bins --features sqlite".split(), cwd=ROOT, check=True)
     args.programs = TARGET / "release"
-for part in [args.only] if args.only else PARTS:
+for store, part in itertools.product(args.store, [args.only] if args.only else PARTS):
     # Not in /tmp, which may be a tmpfs, where fsync does nothing.
     data = pathlib.Path(tempfile.mkdtemp(prefix="on-disk.", dir=TARGET))
     try:

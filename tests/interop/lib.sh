@@ -38,7 +38,7 @@ median_field() { printf '%s\n' "${@:2}" | field "$1" | median; } # NAME LINE...:
 build_rust() { # [--with-tools]: builds the Rust binaries, optionally with the test tools
   require cargo "Rust, see README.md" rustup
   log "building this library (cargo build --release)"
-  cargo build --release --package jraft-example --package jraft-bench --bins || exit 2
+  cargo build --release --package jraft-example --package jraft-bench --bins --features sqlite || exit 2
   # Build the test tools separately. In a combined build, Cargo would unify features and enable
   # test-only ones in the binaries above.
   [ $# = 0 ] || cargo build --release --package jraft-tests --bin who-leads --bin move-leader || exit 2

@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!-- A SOFAJRaft node with the command line and the output of `jraft-bench`.
-     Built by tests/interop/run.sh and tests/bench/compare.sh; or manually: mvn -f tests/interop/java package -->
+     Built by tests/interop/run.sh and tests/bench/peers.sh; or manually: mvn -f tests/interop/java package -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>jraft</groupId>
