@@ -5,6 +5,7 @@ on:
   merge_group:
   push:
     branches: [main]
+  workflow_call:
 
 permissions:
   contents: read
@@ -17,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [sim, shuttle, process, slow, fuzz]
+        stage: [sim, shuttle, process, slow, fuzz, package]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

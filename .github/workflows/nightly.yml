@@ -5,6 +5,7 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
@@ -16,8 +17,8 @@ jobs:
       matrix:
         # `deny` is repeated here because advisories appear without a change to this repository.
         stage:
-          [seeds, mutants, interop, faults, clocks, corruption, kv, kv-faults, kv-libraries, chart,
-           fuzz, coverage, deny]
+          [seeds, mutants, interop, interop-tls, faults, clocks, corruption, kv, kv-faults,
+           kv-libraries, soak, chart, fuzz, coverage, deny]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

@@ -29,6 +29,7 @@ jobs:
           - actionlint
           - links
           - public-api
+          - semver
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}
@@ -38,10 +39,3 @@ jobs:
     with:
       stage: test
       os: macos-15
-
-  mutants-diff:
-    if: github.event_name == 'pull_request'
-    uses: ./.github/workflows/stage.yml
-    with:
-      stage: mutants-diff
-      timeout-minutes: 120

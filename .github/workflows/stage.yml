@@ -29,7 +29,6 @@ env:
   # Must emit a rustdoc JSON format that the pinned cargo-public-api can read.
   JRAFT_NIGHTLY_TOOLCHAIN: nightly-2026-05-20
   JRAFT_FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
-  JRAFT_BASE: origin/${{ github.base_ref || 'main' }}
   STAGE: ${{ inputs.stage }}
 
 jobs:
@@ -40,8 +39,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # `mutants-diff` needs the history to find the merge base.
-          fetch-depth: ${{ inputs.stage == 'mutants-diff' && '0' || '1' }}
+          # `semver` needs the history to find the last release.
+          fetch-depth: ${{ inputs.stage == 'semver' && '0' || '1' }}
 
       - name: Install toolchains and system packages
         id: tools
@@ -68,11 +67,12 @@ jobs:
             kv-libraries) packages python3-venv ;;
             links) crate lychee ;;
             msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
-            mutants-diff) crate cargo-mutants ;;
             promtool) packages prometheus ;;
             public-api)
               toolchain "$JRAFT_NIGHTLY_TOOLCHAIN"
               crate cargo-public-api@0.52.0 ;;
+            semver) crate cargo-semver-checks ;;
+            soak) packages iproute2 nftables python3-matplotlib ;;
           esac
 
       - if: steps.tools.outputs.crate
@@ -80,7 +80,7 @@ jobs:
         with:
           tool: ${{ steps.tools.outputs.crate }}
 
-      - if: inputs.stage == 'interop' || inputs.stage == 'kv-libraries'
+      - if: startsWith(inputs.stage, 'interop') || inputs.stage == 'kv-libraries'
         uses: actions/setup-java@v5
         with:
           distribution: temurin
@@ -107,11 +107,9 @@ jobs:
 
       - name: Run ${{ inputs.stage }}
         run: .ci/run "$STAGE"
-        # A surviving mutant may be equivalent to the original code, so it does not block a merge.
-        continue-on-error: ${{ inputs.stage == 'mutants-diff' }}
 
       - name: Upload reports and failing inputs
-        if: failure() || inputs.stage == 'coverage' || inputs.stage == 'mutants-diff'
+        if: failure() || inputs.stage == 'coverage' || inputs.stage == 'soak'
         uses: actions/upload-artifact@v4
         with:
           name: ${{ inputs.stage }}-${{ inputs.os }}
@@ -124,6 +122,6 @@ jobs:
             target/interop/*/*.err
             target/interop/*/*.stacks
             target/kv-scripts/*.log
-            target/mutants.out
+            target/kv-scripts/soak.*
             target/sim
             tests/fuzz/artifacts
