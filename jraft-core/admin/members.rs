@@ -133,8 +133,10 @@ impl Members<'_> {
             }
             // This is a retry, or `old` is misspelled.
             self.check_change_committed().await?;
-            let hint = format!("Nothing was changed: {old} is not a voter, and {new} already is.");
-            return Ok(Output { hint: Some(hint), ..Output::voters_after_change(members.peers()) });
+            let note = format!("Nothing was changed: {old} is not a voter, and {new} already is. ");
+            let mut output = Output::voters_after_change(members.peers());
+            output.hint.get_or_insert_default().insert_str(0, &note);
+            return Ok(output);
         }
         if old != new && members.contains(new) {
             let message = format!("{new} is already a voter, so the group would lose a member");

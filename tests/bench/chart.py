@@ -177,10 +177,11 @@ def failover_table(report):
     return table(header, pauses, 1)
 
 
-def app_table(conditions, cases):
-    def cells(result):
-        return [f"{result['ops_per_s']:,.0f}", f"{result['p99_us'] / 1000:.1f} ms"]
+def cells(result):
+    return [f"{result['ops_per_s']:,.0f}", f"{result['p99_us'] / 1000:.1f} ms"]
 
+
+def app_table(conditions, cases):
     rows = []
     for case in TABLE_CASES:
         call, place, callers = case.split(":")
@@ -206,7 +207,7 @@ def groups_block(conditions, loads, idle):
         row = [f"{int(number):,}" for number in [case.split()[0], case.split(":")[-1]]]
         results = [libraries["jraft"], best_dragonboat(libraries)]
         for result in filter(None, results):
-            row += [f"{result['ops_per_s']:,.0f}", f"{result['p99_us'] / 1000:.1f} ms"]
+            row += cells(result)
         ours, bound = libraries["jraft"], libraries["raft-rs"]
         row += [f"{ours['ops_per_s'] / results[1]['ops_per_s']:.1f}x"] if results[1] else [""] * 3
         row += [f"{bound['ops_per_s']:,.0f}", f"{ours['ops_per_s'] / bound['ops_per_s']:.0%}"]

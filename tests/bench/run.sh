@@ -2,8 +2,7 @@
 # Runs all benchmarks of docs/benchmarks.md one after the other, and rewrites its data, tables and
 # charts. The results for state on disk are only printed. Each of the scripts has --help.
 #
-# Requires Rust, Go, Python 3, a JDK, Maven, and Redis or Valkey. Takes about 35 minutes after the
-# builds; keep the machine idle meanwhile.
+# Requires Rust, Go, Python 3, a JDK, Maven, and Redis or Valkey. Keep the machine idle meanwhile.
 set -eu
 cd "$(dirname "$0")/../.."
 . tests/interop/lib.sh

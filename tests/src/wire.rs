@@ -66,7 +66,7 @@ impl RawConnection {
     fn read_within(&mut self, timeout: Duration) -> ReadOutcome {
         let mut bytes = [0; 4096];
         loop {
-            if let Some(frame) = codec().decode(&mut self.buffer).unwrap() {
+            if let Some(frame) = codec(Accepts::Responses).decode(&mut self.buffer).unwrap() {
                 return ReadOutcome::Frame(frame);
             }
             match self.world.timeout(timeout, self.stream.read(&mut bytes)) {
@@ -109,12 +109,13 @@ pub fn frame(class: &[u8], header: &[u8], content: &[u8]) -> Vec<u8> {
     let request =
         RequestFrame { id, one_way, codec: hessian_codec, timeout_ms, class, header, content };
     let mut out = BytesMut::new();
-    codec().encode(Frame::Request(request), &mut out).unwrap();
+    codec(Accepts::Responses).encode(Frame::Request(request), &mut out).unwrap();
     out.to_vec()
 }
 
-const fn codec() -> BoltCodec {
-    BoltCodec::new(Accepts::Responses, 64 << 20)
+/// Returns a codec for frames of up to 64 MiB.
+pub const fn codec(accepts: Accepts) -> BoltCodec {
+    BoltCodec::new(accepts, 64 << 20)
 }
 
 /// Returns the wire name of a message class.

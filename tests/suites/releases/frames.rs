@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use futures_util::{SinkExt, StreamExt};
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, RequestFrame, ResponseFrame};
 use jraft_rpc::io::Stream;
+use jraft_tests::wire::codec;
 use jraft_tests::world::World;
 use parking_lot::Mutex;
 use tokio_util::codec::{Decoder, Encoder, Framed};
@@ -99,10 +100,6 @@ impl Recording {
         };
         Some(ResponseFrame { id: request.id, ..response })
     }
-}
-
-const fn codec(accepts: Accepts) -> BoltCodec {
-    BoltCodec::new(accepts, 64 << 20)
 }
 
 async fn call(server: &mut Connection, request: &RequestFrame) -> Option<ResponseFrame> {

@@ -456,8 +456,7 @@ impl Plan {
             "net" => self.net = words.net_profile()?,
             "uplink" => {
                 self.net.uplink = words.value()?;
-                self.net.shares_one_connection =
-                    words.one_of(&["one-queue", "two-queues"], |it| it)? == "one-queue";
+                self.net.shares_one_connection = words.flag("one-queue", "two-queues")?;
             }
             "disk" => {
                 self.disk.log = words.after("log")?.range()?;
