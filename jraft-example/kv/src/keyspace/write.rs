@@ -208,8 +208,9 @@ fn overwrite(old: &[u8], offset: u64, part: &[u8]) -> Update {
         let message = format!("string exceeds maximum allowed size ({MAX_VALUE_BYTES} bytes)");
         return Err(Reply::error(message));
     };
-    let mut value = old.to_vec();
-    value.resize(end.max(old.len()), 0);
+    // Without optimizations, `resize` takes long enough for a script's request to time out.
+    let mut value = vec![0; end.max(old.len())];
+    value[..old.len()].copy_from_slice(old);
     value[end - part.len()..end].copy_from_slice(part);
     let reply = Reply::count(value.len());
     Ok((value.into(), reply))
