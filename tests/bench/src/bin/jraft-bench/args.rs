@@ -65,12 +65,9 @@ pub(crate) struct BenchArgs {
     /// Duration of the measurement, in seconds; 0 disables the load
     #[arg(long, default_value_t = 10)]
     pub(crate) seconds: u64,
-    /// Maximum number of proposals and reads in flight
+    /// Maximum number of proposals in flight
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) inflight: u32,
-    /// Percentage of operations that are linearizable reads (no log entry)
-    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
-    pub(crate) reads: u8,
     /// Proposal size in bytes. The payload is an 8-byte big-endian sequence number, truncated or
     /// zero-padded to this size
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(0..=33_554_432))]

@@ -13,7 +13,6 @@ use jraft_core::task::{Outcome, RejectedTask, Task};
 use jraft_example::load::Histogram;
 use jraft_example::real_time::{self, Instant};
 use serde::Serialize;
-use tokio::runtime::Handle;
 
 use crate::args::BenchArgs;
 use crate::machine::{IMPLEMENTATION, SharedState};
@@ -47,9 +46,6 @@ pub(crate) struct LoadReport {
     payload: u32,
     /// Number of fsyncs during the measurement, excluding the warm-up.
     fsyncs: u64,
-    reads_per_s: u64,
-    read_p50_us: u64,
-    read_p99_us: u64,
 }
 
 #[derive(Default)]
@@ -61,7 +57,6 @@ struct Measurements {
     needs_backoff: AtomicBool,
     latency: Histogram,
     latency_during_snapshot: Histogram,
-    read_latency: Histogram,
 }
 
 impl Load {
@@ -70,9 +65,7 @@ impl Load {
         let measurements = Arc::new(Measurements::default());
         let (shared, submitter) = (Arc::clone(&measurements), node.clone());
         let submit_args = args.clone();
-        let runtime = Handle::current();
         real_time::spawn_thread("submit", move || {
-            let _runtime = runtime.enter();
             submit(&submitter, &submit_args, &shared, &machine);
         })?;
         real_time::sleep(Duration::from_secs(args.warmup)).await;
@@ -83,7 +76,6 @@ impl Load {
         let (seconds, fsyncs) =
             (started.elapsed().as_secs_f64(), node.metrics().log.fsyncs - fsyncs_before);
         measurements.stop.store(true, Ordering::SeqCst);
-        let reads = &measurements.read_latency;
         let (latency, saving) = (&measurements.latency, &measurements.latency_during_snapshot);
         Ok(LoadReport {
             peer: IMPLEMENTATION,
@@ -98,9 +90,6 @@ impl Load {
             inflight: args.inflight,
             payload: args.payload,
             fsyncs,
-            reads_per_s: (reads.count() as f64 / seconds).round() as u64,
-            read_p50_us: reads.quantile_us(0.5),
-            read_p99_us: reads.quantile_us(0.99),
         })
     }
 }
@@ -140,40 +129,16 @@ fn submit(
             thread::park_timeout(REJECTION_BACKOFF);
         }
         let context = Arc::clone(&context);
-        if is_read(number, args.reads) {
-            let read = node.read_index();
-            real_time::spawn(async move {
-                let outcome = read.await;
-                context.permits.release();
-                context.measurements.record_read(outcome.is_ok(), submitted);
-            });
-            continue;
-        }
         let task = Task::new(payload(number, args.payload)).done(move |outcome| {
             context.permits.release();
-            context.measurements.record_write(&outcome, submitted, context.machine.is_saving());
+            context.measurements.record(&outcome, submitted, context.machine.is_saving());
         });
         node.apply(task).unwrap_or_else(RejectedTask::run_callback);
     }
 }
 
-/// Returns whether operation `number` is a read, given that `percent` of all operations are reads.
-/// Reads are spread evenly.
-const fn is_read(number: u64, percent: u8) -> bool {
-    number * percent as u64 / 100 > (number - 1) * percent as u64 / 100
-}
-
 impl Measurements {
-    fn record_read(&self, succeeded: bool, submitted: Instant) {
-        if !succeeded {
-            self.failed.fetch_add(1, Ordering::Relaxed);
-            self.needs_backoff.store(true, Ordering::Relaxed);
-        } else if self.is_recording.load(Ordering::Relaxed) {
-            self.read_latency.record(submitted.elapsed());
-        }
-    }
-
-    fn record_write(&self, outcome: &Outcome, submitted: Instant, is_saving: bool) {
+    fn record(&self, outcome: &Outcome, submitted: Instant, is_saving: bool) {
         match outcome {
             Outcome::Committed(_) if self.is_recording.load(Ordering::Relaxed) => {
                 let latency = submitted.elapsed();
