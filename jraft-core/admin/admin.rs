@@ -8,7 +8,7 @@ use jraft_core::members::Endpoint;
 use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use serde_json::json;
 
-use crate::output::{Failure, Output, count_groups};
+use crate::output::{Failure, Output, count_of};
 
 /// How long to wait for each page of a process's groups.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,7 +74,10 @@ impl Admin {
             let gap = match listing {
                 Listing::Listed { hidden: 0 } => continue,
                 Listing::Listed { hidden } => {
-                    format!("{} with the option `disable_cli` on {address}", count_groups(*hidden))
+                    format!(
+                        "{} with the option `disable_cli` on {address}",
+                        count_of(*hidden, "group")
+                    )
                 }
                 Listing::Unsupported(error) | Listing::Failed(error) if is_current() => {
                     let has_failed = matches!(listing, Listing::Failed(_));

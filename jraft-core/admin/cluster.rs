@@ -15,7 +15,7 @@ use jraft_core::members::Endpoint;
 use jraft_core::{RaftError, Status};
 use serde_json::json;
 
-use crate::output::{Failure, Output, align, confirm, or_dash};
+use crate::output::{Failure, Output, align, confirm, count_of, or_dash};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -138,7 +138,7 @@ impl ClusterCommand {
         let admin = admin.on_progress(show_progress(bar.clone()));
         let files = |action, info: BackupInfo| {
             Output::new(
-                format!("{action} {} shards ({})", info.shards, HumanBytes(info.bytes)),
+                format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes)),
                 json!(info),
             )
         };
@@ -150,7 +150,7 @@ impl ClusterCommand {
                     }
                     result => result.map(|()| {
                         Output::new(
-                            format!("created a cluster with {shards} shards"),
+                            format!("created a cluster with {}", count_of(*shards, "shard")),
                             json!({ "created": true }),
                         )
                     })?,
@@ -197,7 +197,8 @@ async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> 
     let prompt = format!("This starts {missing} EMPTY, and rules out a restore. Type yes:");
     confirm(is_confirmed || missing.is_empty(), &prompt)?;
     let shards = admin.recreate().await?;
-    Ok(Output::new(format!("recreated {} shards", shards.len()), json!({ "recreated": shards })))
+    let text = format!("recreated {}", count_of(shards.len(), "shard"));
+    Ok(Output::new(text, json!({ "recreated": shards })))
 }
 
 /// Updates the bar on a terminal, and otherwise prints a line for each change.
@@ -245,11 +246,11 @@ fn format_status(status: &ClusterStatus) -> String {
         0 => "not balanced".to_owned(),
         count => format!("{count} moving"),
     };
-    let (shards, settings) = (status.groups.len() - 1, status.settings);
+    let (shards, settings) = (count_of(status.groups.len() - 1, "shard"), status.settings);
     lines.push(format!(
-        "\n{}: {shards} shards with {} replicas, {balance}; {}",
+        "\n{}: {shards} with {}, {balance}; {}",
         status.name,
-        settings.replicas,
+        count_of(settings.replicas, "replica"),
         format_replacement(settings.replace_after)
     ));
     lines.extend(status.problems.iter().map(|it| format!("problem: {it}")));

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::admin::{Admin, endpoints};
 use crate::args::Command;
 use crate::members::{LEADER_TIMEOUT, Members};
-use crate::output::{Failure, Output, count_groups, rejection, summarize};
+use crate::output::{Failure, Output, count_of, rejection, summarize};
 
 /// The maximum number of groups whose states are hashed at a time.
 const CONCURRENT_HASH_CHECKS: usize = 8;
@@ -85,7 +85,7 @@ impl Admin {
                 "\n{} leads {} of {}",
                 process.address,
                 process.leaders,
-                count_groups(process.groups)
+                count_of(process.groups, "group")
             );
         }
         output.json["processes"] = json!(health.processes);

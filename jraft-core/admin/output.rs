@@ -126,10 +126,10 @@ pub(crate) fn summarize(action: &str, results: &GroupResults) -> Output {
         kinds.entry((outcome, code)).or_insert((Vec::new(), message)).0.push(group);
         failed.insert(group, json!({ "outcome": outcome, "code": code, "message": message }));
     }
-    let mut text = format!("{action} {}", count_groups(succeeded.len()));
+    let mut text = format!("{action} {}", count_of(succeeded.len(), "group"));
     for ((outcome, code), (groups, message)) in kinds {
         let outcome = if outcome == "unknown" { "outcome unknown" } else { "failed" };
-        let (count, names) = (count_groups(groups.len()), list_names(&groups));
+        let (count, names) = (count_of(groups.len(), "group"), list_names(&groups));
         text += &format!("\n{outcome} in {count} ({names}): {message} ({code})");
     }
     let output = Output::new(text, json!({ "succeeded": succeeded, "failed": failed }));
@@ -147,9 +147,9 @@ pub(crate) fn list_names(groups: &[&GroupId]) -> String {
     }
 }
 
-/// Formats `1 group` or `2 groups`.
-pub(crate) fn count_groups(count: usize) -> String {
-    format!("{count} group{}", if count == 1 { "" } else { "s" })
+/// Formats a count with its noun, such as `1 group` or `2 groups`.
+pub(crate) fn count_of(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {

@@ -8,7 +8,7 @@ use jraft_core::{Configuration, Error, GroupId, PeerId, RaftError, Rejection, St
 
 use crate::admin::{Admin, check_listed, endpoints};
 use crate::members::{LEADER_POLL_INTERVAL, inherit_priority, reject_learners};
-use crate::output::{Failure, Output, confirm, count_groups, rejection, summarize};
+use crate::output::{Failure, Output, confirm, count_of, rejection, summarize};
 
 /// The maximum number of groups whose configuration is forced at a time.
 const CONCURRENT_RESETS: usize = 64;
@@ -57,10 +57,10 @@ impl Admin {
             }
         }
         let prompt = format!(
-            "This removes all other members from {} without consensus. Writes that only they \
+            "This removes the unlisted members from {} without consensus. Writes that only they \
              stored will be lost. If they are still running, the groups will split in two.\n\
              Type yes if they are permanently lost:",
-            count_groups(resets.len())
+            count_of(resets.len(), "group")
         );
         confirm(is_confirmed || resets.is_empty(), &prompt)?;
         results.extend(self.cli.run_for_groups(resets, CONCURRENT_RESETS).await);

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::admin::Admin;
 use crate::args::Filter;
-use crate::output::{Failure, Output, align, count_groups, or_dash};
+use crate::output::{Failure, Output, align, count_of, or_dash};
 
 impl Admin {
     /// Prints one line per member of a single group, and otherwise per process and per problem.
@@ -79,7 +79,7 @@ pub(crate) fn format_processes(health: &ClusterHealth) -> String {
     let mut text = format!("{}\n\n{table}\n", health.summary);
     for SharedProblem { groups, example, problem, .. } in &health.problems {
         let example = if *groups == 1 { example.to_string() } else { format!("such as {example}") };
-        text += &format!("\n{} ({example}): {}", count_groups(*groups), problem.cause);
+        text += &format!("\n{} ({example}): {}", count_of(*groups, "group"), problem.cause);
         if !problem.detail.is_empty() {
             text += &format!(": {}", problem.detail);
         }

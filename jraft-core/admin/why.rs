@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::admin::Admin;
 use crate::args::WhyArgs;
-use crate::output::{EXIT_UNKNOWN, Failure, Output, count_groups};
+use crate::output::{EXIT_UNKNOWN, Failure, Output, count_of};
 
 /// The collected records, and what is missing from them.
 #[derive(Default)]
@@ -166,7 +166,7 @@ fn join_paragraphs(diagnoses: impl Iterator<Item = (Cause, String)>) -> Output {
 
 fn describe_shared(cause: &SharedCause<'_>) -> String {
     let SharedCause { groups, latest, latest_group } = cause;
-    let groups = count_groups(groups.len());
+    let groups = count_of(groups.len(), "group");
     let subject = match &latest.old_leader {
         Some(leader) => format!("{} lost the leadership of {groups}", leader.endpoint()),
         None => format!("No leader in {groups}"),

@@ -131,10 +131,11 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     };
     let _services: Vec<_> = remaining["groups"].as_array().unwrap().iter().map(start).collect();
     assert_prints(&replace, 0, "in 2 groups\n");
+    assert_prints(&format!("{a} -g g1 replace {c} {d}"), 0, "Nothing was changed");
     wait_until_healthy(&world, &d);
     rebalance(&world, &a);
     [first, second, fourth].into_iter().for_each(Process::stop);
-    assert_prints(&format!("{all} status"), 1, "No groups found");
+    assert_prints(&format!("{all} status"), 1, "Cannot list the groups");
 }
 
 #[test]

@@ -103,6 +103,9 @@ impl ClusterHealth {
                     "No node of group {group} found. Check its name and the addresses."
                 );
             }
+            ([], None) if self.processes.iter().any(|it| !it.warnings.is_empty()) => {
+                return "Cannot list the groups.".to_owned();
+            }
             ([], None) => return "No groups found.".to_owned(),
             ([only], _) => return format!("{}: {}", only.group, only.summary),
             _ if unhealthy == 0 => format!("All {total} groups are healthy"),

@@ -255,6 +255,7 @@ impl GroupHealth {
             return format!("{leader}. The members are unknown.");
         }
         let tolerance = match self.failure_tolerance {
+            _ if members().all(|it| it.halted_at.is_some()) => "; all have halted".to_owned(),
             Some(0) if total > 1 => "; one more failure loses the quorum".to_owned(),
             tolerance => describe_tolerance(tolerance),
         };

@@ -5,6 +5,7 @@ use jraft_spi::{ClusterId, LogIndex, RaftError, Status};
 
 use super::health::{ClusterHealth, Group, GroupHealth, Inventory, Listing, Membership};
 use super::inventory::SOFAJRAFT;
+use crate::node_status::Halted;
 use crate::report::{Check, NodeReport, PeerReport};
 
 /// Returns the healthy groups `g0` to `g3` on `a:1,b:1,c:1`, all led by `a:1`.
@@ -104,6 +105,16 @@ fn member_without_report_is_unhealthy_unless_it_runs_sofajraft() {
         set_listing(&mut inventory, "c:1", failed(code));
         assert_eq!(problems(&inventory), ["4 x c:1 does not report its status"]);
         assert_eq!(assess_g0(&inventory).members[2].warnings, ["reason"]);
+    }
+}
+
+#[test]
+fn summary_says_when_all_members_have_halted() {
+    let mut inventory = healthy_inventory();
+    for peer in ["a:1", "b:1", "c:1"] {
+        let halted = Halted::new(LogIndex(1), Status::new(RaftError::ESTATEMACHINE, "reason"));
+        node(&mut inventory, "g0", peer).status.halted = Some(halted);
+        assert_eq!(assess_g0(&inventory).summary.ends_with("all have halted."), peer == "c:1");
     }
 }
 

@@ -179,11 +179,12 @@ impl<A: StoredApp> StoredMachine<A> {
 
 impl<A: StoredApp> StateMachine for StoredMachine<A> {
     fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        let store = (self.open)(&self.location)
-            .map_err(|error| format!("the database of {:?}: {error}", self.location))?;
+        let name = format!("the database of {:?}", self.location);
+        let store = (self.open)(&self.location).map_err(|error| format!("{name}: {error}"))?;
         self.weak_store.get_or_init(|| Arc::downgrade(&store));
         self.store = Some(Arc::clone(&store));
-        if let Some((version, position)) = self.read_header()? {
+        let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
+        if let Some((version, position)) = header {
             self.schema_version = version;
             self.wake_at = A::wake_at(&store.begin()?, version).map_err(failed("wake_at"))?;
             return Ok(Some(position));

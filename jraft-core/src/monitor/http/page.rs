@@ -74,6 +74,8 @@ fn member_rows(member: &MemberHealth) -> Markup {
     };
     let replication = member.replication.as_ref();
     let last_contact = replication.map(|it| Duration::from_millis(it.last_contact_ms));
+    let is_reachable = member.role != MemberRole::Unreachable;
+    let round_trip = replication.filter(|_| is_reachable).and_then(|it| it.round_trip_us);
     let micros = |micros: Option<u64>| micros.map(format_micros).unwrap_or_default();
     html! {
         tr.bad[member.unhealthy] {
@@ -81,7 +83,7 @@ fn member_rows(member: &MemberHealth) -> Markup {
             td { (symbol) " " (member.label()) }
             td.number { (member.describe_lag(format_count).unwrap_or_default()) }
             td.number { @if let Some(time) = last_contact { (format_duration(time)) " ago" } }
-            td.number.wide { (micros(replication.and_then(|it| it.round_trip_us))) }
+            td.number.wide { (micros(round_trip)) }
             td.number.wide { (micros(member.fsync_p99_us)) }
             td.wide { (member.version.as_deref().unwrap_or_default()) }
         }

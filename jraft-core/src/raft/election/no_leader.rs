@@ -310,7 +310,7 @@ impl NoLeader {
                 "{peer} has data of a group with this name. If that group was destroyed, stop \
                  {peer}, and discard its data for this group. Otherwise start all members that \
                  have data, and if a majority is permanently lost, run `jraft-admin .. \
-                 reset-peers` on one of them"
+                 reset-peers` on each running member, listing all of them"
             );
         }
         if let Some(voter) = self.voter_that_rejected(VoteRejection::BootstrapDenied) {

@@ -115,7 +115,8 @@ impl Repeats {
     fn report(&self, window: Window) {
         let Some((level, message)) = window.example else { return };
         let (log, count) = (&self.env.log, window.suppressed_groups.len());
-        let text = format!("{count} more groups logged a line like this: {message}");
+        let noun = if count == 1 { "group" } else { "groups" };
+        let text = format!("{count} more {noun} logged a line like this: {message}");
         match level {
             Level::Warning => slog::warn!(log, "{}", text; "suppressed" => count),
             _ => slog::error!(log, "{}", text; "suppressed" => count),

@@ -15,12 +15,12 @@ use crate::{Result, frontend};
 const EXAMPLES: &str = "\
 Examples:
   One machine, for development:
-    jraft-kv serve --data data/dev --dev 1
+    jraft-kv serve --data data/kv-dev --dev 1
   A cluster of three, here on one machine. Start each in its own terminal, and then create it:
     SEEDS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
-    jraft-kv serve --data data/1 --listen 127.0.0.1:7001 --raft 127.0.0.1:8081 --seeds $SEEDS
-    jraft-kv serve --data data/2 --listen 127.0.0.1:7002 --raft 127.0.0.1:8082 --seeds $SEEDS
-    jraft-kv serve --data data/3 --listen 127.0.0.1:7003 --raft 127.0.0.1:8083 --seeds $SEEDS
+    jraft-kv serve --data data/kv-1 --listen 127.0.0.1:7001 --raft 127.0.0.1:8081 --seeds $SEEDS
+    jraft-kv serve --data data/kv-2 --listen 127.0.0.1:7002 --raft 127.0.0.1:8082 --seeds $SEEDS
+    jraft-kv serve --data data/kv-3 --listen 127.0.0.1:7003 --raft 127.0.0.1:8083 --seeds $SEEDS
     jraft-admin $SEEDS cluster init --shards 1
 
 Start further machines in the same way, and restart a machine with the same command.
