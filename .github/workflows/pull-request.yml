@@ -34,8 +34,9 @@ jobs:
     with:
       stage: ${{ matrix.stage }}
 
+  # Only compiles. The tests need Linux.
   macos:
     uses: ./.github/workflows/stage.yml
     with:
-      stage: test
+      stage: msrv
       os: macos-15
