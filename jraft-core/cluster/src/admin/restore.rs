@@ -132,7 +132,8 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
     };
     ensure!(
         cluster.shards.iter().any(|it| it.is_missing() || is_loading(it)),
-        "the cluster exists, and all its shards have data. A restore goes into a new cluster"
+        "the cluster exists, and all its shards have data. If you interrupted a restore, it has \
+         completed. Any other restore goes into a new cluster"
     );
     ensure!(
         cluster.restoring.is_none_or(|id| id == backup.id),
