@@ -49,7 +49,7 @@ pub struct NodeReport {
     /// that is not a checkpoint. 0 if it has neither.
     pub full_snapshot: LogIndex,
     /// The number of additional voters that can fail before the group loses its quorum. Only voters
-    /// that are [ready](Self::is_ready) count. Set only on the leader.
+    /// that are [ready](Self::is_ready) and not low on space count. Set only on the leader.
     pub failure_tolerance: Option<u64>,
     /// Problems that need the operator's attention.
     pub warnings: Vec<String>,
@@ -60,6 +60,8 @@ pub struct NodeReport {
     pub lost_data: bool,
     /// Whether the node has its log but not its database, and waits for a snapshot from a leader.
     pub lost_database: bool,
+    /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
+    pub low_on_space: bool,
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,
@@ -85,6 +87,7 @@ impl NodeReport {
             state_divergence: None,
             lost_data: false,
             lost_database: false,
+            low_on_space: false,
             removed: false,
             failed_checks: BTreeMap::new(),
             peers: BTreeMap::new(),

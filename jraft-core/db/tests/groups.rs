@@ -185,8 +185,17 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
         ));
         a.node().is_leader()
     });
-    let _b = member("b:1", false);
+    let b = member("b:1", false);
     wait_until(|| !a.node().is_leader() && set(&a, "text").is_ok());
+
+    assert!(a.node().report().low_on_space);
+    wait_until(|| {
+        let reports = [&b, &c].map(|it| it.node().report());
+        let leader = reports.iter().find(|it| it.status.is_leader() && it.is_ready());
+        let leader =
+            leader.filter(|it| it.peers.values().all(|it| it.ready && it.problem.is_none()));
+        leader.inspect(|it| assert_eq!(it.failure_tolerance, Some(0))).is_some()
+    });
 }
 
 /// SQLite on a disk that is full once for each time that the file `full` is created.

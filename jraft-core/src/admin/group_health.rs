@@ -330,6 +330,7 @@ impl Subject<'_> {
         };
         match node.failed_checks.first_key_value().filter(is_own_problem) {
             Some((check, reason)) => problem(&format!("fails the check `{check}`"), reason),
+            None if node.low_on_space => problem("is low on disk space", ""),
             None => problem(observed?, ""),
         }
     }

@@ -109,6 +109,13 @@ fn member_without_report_is_unhealthy_unless_it_runs_sofajraft() {
 }
 
 #[test]
+fn member_that_is_low_on_space_is_unhealthy() {
+    let mut inventory = healthy_inventory();
+    node(&mut inventory, "g0", "c:1").low_on_space = true;
+    assert_eq!(problems(&inventory), ["1 x c:1 is low on disk space"]);
+}
+
+#[test]
 fn summary_says_when_all_members_have_halted() {
     let mut inventory = healthy_inventory();
     for peer in ["a:1", "b:1", "c:1"] {

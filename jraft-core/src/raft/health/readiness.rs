@@ -56,6 +56,8 @@ impl NodeState {
     pub(super) fn failure_tolerance(&self, is_leader_ready: bool, now: MonoTime) -> Option<u64> {
         let leadership = self.leadership.as_ref()?;
         let is_healthy = |peer: &PeerId| match leadership.replicators.get(peer) {
+            // Such a member stays ready, so that clients can reach it to delete data.
+            _ if self.is_low_on_space(peer) => false,
             Some(peer) => peer.is_ready && peer.problem(self.timing(), now).is_none(),
             None => peer == self.me() && is_leader_ready,
         };

@@ -21,6 +21,7 @@ impl NodeState {
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();
+        report.low_on_space = self.health.disk.is_low_on_space;
         report.removed = self.is_removed(now);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
