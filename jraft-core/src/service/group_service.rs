@@ -248,10 +248,11 @@ impl Member {
     /// Registers the member to be stopped by [`Runtime::shutdown`].
     pub(super) fn set_running(self: &Arc<Self>) {
         let Some(claim) = self.claim() else { return };
-        let member = Arc::clone(self);
-        claim.set_running(Arc::new(move || {
-            let member = Arc::clone(&member);
-            Box::pin(async move { member.stop().await })
+        // The member owns the claim. A cycle would leak it if its event loop ends before it stops.
+        let member = Arc::downgrade(self);
+        claim.set_running(Arc::new(move || match member.upgrade() {
+            Some(member) => Box::pin(async move { member.stop().await }),
+            None => Box::pin(async { Ok(()) }),
         }));
     }
 

@@ -125,7 +125,6 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // The entry owns the member, which must not be dropped under the lock.
         let entry = self.members.entries.lock().remove(&self.id);
         if let Some(entry) = entry {
             entry.claimed.close();

@@ -308,3 +308,18 @@ fn shut_down_all(world: &Arc<World>) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every node refers to the executor, so that is freed only if they all are.
+    #[test]
+    fn run_frees_its_nodes() {
+        let plan = Plan { fault_ms: 500, ..Plan::default() };
+        let world = World::new(&plan, /* with_timeline */ false).unwrap();
+        let executor = Arc::downgrade(&world.executor);
+        drop((run_phases(&world, &plan), world));
+        assert_eq!(executor.strong_count(), 0);
+    }
+}
