@@ -367,9 +367,18 @@ impl Replicator {
         self.stride = 1;
     }
 
+    /// Returns the index after which to retain the log for the peer, or `None` if it needs a
+    /// snapshot. The log is compacted up to `base`.
+    pub(crate) fn retain_after(&self, base: LogIndex) -> Option<LogIndex> {
+        let needed = self.log_needed_after().filter(|index| *index >= base)?;
+        // A probe also matches entries that the peer has not persisted, and loses if it restarts.
+        let has_persisted_base = self.matched >= base.max(LogIndex(1)) && !self.is_installing();
+        Some(if has_persisted_base { needed.min(self.matched) } else { needed })
+    }
+
     /// Returns the index after which the peer still needs the log, or `None` if it needs a
     /// snapshot.
-    pub(crate) fn log_needed_after(&self) -> Option<LogIndex> {
+    fn log_needed_after(&self) -> Option<LogIndex> {
         match self.state {
             ReplicatorState::NeedsSnapshot => None,
             ReplicatorState::Installing(last) => Some(last),

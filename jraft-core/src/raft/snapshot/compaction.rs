@@ -191,9 +191,7 @@ impl NodeState {
         let mut upto = upto;
         let mut exceeding_peers = Vec::new();
         for peer in leadership.responsive_peers(step.now) {
-            let Some(index) = peer.log_needed_after().filter(|index| *index >= base) else {
-                continue;
-            };
+            let Some(index) = peer.retain_after(base) else { continue };
             // The log had the entries up to the start of a transfer anyway.
             let counted_after = index.max(peer.last_log_at_transfer());
             if self.snapshots.retention.bytes_after(counted_after) <= max_bytes {
