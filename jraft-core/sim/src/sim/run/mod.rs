@@ -315,8 +315,8 @@ mod tests {
 
     /// Every node refers to the executor, so that is freed only if they all are.
     #[test]
-    fn run_frees_its_nodes() {
-        let plan = Plan { fault_ms: 500, ..Plan::default() };
+    fn run_frees_crashed_nodes() {
+        let plan: Plan = "seed 1\nfault-ms 500\nat 400000 crash 0 kill".parse().unwrap();
         let world = World::new(&plan, /* with_timeline */ false).unwrap();
         let executor = Arc::downgrade(&world.executor);
         drop((run_phases(&world, &plan), world));
