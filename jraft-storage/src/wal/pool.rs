@@ -500,7 +500,8 @@ impl Pool {
     /// differs from the configured segment size, or if the files exceed their limit and enough
     /// others are available.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
-        let size = segment.header.file_size;
+        // The file may have been truncated. Failing to open it must not stop the log.
+        let size = segment.size().unwrap_or(segment.header.file_size);
         let is_wanted = {
             let ready = self.ready.lock();
             ready.available_files(spare_files) < ready.min_unused_files

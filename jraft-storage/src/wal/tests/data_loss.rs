@@ -197,6 +197,19 @@ fn sets_aside_old_segments_with_truncated_entries() {
     assert_eq!(disk.bytes(&segment(1).with_extension("wal.corrupt")), damaged);
 }
 
+/// Recovery would report a data loss once the file is the newest segment.
+#[test]
+fn truncated_segment_is_not_recycled() {
+    let disk = closed_log();
+    disk.truncate(&segment(1), SMALL_SEGMENT - 8);
+    let mut log = open(&disk).unwrap();
+    log.storage.reset(100.into()).unwrap();
+    log.sync().unwrap();
+    for (path, _) in disk.files() {
+        assert_ne!(disk.bytes(&path).len() as u64, SMALL_SEGMENT - 8, "{}", path.display());
+    }
+}
+
 #[test]
 fn operator_can_undo_repair_after_finding_misplaced_segment() {
     let disk = closed_log();
