@@ -313,13 +313,14 @@ fn shut_down_all(world: &Arc<World>) {
 mod tests {
     use super::*;
 
-    /// Every node refers to the executor, so that is freed only if they all are.
+    /// Every node refers to the executor, and the hooks of a disk refer to its armed faults.
     #[test]
-    fn run_frees_crashed_nodes() {
+    fn run_frees_crashed_nodes_and_disks() {
         let plan: Plan = "seed 1\nfault-ms 500\nat 400000 crash 0 kill".parse().unwrap();
         let world = World::new(&plan, /* with_timeline */ false).unwrap();
         let executor = Arc::downgrade(&world.executor);
+        let faults = Arc::downgrade(&world.nodes[0].armed_faults);
         drop((run_phases(&world, &plan), world));
-        assert_eq!(executor.strong_count(), 0);
+        assert_eq!((executor.strong_count(), faults.strong_count()), (0, 0));
     }
 }

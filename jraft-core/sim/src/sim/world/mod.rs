@@ -521,6 +521,7 @@ impl World {
             self.groups.iter().for_each(|group| group.unregister_node(node));
             let process = self.nodes[node].process.lock().take();
             self.nodes[node].disk.set_hook(None);
+            self.nodes[node].disk.set_read_fault(None);
             drop(process);
         }
         drop(std::mem::take(&mut *self.dead_processes.lock()));
