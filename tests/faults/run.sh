@@ -6,7 +6,7 @@
 #                                              kills and disks with 100 groups, and summarize
 #   tests/faults/run.sh --clean                clean up after a run that was killed
 #
-#   --programs DIR   test the binaries in DIR (default: build and test target/release)
+#   --programs DIR   test the binaries in DIR (required; `.ci/run faults` builds and passes them)
 #   --groups N       run N groups in each process of the counter example, and check each of them
 #   --logs DIR       keep the output of the processes, in one directory per test case
 #   --help           print this text; after a scenario name, print its arguments and checks
@@ -66,11 +66,7 @@ case ${1:-} in -h | --help) print_help "$script"; exit ;; esac
 
 require_root
 require ip iproute2; require tc iproute2; require nsenter util-linux
-if [ -z "$programs" ]; then
-  (cd "$script_dir/../.." && cargo build -q --release -p jraft-example -p jraft-bench --bins --features sqlite --example many_groups &&
-    cargo build -q --release -p jraft-admin) || exit 2
-  programs=${CARGO_TARGET_DIR:-$script_dir/../../target}/release
-fi
+[ -n "$programs" ] || abort "expected --programs DIR; \`.ci/run faults\` builds the binaries"
 [ "$scenario" = --all ] && run_all
 trap end_case EXIT
 trap 'exit 130' INT TERM HUP
