@@ -26,6 +26,7 @@ pub(super) enum Command {
     Text(usize),
     Ignore(String),
     PanicInAccessCheck,
+    PanicInApply,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,6 +45,7 @@ impl App for Counter {
             Command::Add(amount) => (amount, 0),
             Command::Text(len) => (1, len),
             Command::Ignore(_) | Command::PanicInAccessCheck => (0, 0),
+            Command::PanicInApply => panic!("injected panic"),
         };
         self.0 += amount;
         (self.0, "x".repeat(len))
