@@ -255,6 +255,9 @@ fn format_status(status: &ClusterStatus) -> String {
     ));
     lines.extend(status.problems.iter().map(|it| format!("problem: {it}")));
     lines.extend(status.warnings.iter().map(|it| format!("warning: {it}")));
+    if status.groups.iter().any(|it| it.leader.is_none()) {
+        lines.push("If machines are lost for good, see `cluster recover --help`.".to_owned());
+    }
     lines.join("\n")
 }
 

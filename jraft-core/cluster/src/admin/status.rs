@@ -184,7 +184,7 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
                 .into()
         }
         _ if assignment.is_new() => "being created".into(),
-        None => "no quorum. If machines are lost for good, see `cluster recover --help`".into(),
+        None => "no quorum".into(),
         Some(count) if count < settings.replicas => {
             format!("only {count} of {} replicas", settings.replicas)
         }

@@ -17,7 +17,8 @@
 //! previous leader's result stays valid for one election timeout.
 //!
 //! A new condition belongs in one of these two functions. `/readyz`, the failure tolerance and
-//! `jraft-admin status` then all reflect it.
+//! `jraft-admin status` then all reflect it. Low disk space is the one exception: such a member is
+//! unhealthy, but stays ready so that clients can reach it to delete data.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::AppendEntriesRequest;
@@ -56,7 +57,6 @@ impl NodeState {
     pub(super) fn failure_tolerance(&self, is_leader_ready: bool, now: MonoTime) -> Option<u64> {
         let leadership = self.leadership.as_ref()?;
         let is_healthy = |peer: &PeerId| match leadership.replicators.get(peer) {
-            // Such a member stays ready, so that clients can reach it to delete data.
             _ if self.is_low_on_space(peer) => false,
             Some(peer) => peer.is_ready && peer.problem(self.timing(), now).is_none(),
             None => peer == self.me() && is_leader_ready,
