@@ -44,7 +44,12 @@ fn hundred_clients_increment_one_key_by_script_beside_plain_writes() {
         let mut connection = cluster[client % 3].connect();
         let (line, count) =
             if client < 100 { (format!("EVALSHA {sha} 1 n"), 10) } else { ("INCR n".into(), 100) };
-        thread::spawn(move || Vec::from_iter((0..count).map(|_| call(&mut connection, &line))))
+        // On busy CPUs the shard sheds load. The sums show that a rejected command had no effect.
+        let mut increment = move || match call(&mut connection, &line) {
+            reply if reply.contains("not executed: the shard is overloaded") => Err(reply),
+            reply => Ok(reply),
+        };
+        thread::spawn(move || Vec::from_iter((0..count).map(|_| wait_for("a sum", &mut increment))))
     };
     let clients = Vec::from_iter((0..103).map(run));
     let replies = clients.into_iter().flat_map(|it| it.join().unwrap());
