@@ -142,8 +142,10 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
     i=$(leader) || fail "no leader within 30 s"
     if [ "$rounds" -gt "$min_rounds" ] && [[ $leader_kinds${kinds[$i]} != *java* ]]; then
       # Rust nodes campaign sooner, so a single Java process rarely wins an election.
-      for i in 0 1 2; do [ "${kinds[$i]}" = java ] && break; done
-      transfer_to "$i"
+      for other in 0 1 2; do [ "${kinds[$other]}" = java ] && break; done
+      wait_for "the Java process does not catch up" is_caught_up "$other" "$i"
+      transfer_to "$other"
+      i=$other
     fi
     log "  ${kinds[$i]} process $((i + 1)) is the leader"
     leader_kinds+=" ${kinds[$i]}"
@@ -301,6 +303,7 @@ progress() { grep "progress, .*group: $group\$" "$data/${ports[$1]}.err" | tail 
 reads() { progress "$1" | grep -o ' reads: [0-9]*' | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
 applied() { progress "$1" | grep -o ' applied: [0-9]*' | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
 has_applied() { paste <(applied_by_group "$1") <(echo "$2") | awk 'NF != 2 || $1 < $2 {exit 1}'; } # INDEX COUNTS: one count per group
+is_caught_up() { has_applied "$1" "$(applied_by_group "$2"; sleep 0.5)"; } # INDEX LEADER: lags by at most one progress line
 applied_by_group() { local group; for group in interop $(seq -f interop-%g $((group_count - 1))); do applied "$1"; done; } # INDEX
 last_snapshot() { # INDEX: prints the approximate index of that process's last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot.* index: )[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
