@@ -5,12 +5,17 @@ use std::ops::{Index, IndexMut};
 use jraft_cluster::Error;
 use jraft_cluster::admin::{Admin, InitOptions};
 use jraft_core::{Runtime, block_on};
+use parking_lot::{ReentrantMutex, ReentrantMutexGuard};
 use tempfile::TempDir;
 
 use super::{Machine, TIMEOUT};
 
 /// The number of lines of each log that a failing test prints.
 const LOG_TAIL_LINES: usize = 25;
+
+/// Lets one test at a time run clusters. The load of one test can use all CPUs, so that the
+/// elections and commands of another would time out. Reentrant, because a test may need two.
+static EXCLUSIVE: ReentrantMutex<()> = ReentrantMutex::new(());
 
 /// The machines of a cluster, indexed in the order in which they were added. If the test fails,
 /// their logs are printed in part, and kept.
@@ -21,6 +26,7 @@ pub(crate) struct Cluster {
     /// The arguments that all machines share, including those that join later.
     serve_args: Vec<String>,
     pub(crate) dir: TempDir,
+    _exclusive: ReentrantMutexGuard<'static, ()>,
 }
 
 impl Cluster {
@@ -34,6 +40,7 @@ impl Cluster {
 
     /// Prepares a cluster without starting it, so that the caller can change single machines.
     pub(crate) fn new(machines: usize, shards: usize, args: &[&str]) -> Self {
+        let exclusive = EXCLUSIVE.lock();
         let dir = tempfile::Builder::new().prefix("jraft-kv-test-").tempdir().unwrap();
         let serve_args = ["--set", "wal_segment_bytes=1048576"].iter().chain(args);
         let serve_args = serve_args.map(|arg| (*arg).to_owned()).collect();
@@ -43,6 +50,7 @@ impl Cluster {
             shards,
             serve_args,
             dir,
+            _exclusive: exclusive,
         };
         let peers: Vec<_> = (0..machines).map(|_| cluster.push_machine().raft.clone()).collect();
         for machine in &mut cluster.machines {
