@@ -19,7 +19,7 @@
 #               The groups of a Rust process share their connections. The Java process closes these
 #               one at a time under load, and all groups must continue on all processes.
 #
-# Takes seven to eight minutes per version. If a group fails, its directory is kept, with the output
+# Takes about nine minutes per version. If a group fails, its directory is kept, with the output
 # of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
 #
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
@@ -235,6 +235,8 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
 # those to requests on its other connections.
 test_shared() { # several groups share the connections to one Java process
   kinds=(rust rust java) data=$(new_dir shared) pid=() seconds=30 extra_args=(--rate 300)
+  # With TLS, that rate overloads a JVM that has just started, and the load ends before the test.
+  [ "${TLS:-0}" = 1 ] && extra_args=(--rate 50)
   local group group_count=9 names=(interop interop-{1..8}) i round before targets loaded connections start
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
