@@ -431,7 +431,10 @@ async fn kv_prints_readable_error_when_node_fails() {
     let output = real_time::timeout(Duration::from_secs(30), member.wait_with_output()).await;
     let output = output.expect("timed out waiting for exit").unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(1) && stderr.ends_with(" (EIO)\n"), "{stderr}");
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    // Another thread writes the node's log, so its lines may precede or follow the error.
+    let error = stderr.lines().find(|line| line.starts_with("Error: "));
+    assert!(error.is_some_and(|line| line.ends_with(" (EIO)")), "{stderr}");
     assert!(!stderr.contains("Status {") && !stderr.contains('"'), "{stderr}");
 }
 
