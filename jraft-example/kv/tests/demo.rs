@@ -10,7 +10,7 @@ use jraft_core::{Runtime, block_on};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::support::client::{check, info};
-use crate::support::{TIMEOUT, connect, program, wait_for};
+use crate::support::{EXCLUSIVE, TIMEOUT, connect, program, wait_for};
 
 /// Kills the demo if the test fails. Its processes then exit too.
 struct Demo(Child);
@@ -24,6 +24,7 @@ impl Drop for Demo {
 
 #[test]
 fn demo_prints_working_commands_and_cleans_up_on_interrupt() {
+    let _exclusive = EXCLUSIVE.lock();
     let (temp, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
     let (mut demo, port, text) = wait_for("free ports", || {
         let (port, file) = (fastrand::u16(13_000..14_700), File::create(&log).unwrap());

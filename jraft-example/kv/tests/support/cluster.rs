@@ -15,7 +15,7 @@ const LOG_TAIL_LINES: usize = 25;
 
 /// Lets one test at a time run clusters. The load of one test can use all CPUs, so that the
 /// elections and commands of another would time out. Reentrant, because a test may need two.
-static EXCLUSIVE: ReentrantMutex<()> = ReentrantMutex::new(());
+pub(crate) static EXCLUSIVE: ReentrantMutex<()> = ReentrantMutex::new(());
 
 /// The machines of a cluster, indexed in the order in which they were added. If the test fails,
 /// their logs are printed in part, and kept.

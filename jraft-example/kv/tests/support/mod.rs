@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use jraft_core::TlsFiles;
 
-pub(crate) use self::cluster::Cluster;
+pub(crate) use self::cluster::{Cluster, EXCLUSIVE};
 pub(crate) use self::load::Load;
 pub(crate) use self::machine::Machine;
 pub(crate) use self::port::Port;
