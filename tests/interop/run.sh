@@ -235,8 +235,6 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
 # those to requests on its other connections.
 test_shared() { # several groups share the connections to one Java process
   kinds=(rust rust java) data=$(new_dir shared) pid=() seconds=30 extra_args=(--rate 300)
-  # With TLS, that rate overloads a JVM that has just started, and the load ends before the test.
-  [ "${TLS:-0}" = 1 ] && extra_args=(--rate 50)
   local group group_count=9 names=(interop interop-{1..8}) i round before targets loaded connections start
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
