@@ -234,15 +234,16 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
 # When a connection closes, SOFAJRaft drops the pending responses to that sender in all groups, also
 # those to requests on its other connections.
 test_shared() { # several groups share the connections to one Java process
-  kinds=(rust rust java) data=$(new_dir shared) pid=() seconds=30 extra_args=(--rate 300)
-  local group group_count=9 names=(interop interop-{1..8}) i round before targets loaded connections start
+  # The load lasts until `stop_load`. Its rate must not saturate a JVM that has just started.
+  kinds=(rust rust java) data=$(new_dir shared) pid=() killed_mask=0 seconds=3600 extra_args=(--rate 100)
+  local group group_count=9 names=(interop interop-{1..8}) i targets connections start
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
   wait_for "the Java process does not apply entries in all groups" has_applied 2 "$(printf '1\n%.0s' "${names[@]}")"
   for i in "${!names[@]}"; do group=${names[$i]}; transfer_to $((i % 3)); done
-  sleep 2 # a new leader starts its load after 1 s
-  for round in $(seq 1 8); do
-    start=$SECONDS before=$(applied_by_group 0)
+  for _ in $(seq 1 8); do
+    wait_for "a group has no load" has_applied 2 "$(applied_by_group 0 | awk '{print $1 + 100}')"
+    start=$SECONDS
     touch "$data/${ports[2]}.close"
     wait_for "the Java process closes no connection" test ! -e "$data/${ports[2]}.close"
     sleep 1
@@ -250,18 +251,23 @@ test_shared() { # several groups share the connections to one Java process
     targets=$(paste <(applied_by_group 0) <(applied_by_group 1) <(applied_by_group 2) |
       awk '{max = $1 > $2 ? $1 : $2; print (max > $3 ? max : $3)}')
     for i in 0 1 2; do wait_for "a group is stalled on process $((i + 1))" has_applied "$i" "$targets"; done
-    loaded=$(paste <(echo "$before") <(applied_by_group 0) | awk '$2 > $1' | wc -l)
     connections=$(grep -o 'closing 1 of [0-9]*' "$data/${ports[2]}.err" | tail -1)
-    log "  $connections connections; $loaded groups are under load, and all have caught up after $((SECONDS - start)) s"
+    log "  $connections connections; all groups have caught up after $((SECONDS - start)) s"
     [ "${connections##* }" -lt "$group_count" ] || fail "the groups do not share their connections"
-    # Later rounds may run after the end of the load, if the Java process hangs.
-    [ "$round" != 1 ] || [ "$loaded" = "$group_count" ] || fail "a group has no load"
   done
   log "  leaders:" $(for group in "${names[@]}"; do i=$(leader) && echo "${kinds[$i]}"; done)
   for group in "${names[@]}"; do check_reads mixed; done
+  stop_load "${names[@]}"
   wait_for_convergence
   stop_all TERM
   compare_digests
+}
+stop_load() { # GROUP...: makes a process without a load the leader of these groups
+  local group seconds=0
+  kill_member 0 "to restart it without a load"
+  start 0
+  wait_for "the restarted process does not catch up" is_caught_up 0 1
+  for group; do transfer_to 0; done
 }
 wait_for() { # FAILURE COMMAND...: retries the command for 40 s, which outlasts SOFAJRaft's hang
   local start=$SECONDS
@@ -321,12 +327,13 @@ wait_for_convergence() { # waits until all three have the same applied count, an
 }
 
 compare_digests() { # compares the final digests of the three processes
-  local states
+  local states rates
   states=$(for port in "${ports[@]}"; do grep digest "$data/$port.out" | tail -n "$group_count" | grep -o '"applied.*' | paste -sd' '; done)
   sed 's/^/            /' <<<"$states" >&2
   [ "$(wc -w <<<"$states")" = $((3 * group_count)) ] && [ "$(sort -u <<<"$states" | wc -l)" = 1 ] || fail "the digests differ"
   grep -hE 'panic|log divergence:|conflicts with its committed entries' "$data"/*.err && fail "a process reported a panic or a log divergence"
-  log "  digests are equal; ops/s under load: $(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')"
+  rates=$(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')
+  log "  digests are equal${rates:+; ops/s under load: $rates}"
   rm -rf "$data"
 }
 
