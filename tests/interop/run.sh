@@ -19,7 +19,7 @@
 #               The groups of a Rust process share their connections. The Java process closes these
 #               one at a time under load, and all groups must continue on all processes.
 #
-# Takes about nine minutes per version. If a group fails, its directory is kept, with the output
+# Takes about ten minutes per version. If a group fails, its directory is kept, with the output
 # of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
 #
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
@@ -39,6 +39,9 @@
 # is rare with the default load, and common with IN_FLIGHT=1024 PAYLOAD=1024. Under that load a Java
 # follower may also lag too far behind to be elected. The part `group` then fails, because it
 # requires a Java process to become leader.
+#
+# A second SOFAJRaft bug would stall a follower for minutes. The Java processes detect and end that
+# stall (see StaleResponseRemover.java), and the script reports it.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -332,6 +335,7 @@ compare_digests() { # compares the final digests of the three processes
   sed 's/^/            /' <<<"$states" >&2
   [ "$(wc -w <<<"$states")" = $((3 * group_count)) ] && [ "$(sort -u <<<"$states" | wc -l)" = 1 ] || fail "the digests differ"
   grep -hE 'panic|log divergence:|conflicts with its committed entries' "$data"/*.err && fail "a process reported a panic or a log divergence"
+  grep -q 'removed a stale response' "$data"/*.err && log "  a stale response stalled a Java process (see --help)"
   rates=$(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')
   log "  digests are equal${rates:+; ops/s under load: $rates}"
   rm -rf "$data"

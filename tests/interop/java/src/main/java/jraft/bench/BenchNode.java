@@ -66,7 +66,9 @@ public final class BenchNode {
         }
         if (first.closeTrigger != null) {
             Runnable closer = new ConnectionCloser((BoltRpcServer) server, new File(first.closeTrigger));
-            Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(closer, 0, 50, TimeUnit.MILLISECONDS);
+            for (Runnable task : List.of(closer, new StaleResponseRemover((BoltRpcServer) server))) {
+                Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(task, 0, 50, TimeUnit.MILLISECONDS);
+            }
         }
         for (FutureTask<Void> load : loads) {
             load.get();
