@@ -119,15 +119,14 @@ leader() { # prints the index of the leader
 }
 
 transfer_to() { # INDEX: transfers leadership to that process
-  local error attempts=1 start=$SECONDS
-  # A transfer times out after 1 s. With TLS, a Java process on a busy machine may need longer.
-  [ "${TLS:-0}" = 1 ] && attempts=3
+  local error attempts=3 start=$SECONDS
   while ! error=$("$programs/move-leader" "$group" "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
-    if [ $((SECONDS - start)) -lt 100 ] && java_is_hung; then
+    if java_is_hung; then
       log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
-      attempts=3 # it must also catch up afterwards
+    elif [[ $error != *ECATCHUP* ]]; then # a JVM that has just started lags behind the load
+      attempts=$((attempts - 1))
     fi
-    [ $((attempts -= 1)) -gt 0 ] || fail "leadership transfer failed: $error"
+    [ "$attempts" -gt 0 ] && [ $((SECONDS - start)) -lt 100 ] || fail "leadership transfer failed: $error"
     log "  leadership transfer failed, retrying: $error"
     sleep 1
   done
