@@ -158,7 +158,11 @@ fn digest_resumes_from_snapshot() {
     wait_until("the leader prints its report", || !first.json_lines().is_empty());
     // The last proposals may still be in flight, so wait for two equal progress counts.
     wait_until("all entries are applied", || {
-        first.applied_counts().rchunks(2).next().is_some_and(|last| last[0] == last[1])
+        first.applied_counts().rchunks_exact(2).next().is_some_and(|last| last[0] == last[1])
+    });
+    // A shutdown cancels a save that is in progress.
+    wait_until("a snapshot is saved", || {
+        fs::read_to_string(&first.log).unwrap().contains("saved snapshot")
     });
     first.terminate();
     let lines = first.wait_for_exit();
@@ -169,8 +173,8 @@ fn digest_resumes_from_snapshot() {
 
     let data = dir.path().join(format!("{}.data", me.replace(':', "-")));
     let group_dir = fs::read_dir(data.join("snapshot")).unwrap().next().unwrap().unwrap().path();
-    let snapshots = fs::read_dir(group_dir).unwrap();
-    let latest_snapshot = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
+    let snapshots = fs::read_dir(group_dir).unwrap().map(|entry| entry.unwrap().path());
+    let latest_snapshot = snapshots.filter(|path| !path.ends_with("temp")).max().unwrap();
     assert_eq!(fs::metadata(latest_snapshot.join("state")).unwrap().len(), 3 << 20);
     let text = fs::read_to_string(latest_snapshot.join("digest")).unwrap();
     let (applied, digest) = text.split_once(' ').unwrap();
