@@ -99,7 +99,7 @@ fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
     let partial = format!("*2\r\n$4\r\nECHO\r\n${MAX_VALUE_BYTES}\r\n{}", text(3_500_000));
     check(connection, &format!("SET large {value}"), "OK");
     // Clients read none of 100 MB, or send most of a large command.
-    for request in ["GET large\n".repeat(1000), partial] {
+    for (round, request) in (1..).zip(["GET large\n".repeat(1000), partial]) {
         let (before, mut stalled) = (evicted(), [(); 12].map(|()| send_raw(&cluster[0], "")));
         stalled.iter_mut().for_each(|socket| drop(socket.write_all(request.as_bytes())));
         wait_until("disconnections", || {
@@ -110,10 +110,11 @@ fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
         });
         drop(stalled);
         wait_until("memory to be released", || info(connection, "client_memory_bytes") < 1024);
+        // The port caches the metrics. Once they show this error, they show the whole round.
+        check(connection, "INCR large", "-ERR...");
+        wait_until("the error", || status.metric("kv_errors_total{code=\"other\"}") == round);
     }
-    check(connection, "INCR large", "-ERR...");
     assert_eq!(status.metric("kv_command_seconds_count{command=\"set\"}"), 1);
-    assert_eq!(status.metric("kv_errors_total{code=\"other\"}"), 1);
     wait_until("gauges", || {
         ["kv_keys{}", "kv_connections{}"].map(|it| status.metric(it)) == [1; 2]
     });
