@@ -156,10 +156,7 @@ impl ClusterCommand {
                     })?,
                 }
             }
-            Self::Status => {
-                let status = admin.status().await?;
-                Output::new(format_status(&status), json!(status)).fail_if(!status.is_healthy())
-            }
+            Self::Status => status_output(&admin.status().await?),
             Self::Drain { machines } => {
                 admin.drain(machines).await?;
                 Output::new(
@@ -220,6 +217,15 @@ fn show_progress(bar: ProgressBar) -> impl Fn(Progress<'_>) {
     }
 }
 
+fn status_output(status: &ClusterStatus) -> Output {
+    // Shards that await creation or a restore have no leader either, but need no recovery.
+    let has_lost_quorum = status.problems.iter().any(|it| it.ends_with(": no quorum"));
+    let hint = "If machines are lost for good, see `cluster recover --help`.";
+    let output = Output::new(format_status(status), json!(status));
+    Output { hint: has_lost_quorum.then(|| hint.to_owned()), ..output }
+        .fail_if(!status.is_healthy())
+}
+
 fn format_status(status: &ClusterStatus) -> String {
     let row = |it: &MachineStatus| {
         let state = match (it.is_up, it.not_ready.is_empty()) {
@@ -255,9 +261,6 @@ fn format_status(status: &ClusterStatus) -> String {
     ));
     lines.extend(status.problems.iter().map(|it| format!("problem: {it}")));
     lines.extend(status.warnings.iter().map(|it| format!("warning: {it}")));
-    if status.groups.iter().any(|it| it.leader.is_none()) {
-        lines.push("If machines are lost for good, see `cluster recover --help`.".to_owned());
-    }
     lines.join("\n")
 }
 

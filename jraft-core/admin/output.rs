@@ -22,7 +22,7 @@ pub(crate) struct Output {
     /// A JSON object, printed instead of `text` with `--json`.
     pub(crate) json: Value,
     pub(crate) exit_code: u8,
-    /// A next step for the operator, printed to stderr.
+    /// A next step for the operator, printed to stderr, or as the field `hint` with `--json`.
     pub(crate) hint: Option<String>,
 }
 
@@ -42,14 +42,12 @@ impl Output {
     /// bootstrap a second group. In the reminder, `-` is the empty list, with which a new node
     /// waits to be added to the group.
     pub(crate) fn voters_after_change(voters: &[PeerId]) -> Self {
-        let mut output = Self::peers("peers", voters);
         let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
         let hint = format!(
             "From now on, start the members with the list {}, or with `-`. Do not use the old list.",
             list.join(",")
         );
-        output.json["hint"] = json!(hint);
-        Self { hint: Some(hint), ..output }
+        Self { hint: Some(hint), ..Self::peers("peers", voters) }
     }
 
     /// Turns a success into [`EXIT_FAILURE`] if `failed` is true.
@@ -197,13 +195,18 @@ pub(crate) fn print(
     err: &mut dyn Write,
 ) -> io::Result<ExitCode> {
     let Failure { status, is_unknown, hint } = match result {
+        Ok(mut output) if json => {
+            if let Some(hint) = output.hint {
+                output.json["hint"] = json!(hint);
+            }
+            writeln!(out, "{}", output.json)?;
+            return Ok(ExitCode::from(output.exit_code));
+        }
         Ok(output) => {
-            if json {
-                writeln!(out, "{}", output.json)?;
-            } else if !output.text.is_empty() {
+            if !output.text.is_empty() {
                 writeln!(out, "{}", output.text)?;
             }
-            if let Some(hint) = output.hint.filter(|_| !json) {
+            if let Some(hint) = output.hint {
                 writeln!(err, "{hint}")?;
             }
             return Ok(ExitCode::from(output.exit_code));

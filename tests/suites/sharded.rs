@@ -355,8 +355,10 @@ fn restores_intact_backup_on_other_machines() {
         (0..3).all(|it| site.get(it, "/readyz").contains("process: shard"))
     });
     site.assert_rejected("status", "no quorum");
+    site.assert_rejected("status", r#""hint":"If machines are lost for good"#);
     site.assert_rejected("init --shards=4", "exists already");
     site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
+    site.wait_for_status(|it| it.to_string().contains("no data until") && it["hint"].is_null());
     assert_eq!(site.admin(&restore)["shards"], 1);
     until("it is ready", TIMEOUT, || site.get(0, "/readyz").contains(" 200 "));
     assert_eq!(sum(&site.connect(0), "account*"), paid);
