@@ -16,7 +16,8 @@
 
 use clap::Parser;
 use futures_util::future::join_all;
-use jraft_cluster::{BoxError, ClusterClient, Leader, Shard, Sharded, cli::MachineArgs};
+use jraft_cluster::cli::{MachineArgs, TlsArgs};
+use jraft_cluster::{BoxError, ClusterClient, Leader, Shard, Sharded};
 use jraft_core::{ApplyContext, ApplyError, StoredApp, StoredHandle, client::Api, store::Stored};
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StartError};
 use jraft_db::sqlite::{Sqlite, Transaction, View, rusqlite};
@@ -158,11 +159,15 @@ enum Cli {
         from: String,
         to: String,
         amount: u32,
+        #[command(flatten)]
+        tls: TlsArgs,
     },
     /// Print the sum of the accounts that match a pattern, such as `ann` or `*`
     Balance {
         machine: String,
         pattern: String,
+        #[command(flatten)]
+        tls: TlsArgs,
     },
 }
 
@@ -170,11 +175,13 @@ enum Cli {
 async fn main() -> Result<(), BoxError> {
     match Cli::parse() {
         Cli::Serve(args) => args.run::<Bank>("bank").await?,
-        Cli::Transfer { machine, from, to, amount } => {
-            transfer(&ClusterClient::connect(&machine).await?, &from, &to, amount).await?;
+        Cli::Transfer { machine, from, to, amount, tls } => {
+            let bank = ClusterClient::connect_with(&tls.runtime()?, &machine).await?;
+            transfer(&bank, &from, &to, amount).await?;
         }
-        Cli::Balance { machine, pattern } => {
-            println!("{}", balance(&ClusterClient::connect(&machine).await?, &pattern).await?);
+        Cli::Balance { machine, pattern, tls } => {
+            let bank = ClusterClient::connect_with(&tls.runtime()?, &machine).await?;
+            println!("{}", balance(&bank, &pattern).await?);
         }
     }
     Ok(())
