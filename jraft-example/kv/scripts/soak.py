@@ -29,8 +29,8 @@ from cluster import WORK, Failure, check_call, log
 
 CLIENTS, KEYS, VALUE_BYTES, SHARDS = 32, 50_000, 1000, 64
 SAMPLE_SECONDS, FAULT_SECONDS, CLIENT_TIMEOUT_SECONDS, RECOVERY_SECONDS = 10, 10, 3, 600
-# The log would take hours to reach its default budget, and its growth would hide a leak.
-OPTIONS = [f"--set=log_dir_bytes={256 << 20}"]
+# The log and the cache would take hours to reach their default sizes, which would hide a leak.
+OPTIONS = [f"--set=log_dir_bytes={256 << 20}", "--cache-mib=16"]
 # Each machine runs with its own group ID, by which nftables recognizes its connections.
 FIRST_GROUP_ID = 50_000
 CLONE_NEWNET = 0x40000000
