@@ -280,7 +280,7 @@ fn format_recovery(plan: &Recovery) -> String {
         ));
     }
     lines.push(match (plan.forced.len(), plan.missing.len()) {
-        (0, 0) => "Every shard has a quorum, so no write is lost.".to_owned(),
+        (0, 0) => "Every shard has a quorum, so this loses no further writes.".to_owned(),
         _ => "These shards lose any write that only the lost machines stored:".to_owned(),
     });
     for it in &plan.forced {
