@@ -41,7 +41,7 @@ pub(crate) fn run(world: &Arc<World>) {
         operator.act();
         let timeouts = operator.rng.choose(&[0, 1, 3, 6]);
         let nanos = operator.rng.below(timeouts * TIMEOUT_NANOS);
-        operator.wait(nanos);
+        world.run_for(nanos);
     }
     operator.apply_remedies();
     operator.nodes().for_each(|node| operator.crash(node));
@@ -90,7 +90,7 @@ impl Operator {
     fn bootstrap(&mut self) {
         self.record_action("bootstrap", None);
         self.world.net.links.lock().heal();
-        self.nodes().for_each(|node| self.replace_disk(node, None));
+        self.replace_group(None);
         self.nodes().for_each(|node| self.start(node));
         self.wait_for("a new group acknowledges a command", |cluster| {
             cluster.first_token(0).is_some()
@@ -139,7 +139,7 @@ impl Operator {
     /// Saves a snapshot on `node`, which compacts its log, and keeps a copy.
     fn back_up(&mut self, node: usize) {
         self.call(node, async |handle| drop(handle.snapshot().await));
-        self.wait(TIMEOUT_NANOS / 10);
+        self.world.run_for(TIMEOUT_NANOS / 10);
         match cluster::back_up(&self.disks[node].disk) {
             Ok(backup) => self.backups.extend(backup),
             Err(error) => {
@@ -152,7 +152,7 @@ impl Operator {
     /// than ever before (`restore`).
     fn restore_all(&mut self) {
         let Some(backup) = self.random_backup() else { return };
-        self.nodes().for_each(|node| self.replace_disk(node, Some(&backup)));
+        self.replace_group(Some(&backup));
         let max_token = self.cluster.max_token();
         self.heal();
         self.wait_for("the restored group acknowledges a command", |cluster| {
@@ -198,7 +198,7 @@ impl Operator {
         // A member with a live leader rejects the request, so usually stop the other nodes first.
         if self.rng.chance(750) {
             others.into_iter().for_each(|other| self.crash(other));
-            self.wait(3 * TIMEOUT_NANOS);
+            self.world.run_for(3 * TIMEOUT_NANOS);
         }
         let voters = members.iter().map(|&member| self.cluster.peer(member)).collect();
         let conf = Configuration::new(voters, Vec::new());
@@ -215,7 +215,7 @@ impl Operator {
     /// member must join the group (`restore`).
     fn apply_remedies(&mut self) {
         self.heal();
-        self.wait(10 * TIMEOUT_NANOS);
+        self.world.run_for(10 * TIMEOUT_NANOS);
         for node in self.nodes() {
             let nodes = self.nodes();
             let needs_remedy = |cluster: &Cluster| {
@@ -237,6 +237,16 @@ impl Operator {
                 });
             }
         }
+    }
+
+    /// Replaces the disks of all nodes, and waits until no message of the old group is in flight.
+    ///
+    /// Unlike TCP, the simulated network delivers a request to a process that started after it was
+    /// sent. That process could join the old group, and would then reject the new one.
+    fn replace_group(&mut self, backup: Option<&Backup>) {
+        self.nodes().for_each(|node| self.replace_disk(node, backup));
+        let last_arrival = self.world.net.links.lock().last_arrival;
+        self.world.run_for((last_arrival + 1).saturating_sub(self.world.executor.now()));
     }
 
     /// Stops `node`, and gives it a new disk that is empty or restored from `backup`. Sometimes the
@@ -293,12 +303,6 @@ impl Operator {
         }
     }
 
-    fn wait(&self, nanos: u64) {
-        if self.world.executor.violation().is_none() {
-            self.world.run_until(self.world.executor.now() + nanos, /* is_done */ |_| false);
-        }
-    }
-
     /// Runs until `condition` holds, and reports a violation if that takes too long.
     fn wait_for(&self, description: &str, condition: impl Fn(&Cluster) -> bool) {
         let executor = &self.world.executor;
@@ -326,4 +330,31 @@ fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
 fn reports_remedy(node: &Node) -> bool {
     let warnings = node.report().warnings.concat();
     warnings.contains("discard its data for this group") || warnings.contains("\"Log divergence\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::plan::Plan;
+
+    #[test]
+    fn restore_succeeds_during_first_replication_of_previous_restore() {
+        const STEP_NANOS: u64 = 250_000;
+        let world = World::new(&Plan::default(), /* with_timeline */ false).unwrap();
+        let mut operator = Operator::new(&world);
+        operator.bootstrap();
+        let backup = operator.backups[0].clone();
+        for steps in 0..12 {
+            operator.replace_group(Some(&backup));
+            operator.heal();
+            let is_leader = |node| operator.cluster.node(node).is_some_and(|it| it.is_leader());
+            let deadline = world.executor.now() + PROGRESS_LIMIT_NANOS;
+            while !operator.nodes().any(is_leader) {
+                assert!(world.step(deadline), "no leader: {:?}", world.executor.violation());
+            }
+            world.run_for(steps * STEP_NANOS);
+            operator.restore_all();
+            assert_eq!(world.executor.violation(), None, "after {steps} steps");
+        }
+    }
 }
