@@ -39,7 +39,7 @@ PATH=$target/peers:$PATH TMPDIR=$data "${JRAFT_BENCH:-$programs/jraft-bench}" ap
   --compare "dragonboat=dragonboat --worker" \
   --compare "dragonboat tuned=dragonboat --worker --tuned" || exit
 {
-  echo "# median of $rounds rounds, $(nproc) CPUs, $(date -I)"
+  echo "# $rounds rounds, $(nproc) CPUs, $(date -I)"
   cat "$data/results.csv"
 } >docs/benchmarks-app.csv
 tests/bench/chart.py

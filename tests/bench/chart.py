@@ -44,7 +44,7 @@ def read_medians(name, *case_columns):
             columns = {column: [float(row[column]) for row in rows] for column in rows[0]}
             libraries[library] = {key: statistics.median(values) for key, values in columns.items()}
             libraries[library]["failed"] = sum(columns.get("failed", []))
-    return conditions.lstrip("# "), cases
+    return "median of " + conditions.lstrip("# "), cases
 
 
 def best_dragonboat(libraries):

@@ -46,7 +46,7 @@ done
 
 merge() { # PREFIX GROUPS...: concatenates the CSV files, and adds a column with the number of groups
   local prefix=$1 groups; shift
-  echo "# median of $rounds rounds, $(nproc) CPUs, $(date -I)"
+  echo "# $rounds rounds, $(nproc) CPUs, $(date -I)"
   echo "groups,$(head -1 "$prefix.$1")"
   for groups in "$@"; do sed "1d; s/^/$groups,/" "$prefix.$groups"; done
 }
