@@ -1,12 +1,12 @@
 //! Cross-checks the linearizability checkers: against brute force on short histories, and against
 //! each other on longer ones.
 
-use super::support::{CounterOp, Load, RegisterOp, SimRng, counter_history, register_history};
-use crate::checks::linear::counter::check_totals;
-use crate::checks::linear::{
+use super::super::counter::check_totals;
+use super::super::{
     Budget, Completion, Counter, Model, ModelOp, Operation, Register, RegisterCall,
     RegisterResponse, check, check_counter, check_registers, unique, zones,
 };
+use super::support::{CounterOp, Load, RegisterOp, SimRng, counter_history, register_history};
 
 const ROUNDS: u64 = 8_000;
 

@@ -1,10 +1,10 @@
 //! Short hand-written histories: violations are detected and legal behavior is accepted.
 
-use super::support::{CounterOp, RegisterOp};
-use crate::checks::linear::{
+use super::super::{
     Budget, Completion, Counter, CounterCall, Operation, Register, RegisterCall, RegisterResponse,
     Verdict, check, check_counter, check_registers,
 };
+use super::support::{CounterOp, RegisterOp};
 
 /// Returns a completed operation. In this and the following helpers, `times` is the pair
 /// `(invocation time, response time)`.

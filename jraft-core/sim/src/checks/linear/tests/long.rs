@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::support::{CounterOp, Load, RegisterOp, SimRng, counter_history, register_history};
-use crate::checks::linear::{
+use super::super::{
     Budget, Completion, Counter, Register, RegisterCall, RegisterResponse, Verdict, check,
     check_counter, check_registers,
 };
+use super::support::{CounterOp, Load, RegisterOp, SimRng, counter_history, register_history};
 
 const LONG_LOAD: Load =
     Load { clients: 5, operations: 2_000, unknown_percent: 5, failed_percent: 5 };

@@ -1,9 +1,9 @@
 //! Tests the memoization in the linearizability checker's search. The model has only three states,
 //! so many different orders of operations lead to the same state.
 
+use super::super::{Budget, Model, ModelOp, Verdict, check};
 use super::cross_check::{assert_mixed_verdicts, brute_force, mutate, random_load};
 use super::support::{ExecutableModel, Load, SimRng, generate_history};
-use crate::checks::linear::{Budget, Model, ModelOp, Verdict, check};
 
 /// A number modulo 3.
 struct Dial;

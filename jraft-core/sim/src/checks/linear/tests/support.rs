@@ -1,8 +1,8 @@
 //! Generates linearizable histories with concurrent clients, lost responses and rejections.
 
-use jraft_core::env::{Rng as _, SeededRng};
+use jraft_spi::env::{Rng as _, SeededRng};
 
-use crate::checks::linear::{
+use super::super::{
     Completion, Counter, CounterCall, Model, ModelOp, Operation, Register, RegisterCall,
     RegisterResponse,
 };
