@@ -48,7 +48,7 @@ pub fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -
 }
 
 /// Waits until `find` returns a value, and returns that value. Panics with `description` after
-/// `timeout`.
+/// `timeout`, which excludes the time spent in `find`.
 ///
 /// Prefer this to [`until`] followed by a lookup. That lookup could fail, for example because the
 /// leader that was just found has stepped down.
