@@ -58,6 +58,8 @@ impl NodeState {
             return;
         }
         self.report_if_database_lost(step);
+        // A node without a configuration needs the timer too: it can become a voter in this term.
+        self.restart_election_timer(step);
         if self.conf.conf.is_empty() {
             step.record(LogEvent::AwaitingMembership);
             return;
@@ -75,7 +77,6 @@ impl NodeState {
         if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
             step.record(LogEvent::ForeignDirectory(owner));
         }
-        self.restart_election_timer(step);
         let is_single_voter =
             self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
         if is_single_voter {

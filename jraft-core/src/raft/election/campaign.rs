@@ -34,6 +34,10 @@ impl NodeState {
         if let Some(leader) = self.leader.clone() {
             self.forget_leader(&Reason::LeaderLost(leader), step);
         }
+        // A node that waits to be added knows no group whose lack of a leader it could diagnose.
+        if self.conf.conf.is_empty() {
+            return;
+        }
         self.election.no_leader.on_election_timeout();
         if self.election.no_leader.is_prolonged() {
             self.diagnose_no_leader(step);
@@ -295,17 +299,17 @@ impl NodeState {
         }
     }
 
-    /// Retries an election that reached no quorum in time. A node with priority 0 should lead only
-    /// if no other member can, so it does not retry at once: it becomes a follower, and campaigns
-    /// again only after further election timeouts.
+    /// Retries an election that reached no quorum in time. A node that has priority 0, or that can
+    /// no longer campaign, does not retry at once: it becomes a follower, whose election timeouts
+    /// decide when it campaigns again.
     pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
-        let has_priority_zero = self.election.priority.has_priority_zero();
-        if self.setup.options.raft.step_down_when_vote_timedout || has_priority_zero {
+        let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
+        if self.setup.options.raft.step_down_when_vote_timedout || must_wait {
             self.step_down(self.term, Reason::VoteTimeout, step);
-            if !has_priority_zero {
+            if !must_wait {
                 self.start_pre_vote(step);
             }
         } else {

@@ -117,6 +117,9 @@ fn targets(own_priority: i32, peers: &[PeerId], lost_leader: Option<&PeerId>) ->
             targets.extend([lowest_priority; PRIORITY_ZERO_DELAY]);
         }
         targets.push(own_priority);
+    } else if targets.last().is_some_and(|lowest| (1..*lowest).contains(&own_priority)) {
+        // The option `election_priority` can be lower than every listed priority.
+        targets.push(own_priority);
     }
     targets
 }

@@ -320,6 +320,31 @@ fn promoted_learner_campaigns() {
 }
 
 #[test]
+fn node_that_restarts_while_joining_campaigns() {
+    let mut group = Group::from_images(NodeOptions::default(), vec![DiskImage::default()], "");
+    group.heartbeat(1, 0, 1).append_result();
+    group.restart(0);
+    assert_eq!(group.state(0).term(), Term(1));
+    let peers = EntryPeers { peers: (0..3).map(peer).collect(), ..EntryPeers::default() };
+    let conf_entry = LogEntry::configuration(at(1, 1), peers).with_checksum();
+    group.append(append((1, 0), 1, LogId::NONE, &[conf_entry], 0)).append_result();
+    assert_timers_match_roles(&group);
+    group.advance_ms(10_000);
+    group.fire(0, TimerKind::Election);
+    assert!(group.state(0).election.pre_vote.is_some(), "the new voter must campaign");
+}
+
+#[test]
+fn new_node_without_configuration_reports_no_missing_leader() {
+    let mut group = Group::from_images(NodeOptions::default(), vec![DiskImage::default()], "");
+    for _ in 0..10 {
+        group.advance_ms(2000);
+        group.fire(0, TimerKind::Election);
+    }
+    assert_eq!(group.state(0).election.no_leader.diagnosis(), None);
+}
+
+#[test]
 fn start_following_and_stop_following_notices_alternate() {
     let mut group = follower(1, &[]);
     group.heartbeat(1, 0, 2).append_result();

@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use jraft_spi::message::{AppliedHash, InstallSnapshotResponse, RaftResponse};
-use jraft_spi::{LogId, LogIndex, RaftError, Status};
+use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status};
 
 use super::support::{Group, at, peer};
 use crate::completion::Outcome;
 use crate::node_status::Halted;
 use crate::raft::effect::{Effect, SentRequest, TimerKind};
 use crate::raft::event::Event;
+use crate::raft::reason::Reason;
 
 impl Group {
     /// Halts the state machine of node `i`, as if it could not apply the entry at `index`.
@@ -66,6 +67,24 @@ fn leader_keeps_leadership_and_rejects_tasks_if_all_nodes_are_halted() {
     group.restart(1);
     group.run_secs(12);
     assert_eq!(group.leader(), Some(1));
+}
+
+#[test]
+fn candidate_that_halts_is_elected_as_last_resort() {
+    let mut options = NodeOptions::default();
+    options.raft.step_down_when_vote_timedout = false;
+    let mut group = Group::with_options(3, options);
+    group.elect(0);
+    // Node 2 misses entries, so it cannot be elected.
+    group.crash(2);
+    group.propose(0, /* count */ 3);
+    group.settle();
+    group.crash(0);
+    group.act(1, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    group.halt(1, 3);
+    group.start(2);
+    group.run_secs(60);
+    assert!(group.leader().is_some());
 }
 
 #[test]

@@ -81,6 +81,15 @@ fn election_respects_priorities() {
     assert!(elected_leader([0, 0, 0]).is_some());
 }
 
+#[test]
+fn member_campaigns_with_override_below_all_listed_priorities() {
+    let mut options = NodeOptions::default();
+    options.election_priority = 50;
+    let mut group = with_priorities(&[100, 100, 100], options);
+    group.run_secs(20);
+    assert!(group.leader().is_some());
+}
+
 /// The target priority is the priority that a member currently needs to campaign.
 #[test]
 fn target_priority_equals_highest_priority_after_election() {

@@ -147,7 +147,7 @@ impl Group {
             early_campaigners: Vec::new(),
             task_count: 0,
             options: Arc::new(options),
-            conf: conf.parse().unwrap(),
+            conf: if conf.is_empty() { Configuration::default() } else { conf.parse().unwrap() },
             start_method: StartMethod::Start,
             jitter_seed: 0,
         };
