@@ -117,7 +117,10 @@ impl NodeState {
             let previous_incarnation =
                 leadership.incarnations.get(peer).filter(|_| incarnation != 0);
             let has_changed = previous_incarnation.is_some_and(|previous| previous != incarnation);
-            if has_changed || !self.conf.matches_incarnation(peer, incarnation) {
+            // If the recorded incarnation returns, it replaces the pending one. It must catch up
+            // too, because it may be an old copy of the directory.
+            let is_pending = replicator.pending_incarnation() != 0 && incarnation != 0;
+            if has_changed || is_pending || !self.conf.matches_incarnation(peer, incarnation) {
                 if replicator.pending_incarnation() != incarnation {
                     step.record(LogEvent::DataLoss(peer.clone()));
                     if !leadership.awaiting_readmission.contains(peer) {

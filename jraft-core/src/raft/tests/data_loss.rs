@@ -560,3 +560,26 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     group.settle();
     assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
 }
+
+#[test]
+fn original_directory_that_returns_is_readmitted_instead_of_empty_one() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    let original = group.disk(2).durable.clone();
+    group.wipe(2);
+    group.run_heartbeat_round(0);
+    assert_eq!(group.state(0).awaiting_readmission(), [peer(2)]);
+    group.crash(2);
+    group.members[2].disk = Disk::from_image(original);
+    group.members[2].directory_id = 3;
+    group.start(2);
+    for _ in 0..40 {
+        group.advance_ms(100);
+        group.run_heartbeat_round(0);
+        assert_eq!(group.incarnations(0), [1, 2, 3]);
+    }
+    assert_eq!(group.state(0).awaiting_readmission(), []);
+    group.crash(1);
+    let task = group.propose(0, 1);
+    group.settle();
+    assert_eq!(group.outcome(task), "committed");
+}
