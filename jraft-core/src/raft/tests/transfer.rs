@@ -282,3 +282,26 @@ fn failed_leader_sends_timeout_now() {
     group.settle();
     assert!(group.roles().contains(&Role::Leader));
 }
+
+#[test]
+fn idle_group_transfers_after_lost_install_response() {
+    let mut group = Group::new(3);
+    group.elect(0);
+    // This harness has no snapshots, so node 2 gets an entry whose response is lost instead.
+    group.propose(0, 1);
+    group.settle_except(|packet| packet.from == 2);
+    group.take(|packet| packet.from == 2);
+    group.act(0, |state, _| {
+        let last = state.last_log().index;
+        let leadership = state.leadership.as_mut().unwrap();
+        let version = leadership.next_replicator_version();
+        let replicator = leadership.replicators.get_mut(&peer(2)).unwrap();
+        replicator.queue_transfer(version);
+        replicator.start_install(last, last, version);
+        replicator.reset(version);
+    });
+    group.settle();
+    group.transfer(0, Some(2));
+    group.settle();
+    assert_eq!(group.state(2).role(), Role::Leader);
+}
