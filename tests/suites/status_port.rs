@@ -308,6 +308,7 @@ fn page_summarizes_many_groups_despite_hung_member() {
     for part in [
         "60 of 61 groups are unhealthy, 60 without a leader. 1 of 2 processes reachable.",
         &format!("{hung} is unreachable</span> in 60 groups"),
+        r#"<th scope="col">g7</th>"#,
         r#"title="alone: leader">●"#,
         r#"title="g7: unreachable">✕"#,
     ] {

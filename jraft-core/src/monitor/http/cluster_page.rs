@@ -85,15 +85,18 @@ fn grid(cluster: &ClusterHealth) -> Markup {
     groups.sort_by_key(|it| &it.group);
     html! {
         h2 { "Replicas" }
-        div.grid { table aria-label="Replicas" { @for process in &cluster.processes { tr {
-            th scope="row" { (process.address) }
-            @for group in &groups { td {
-                @for member in group.members.iter().filter(|it| *it.peer.endpoint() == process.address) {
-                    (cell(group, member))
-                }
+        div.grid { table aria-label="Replicas" {
+            tr { td {} @for group in &groups { th scope="col" { (group.group) } } }
+            @for process in &cluster.processes { tr {
+                th scope="row" { (process.address) }
+                @for group in &groups { td {
+                    @for member in group.members.iter().filter(|it| *it.peer.endpoint() == process.address) {
+                        (cell(group, member))
+                    }
+                } }
             } }
-        } } } }
-        p { "A column is a group. ● leader · ○ follower · ◐ lagging · ▼ moving in · △ moved out · ✕ unavailable" }
+        } }
+        p { "● leader · ○ follower · ◐ lagging · ▼ moving in · △ moved out · ✕ unavailable" }
     }
 }
 
