@@ -155,33 +155,43 @@ enum Cli {
     Serve(Box<MachineArgs>),
     /// Move money. Only the account `cash` can be overdrawn
     Transfer {
-        machine: String,
+        #[command(flatten)]
+        bank: ClientArgs,
         from: String,
         to: String,
         amount: u32,
-        #[command(flatten)]
-        tls: TlsArgs,
     },
     /// Print the sum of the accounts that match a pattern, such as `ann` or `*`
     Balance {
-        machine: String,
-        pattern: String,
         #[command(flatten)]
-        tls: TlsArgs,
+        bank: ClientArgs,
+        pattern: String,
     },
+}
+
+#[derive(clap::Args)]
+struct ClientArgs {
+    /// The Raft address of any machine
+    machine: String,
+    #[command(flatten)]
+    tls: TlsArgs,
+}
+
+impl ClientArgs {
+    async fn connect(&self) -> jraft_cluster::Result<ClusterClient<Bank>> {
+        ClusterClient::connect_with(&self.tls.runtime()?, &self.machine).await
+    }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     match Cli::parse() {
         Cli::Serve(args) => args.run::<Bank>("bank").await?,
-        Cli::Transfer { machine, from, to, amount, tls } => {
-            let bank = ClusterClient::connect_with(&tls.runtime()?, &machine).await?;
-            transfer(&bank, &from, &to, amount).await?;
+        Cli::Transfer { bank, from, to, amount } => {
+            transfer(&bank.connect().await?, &from, &to, amount).await?;
         }
-        Cli::Balance { machine, pattern, tls } => {
-            let bank = ClusterClient::connect_with(&tls.runtime()?, &machine).await?;
-            println!("{}", balance(&bank, &pattern).await?);
+        Cli::Balance { bank, pattern } => {
+            println!("{}", balance(&bank.connect().await?, &pattern).await?);
         }
     }
     Ok(())
