@@ -218,8 +218,7 @@ fn show_progress(bar: ProgressBar) -> impl Fn(Progress<'_>) {
 }
 
 fn status_output(status: &ClusterStatus) -> Output {
-    // Shards that await creation or a restore have no leader either, but need no recovery.
-    let has_lost_quorum = status.problems.iter().any(|it| it.ends_with(": no quorum"));
+    let has_lost_quorum = status.groups.iter().any(|it| it.is_created && it.leader.is_none());
     let hint = "If machines are lost for good, see `cluster recover --help`.";
     let output = Output::new(format_status(status), json!(status));
     Output { hint: has_lost_quorum.then(|| hint.to_owned()), ..output }

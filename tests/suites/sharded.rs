@@ -141,7 +141,8 @@ impl Site {
 
     #[track_caller]
     fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
-        until_some("the status matches", TIMEOUT, || {
+        // The timeout excludes this sleep, which is ten times that of `until_some`.
+        until_some("the status matches", TIMEOUT / 10, || {
             thread::sleep(Duration::from_millis(200));
             Some(self.try_admin("status").1).filter(|it| it["groups"].is_array() && condition(it))
         })
@@ -338,7 +339,7 @@ fn restores_intact_backup_on_other_machines() {
         site.assert_rejected(&restore, reason);
         fs::write(path, original).unwrap();
     }
-    site.assert_rejected("status", "found no cluster");
+    site.assert_rejected("status", "cannot connect to a cluster");
     site.admin(&restore);
     site.assert_rejected(&restore, "all its shards have data");
     assert_eq!(sum(&site.connect(0), "account*"), paid);

@@ -78,7 +78,7 @@ impl Directory {
                 Err(error) => format!("; {error}"),
             };
             failed(format!(
-                "found no cluster{}",
+                "cannot connect to a cluster{}",
                 String::from_iter(self.reports().into_iter().map(reason))
             ))
         })

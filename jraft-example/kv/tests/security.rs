@@ -131,7 +131,7 @@ fn cluster_with_tls_accepts_only_certificates_of_its_ca() {
     ] {
         cluster.admin_runtime = runtime;
         let error = block_on(cluster.admin().backup(&stolen)).unwrap_err().to_string();
-        assert!(error.contains("found no cluster") && error.contains("TLS"), "{error}");
+        assert!(error.contains("cannot connect to a cluster") && error.contains("TLS"), "{error}");
     }
     assert!(!stolen.exists());
 }

@@ -61,6 +61,8 @@ pub struct GroupStatus {
     pub group: Group,
     /// Its name in logs, and for `jraft-admin --group`.
     pub name: GroupId,
+    /// Whether it has been created or restored. Until then, it is normal that it has no leader.
+    pub is_created: bool,
     /// The leader, if a quorum follows one.
     pub leader: Option<Endpoint>,
     /// The desired members.
@@ -80,6 +82,7 @@ impl ClusterStatus {
             GroupStatus {
                 group,
                 name: placement.group_name(group),
+                is_created: !it.is_new() && !it.is_missing(),
                 leader,
                 replicas,
                 joining,
