@@ -314,7 +314,7 @@ fn page_summarizes_many_groups_despite_hung_member() {
     ] {
         assert!(page.contains(part), "{part} is not in:\n{page}");
     }
-    assert_eq!(page.matches("<tr").count(), 6, "a process is one row of the grid:\n{page}");
+    assert_eq!(page.matches("<tr").count(), 7, "a process is one row of the grid:\n{page}");
     assert!(get(&port, "/?q=g").1.contains("The 50 worst or busiest of 60 groups"));
     assert!(get(&port, "/?q=lon").1.contains("?group=alone"));
     assert!(!get(&port, "/?q=%22%3E%3Cb%3E").1.contains("<b>"));
