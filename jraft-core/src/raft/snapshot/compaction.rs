@@ -159,14 +159,14 @@ impl NodeState {
     /// Three kinds of entries are kept even if that snapshot covers them:
     /// - recent entries, up to the configured retention size and [`MAX_RETENTION_AGE`];
     /// - entries that a lagging peer still needs, up to [`Self::max_bytes_for_peer`];
-    /// - entries that are not applied yet. Only a snapshot installed from the leader can cover such
-    ///   entries.
+    /// - entries that are not yet applied, or not yet durable. Only a snapshot installed from the
+    ///   leader can cover such entries.
     ///
     /// The first two kinds are limited by the group's share of the log, and by a corrupt entry.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let covered = self.snapshots.covered().min(applied);
+        let covered = self.snapshots.covered().min(applied).min(self.log.durable());
         let mut upto = self.retain_for_peers(compactable.min(covered), step);
         if self.snapshots.corrupt_entry <= covered {
             upto = upto.max(self.snapshots.corrupt_entry);

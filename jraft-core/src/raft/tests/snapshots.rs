@@ -553,3 +553,18 @@ fn idle_leader_replaces_corrupt_snapshot() {
     assert!(saves(&mut node));
     assert_eq!(node.state.log.last().index, LogIndex(5));
 }
+
+#[test]
+fn keeps_unpersisted_entry_that_commits_during_install() {
+    let mut node = SingleNode::with_log(&[1, 3, 3]);
+    node.step(NodeState::on_start);
+    node.append(4);
+    let (effects, _response) = node.install(4);
+    let job_id = job_id(&effects);
+    node.on_event(job_id, SnapshotEvent::Written(LogIndex(4)));
+    node.step(|state, step| state.commit_as_follower(LogIndex(4), step));
+    node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(4, 3), bytes: 5 });
+    node.now = node.now + Duration::from_secs(1);
+    let effects = node.step(|state, step| state.after_events(LogIndex(4), step));
+    assert_eq!(snapshot_actions(&effects), ["compact 4"]);
+}
