@@ -120,6 +120,10 @@ async fn join(host: &Host) -> Result<Membership> {
                 let membership = Membership { id: placement.machines[&host.me].id, placement };
                 return host.data.save(Some(membership.clone())).await.map(|()| membership);
             }
+            // It was drained before it learned that it had joined. `supervise` stops it.
+            Ok(placement) if is_drained(host, &placement, host.data.id) => {
+                return Ok(Membership { id: host.data.id, placement });
+            }
             // The placement may be outdated, so this does not prove that the machine is lost.
             Ok(_) if report.has_data => Err(failed("this machine has data, but is not listed")),
             Ok(placement) => {

@@ -186,6 +186,27 @@ fn member_keeps_replica_while_its_move_is_blocked() {
 }
 
 #[test]
+fn machine_that_crashes_while_joining_stops_after_its_drain() {
+    run(1, |world| {
+        world.create(3, 2)?;
+        // One of these crashes is after the registration, and before the machine has recorded it.
+        for delay in [200, 400] {
+            let node = world.join();
+            world.sleep_ms(delay, delay)?;
+            world.crash(node);
+            world.sleep_ms(1000, 1000)?;
+            if world.status()?.machines.len() == 4 {
+                world.drain(node)?;
+            } else {
+                world.members.pop();
+                world.wipe(node);
+            }
+        }
+        world.converge()
+    });
+}
+
+#[test]
 fn recovery_uses_last_copy_on_machine_that_was_drained_while_down() {
     run(1, |world| {
         world.create(3, 2)?;
