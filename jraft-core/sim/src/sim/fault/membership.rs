@@ -149,7 +149,9 @@ impl World {
         self.await_catch_up(is_done, "progress: a wiped member was not readmitted");
     }
 
-    /// Waits for a condition that needs a member to catch up. Reports `violation` on timeout.
+    /// Waits for a condition that needs a member to catch up. Reports `violation` on timeout,
+    /// unless the lag is still decreasing: a follower with a tiny `max_logs_in_memory_bytes`
+    /// accepts only a few entries per heartbeat interval.
     pub(super) fn await_catch_up(
         self: &Arc<Self>,
         mut is_done: impl FnMut() -> bool,
@@ -159,14 +161,33 @@ impl World {
         // With some options, the leader sends only one small entry at a time, so a member cannot
         // catch up while clients keep writing. Pause them after a quarter of the time limit.
         let pause_at = self.executor.now() + timeout / 4;
-        let poll = |world: &Arc<Self>| {
+        let mut poll = |world: &Arc<Self>| {
             world.set_clients_paused(world.executor.now() >= pause_at);
             let was_done = is_done();
             world.restart_down_nodes();
             was_done
         };
-        self.await_or_fail(timeout, poll, || violation.to_owned());
+        let mut previous_lag = u64::MAX;
+        while self.is_ok() && !self.run_until(self.executor.now() + timeout / 2, &mut poll) {
+            let lag = self.total_lag();
+            if lag >= previous_lag {
+                self.await_or_fail(/* timeout */ 0, poll, || violation.to_owned());
+                break;
+            }
+            previous_lag = lag;
+        }
         self.set_clients_paused(false);
+    }
+
+    /// Returns the number of committed entries that the running nodes lack, in all groups.
+    fn total_lag(&self) -> u64 {
+        let lag = |group: &Arc<SimGroup>| {
+            let nodes = (0..self.nodes.len()).filter_map(|node| group.node(node));
+            let indexes = Vec::from_iter(nodes.map(|node| node.status().committed.0));
+            let highest = indexes.iter().copied().max().unwrap_or(0);
+            indexes.iter().map(|index| highest - index).sum::<u64>()
+        };
+        self.groups.iter().map(lag).sum()
     }
 
     fn add_all_members(self: &Arc<Self>, conf: &Configuration) {
