@@ -122,17 +122,7 @@ impl NodeState {
             let is_pending = replicator.pending_incarnation() != 0 && incarnation != 0;
             if has_changed || is_pending || !self.conf.matches_incarnation(peer, incarnation) {
                 if replicator.pending_incarnation() != incarnation {
-                    step.record(LogEvent::DataLoss(peer.clone()));
-                    if !leadership.awaiting_readmission.contains(peer) {
-                        leadership.awaiting_readmission.push(peer.clone());
-                    }
-                    let last = self.log.last().index;
-                    let new_version = leadership.next_replicator_version();
-                    let replicator = leadership
-                        .replicators
-                        .get_mut(peer)
-                        .expect("replicator was looked up above");
-                    replicator.reset_after_data_loss(incarnation, new_version, last, step.now);
+                    self.exclude_voter(peer, incarnation, step);
                     return None;
                 }
                 return Some(false);
@@ -140,6 +130,23 @@ impl NodeState {
         }
         leadership.incarnations.record(peer, incarnation);
         Some(true)
+    }
+
+    /// Excludes a voter from the quorum until `incarnation` is readmitted, and resets its progress.
+    fn exclude_voter(&mut self, peer: &PeerId, incarnation: u64, step: &mut Step) {
+        step.record(LogEvent::DataLoss(peer.clone()));
+        let leadership = self.leadership.required_mut();
+        if !leadership.awaiting_readmission.contains(peer) {
+            leadership.awaiting_readmission.push(peer.clone());
+        }
+        // The recorded incarnation can vote, unless a readmission is in the log that cannot commit.
+        // Leave this leader time to step down if it has no quorum among the other voters.
+        if self.conf.incarnation(peer) == Some(incarnation) {
+            leadership.earliest_readmission_at = step.now + 2 * self.setup.timing.election_timeout;
+        }
+        let version = leadership.next_replicator_version();
+        let replicator = leadership.replicators.get_mut(peer).expect("a voter has a replicator");
+        replicator.reset_after_data_loss(incarnation, version, self.log.last().index, step.now);
     }
 
     /// Readmits one voter that has caught up after data loss, by appending a joint configuration.

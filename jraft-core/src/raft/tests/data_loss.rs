@@ -561,9 +561,8 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
 }
 
-#[test]
-fn original_directory_that_returns_is_readmitted_instead_of_empty_one() {
-    let mut group = Group::with_directory_ids_and_leader(3);
+/// Restarts node 2 with an empty directory, which the leader detects, and then with its own.
+fn start_without_directory_once(group: &mut Group) {
     let original = group.disk(2).durable.clone();
     group.wipe(2);
     group.run_heartbeat_round(0);
@@ -572,6 +571,12 @@ fn original_directory_that_returns_is_readmitted_instead_of_empty_one() {
     group.members[2].disk = Disk::from_image(original);
     group.members[2].directory_id = 3;
     group.start(2);
+}
+
+#[test]
+fn original_directory_that_returns_is_readmitted_instead_of_empty_one() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    start_without_directory_once(&mut group);
     for _ in 0..40 {
         group.advance_ms(100);
         group.run_heartbeat_round(0);
@@ -580,6 +585,20 @@ fn original_directory_that_returns_is_readmitted_instead_of_empty_one() {
     assert_eq!(group.state(0).awaiting_readmission(), []);
     group.crash(1);
     let task = group.propose(0, 1);
+    group.settle();
+    assert_eq!(group.outcome(task), "committed");
+}
+
+#[test]
+fn original_directory_that_returns_forms_quorum_while_another_voter_is_down() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    // A readmission becomes possible after the directory has returned, but before node 1 times out.
+    group.advance_ms(800);
+    group.run_heartbeat_round(0);
+    group.crash(1);
+    start_without_directory_once(&mut group);
+    group.run_secs(20);
+    let task = group.propose(group.leader().expect("there must be a leader"), 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
 }
