@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Class, Frame, RequestFrame, ResponseFrame, ResponseStatus};
-use jraft_rpc::convert::encode_request;
+use jraft_rpc::convert::{decode_request, encode_request};
 use jraft_rpc::io::{Net, PipeNet, TcpNet};
 use jraft_spi::RuntimeOptions;
 use jraft_spi::message::*;
@@ -442,4 +442,18 @@ fn logs_foreign_protocols_with_rate_limit() {
         assert!(warnings[1].contains("a TLS handshake"), "{warnings:?}");
         assert!(warnings[1].contains("suppressed=99"), "{warnings:?}");
     });
+}
+
+#[test]
+fn limits_lists_before_decoding_them() {
+    let error = |class, field: &[u8], count| {
+        let content = [&b"\x0a\x01g\x12\x03a:1"[..], &field.repeat(count)].concat();
+        format!("{:?}", decode_request(class, b"", &content.into()).err())
+    };
+    let (read_context, cluster_id) = (b"\x1a\x03abc", b"\xc8\x06\x01");
+    assert_eq!(error(Class::ReadIndexRequest, read_context, 400_000), "None");
+    assert!(error(Class::ReadIndexRequest, cluster_id, 400_000).contains("too large"));
+    // A configuration entry with one long peer ID.
+    let meta = [b"\x3a\xcf\x01\x08\x01\x10\x03\x1a\xc8\x01", &[b'a'; 198][..], b":1"].concat();
+    assert!(error(Class::AppendEntriesRequest, &meta, 41_000).contains("metas exceed"));
 }

@@ -28,6 +28,8 @@ use crate::bolt::Class;
 pub const MAX_ENTRIES: usize = 65_536;
 /// Maximum number of peers per entry, counting old and new voters and learners.
 pub const MAX_PEERS: usize = 4096;
+/// Maximum size of the metas in a request. Decoding a list of peers multiplies its size.
+const MAX_METAS_BYTES: usize = 8 << 20;
 
 /// Smaller payloads are copied out of the read buffer, which also holds the requests of other
 /// groups. Otherwise each small entry of a stuck group would keep a whole buffer in memory.
@@ -261,6 +263,7 @@ struct RawRequest<'a> {
     entries: Vec<LogEntry>,
     /// The `data_len` of each entry.
     data_lens: SmallVec<[usize; 4]>,
+    metas_bytes: usize,
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,
     lease: Option<LeaseRequest>,
@@ -323,6 +326,10 @@ impl<'a> RawRequest<'a> {
             return Err(DecodeError::invalid(format!("more than {MAX_ENTRIES} entries")));
         }
         let meta_len = meta.remaining() + 2;
+        self.metas_bytes += meta_len;
+        if self.metas_bytes > MAX_METAS_BYTES {
+            return Err(DecodeError::invalid(format!("metas exceed {MAX_METAS_BYTES} bytes")));
+        }
         let (entry, len) = match read_data_meta(meta.rest()) {
             Some(decoded) => decoded,
             None => read_meta(meta)?,

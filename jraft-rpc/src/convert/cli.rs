@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse, PeerListChange};
-use jraft_spi::snapshot::MAX_META_BYTES;
 use jraft_spi::{Configuration, PeerId, pb};
 use prost::Message;
 
 use super::DecodeError;
 use super::append::MAX_PEERS;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_message, parse_optional_peer, parse_peer};
+use super::fields::{check_size, parse_group, parse_message, parse_optional_peer, parse_peer};
 use crate::bolt::Class;
 
 pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
@@ -86,7 +85,7 @@ fn decode_change_peers(message: &pb::ChangePeersRequest) -> Result<CliCommand, D
 }
 
 pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, DecodeError> {
-    check_size(content)?;
+    check_size("CLI message", content)?;
     let (group_id, target, command) = match class {
         Class::GetPeersRequest => {
             let message: pb::GetPeersRequest = parse_message(content)?;
@@ -172,18 +171,6 @@ fn parse_leader(text: Option<String>) -> Result<Option<PeerId>, DecodeError> {
     parse_peer("leader_id", text.as_deref()).map(Some)
 }
 
-/// Rejects an oversized message before parsing it, because parsing can multiply its size: an empty
-/// string in a peer list takes 2 bytes on the wire but 24 in memory.
-fn check_size(content: &Bytes) -> Result<(), DecodeError> {
-    if content.len() > MAX_META_BYTES {
-        return Err(DecodeError::invalid(format!(
-            "CLI message is too large: {} bytes",
-            content.len()
-        )));
-    }
-    Ok(())
-}
-
 fn parse_peers(field: &str, ids: &[String]) -> Result<Vec<PeerId>, DecodeError> {
     if ids.len() > MAX_PEERS {
         let reason = format!("{field} has {} peers, the maximum is {MAX_PEERS}", ids.len());
@@ -226,7 +213,7 @@ pub(super) fn decode_response(
     if class == Class::ErrorResponse {
         return Ok((CliResponse::Done, None));
     }
-    check_size(content)?;
+    check_size("CLI message", content)?;
     let lists: PeerLists = parse_message(content)?;
     let old = parse_peers("field 1", &lists.old_learners)?;
     let new = parse_peers("field 2", &lists.new_learners)?;

@@ -1,10 +1,20 @@
 //! Presence checks and validation for message fields.
 
 use bytes::Bytes;
+use jraft_spi::snapshot::MAX_META_BYTES;
 use jraft_spi::{GroupId, LogIndex, PeerId, Term};
 use prost::Message;
 
 use super::DecodeError;
+
+/// Rejects an oversized message before parsing it, because parsing can multiply its size: an empty
+/// string in a list takes 2 bytes on the wire but 24 in memory.
+pub(super) fn check_size(name: &str, content: &Bytes) -> Result<(), DecodeError> {
+    if content.len() > MAX_META_BYTES {
+        return Err(DecodeError::invalid(format!("{name} is too large: {} bytes", content.len())));
+    }
+    Ok(())
+}
 
 pub(super) fn parse_message<M: Message + Default>(content: &Bytes) -> Result<M, DecodeError> {
     M::decode(content.clone()).map_err(|error| DecodeError::Unparsable(error.to_string()))

@@ -6,7 +6,8 @@ use jraft_spi::{ClusterId, ReadOnlyOption, Term, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_message, parse_optional_peer, parse_peer};
+use super::fields::{check_size, parse_group, parse_message, parse_optional_peer, parse_peer};
+use super::wire::Reader;
 use crate::bolt::Class;
 
 pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
@@ -32,7 +33,9 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
 }
 
 pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
-    let message: pb::ReadIndexRequest = parse_message(content)?;
+    let content = without_entries(content)?;
+    check_size("ReadIndex request", &content)?;
+    let message: pb::ReadIndexRequest = parse_message(&content)?;
     // Older SOFAJRaft versions omit this field. An absent field means `Safe`.
     let option = match message.read_only_options() {
         pb::ReadOnlyType::ReadOnlySafe => ReadOnlyOption::Safe,
@@ -47,6 +50,20 @@ pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
         term: Term(message.term()),
         incarnation: message.incarnation(),
     })
+}
+
+/// Removes the field `entries`, which is unused and may have any size.
+fn without_entries(content: &[u8]) -> Result<Bytes, DecodeError> {
+    const ENTRIES: u64 = 3;
+    let (mut reader, mut kept) = (Reader::new(content), Vec::new());
+    loop {
+        let rest = reader.rest();
+        let Some(key) = reader.key()? else { return Ok(kept.into()) };
+        reader.skip(key)?;
+        if key.field != ENTRIES {
+            kept.extend_from_slice(&rest[..rest.len() - reader.remaining()]);
+        }
+    }
 }
 
 pub(super) fn to_pb_response(message: ReadIndexResponse) -> pb::ReadIndexResponse {

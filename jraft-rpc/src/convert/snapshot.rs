@@ -4,12 +4,12 @@ use bytes::Bytes;
 use jraft_spi::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, InstallSnapshotResponse,
 };
-use jraft_spi::snapshot::{MAX_META_BYTES, MAX_NAME_BYTES, read_snapshot_meta, snapshot_meta};
+use jraft_spi::snapshot::{MAX_NAME_BYTES, read_snapshot_meta, snapshot_meta};
 use jraft_spi::{ClusterId, RaftError, Status, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
-use super::fields::{parse_group, parse_message, parse_peer, parse_term, required};
+use super::fields::{check_size, parse_group, parse_message, parse_peer, parse_term, required};
 use crate::bolt::Class;
 
 pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest {
@@ -29,14 +29,7 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
 }
 
 pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, DecodeError> {
-    // Check the size first, because the decoded message can be many times larger: an empty peer ID
-    // takes 2 bytes on the wire but 24 in memory.
-    if content.len() > MAX_META_BYTES {
-        return Err(DecodeError::invalid(format!(
-            "InstallSnapshot request is too large: {} bytes",
-            content.len()
-        )));
-    }
+    check_size("InstallSnapshot request", content)?;
     let install: pb::InstallSnapshotRequest = parse_message(content)?;
     let meta = required("meta", install.meta)?;
     let uri = required("uri", install.uri)?;
