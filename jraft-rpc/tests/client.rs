@@ -580,3 +580,19 @@ fn reaches_candidate_at_its_observed_address() {
         }
     });
 }
+
+#[test]
+fn tls_alert_after_response_does_not_mean_not_sent() {
+    run_paused(async {
+        let fixture = ClientFixture::new();
+        let mut listener = fixture.listen().await;
+        let (first, second) = (fixture.ping(), fixture.ping());
+        let mut server = MockServer::accept(&mut *listener).await;
+        let id = server.next_request_id().await;
+        server.next_request_id().await;
+        server.pong(id).await;
+        first.await.unwrap();
+        server.send(&[0x15, 3, 3, 0, 2, 2, 70]).await;
+        assert!(!second.await.unwrap_err().is_not_sent());
+    });
+}

@@ -196,7 +196,8 @@ impl Connection {
                     }
                     Ok(None) => break,
                     Err(error) => {
-                        if is_tls_required(&error) {
+                        let is_first_frame = !self.has_received_frame.load(Ordering::Relaxed);
+                        if is_first_frame && is_tls_required(&error) {
                             // The server read no request, so report the pending calls as not sent.
                             self.mark_calls_undelivered();
                         }

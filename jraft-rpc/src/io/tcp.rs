@@ -1,6 +1,7 @@
 //! Connects and listens over TCP. Corresponds to `RpcServer` and `AbstractConnectionFactory` in
 //! bolt, SOFAJRaft's RPC library.
 
+use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -51,7 +52,10 @@ async fn resolve(to: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     if let Some(address) = literal_address(to, port) {
         return Ok(vec![address]);
     }
-    let addresses: Vec<_> = lookup_host((to.host(), port)).await?.collect();
+    let mut addresses: Vec<_> = lookup_host((to.host(), port)).await?.collect();
+    // `/etc/hosts` may list an address twice, and a second listener could not bind it.
+    let mut seen = BTreeSet::new();
+    addresses.retain(|address| seen.insert(*address));
     if addresses.is_empty() {
         return Err(io::Error::other(format!("{to}: host name has no address")));
     }

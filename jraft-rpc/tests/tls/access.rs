@@ -153,6 +153,11 @@ fn bind_names_prevents_impersonation() {
                 .to_string();
             assert!(error.contains("has no certificate for 127.0.0.1:8081"), "{error}");
         }
+        let RaftRequest::RequestVote(mut hostless) = vote("g", 5) else { unreachable!() };
+        hostless.server = ":8081".parse().unwrap();
+        let call =
+            impostor_client.call(&server.endpoint, RaftRequest::RequestVote(hostless), TIMEOUT);
+        assert!(call.await.unwrap_err().to_string().contains("has no certificate"));
         assert_eq!(ping(&impostor_client, &server.endpoint).await, Ok(RaftResponse::Ping));
     });
 }

@@ -96,23 +96,23 @@ pub(super) fn server_name(host: &str) -> Option<ServerName<'_>> {
 /// checked and the host rarely changes.
 pub(super) struct CertifiedHosts {
     certificate: CertificateDer<'static>,
-    last_match: Mutex<String>,
+    last_match: Mutex<Option<String>>,
 }
 
 impl CertifiedHosts {
     pub(super) const fn new(certificate: CertificateDer<'static>) -> Self {
-        Self { certificate, last_match: Mutex::new(String::new()) }
+        Self { certificate, last_match: Mutex::new(None) }
     }
 
     pub(super) fn contains(&self, host: &str) -> bool {
         let mut last_match = self.last_match.lock();
-        if *last_match == host {
+        if last_match.as_deref() == Some(host) {
             return true;
         }
         let certificate = EndEntityCert::try_from(&self.certificate);
         let is_valid = certificate.is_ok_and(|certificate| is_valid_for(&certificate, host));
         if is_valid {
-            host.clone_into(&mut last_match);
+            *last_match = Some(host.to_owned());
         }
         is_valid
     }
