@@ -28,6 +28,14 @@ pub trait Disk: Send + Sync + 'static {
     ///
     /// Returns [`io::ErrorKind::NotFound`] if the file does not exist, or any other I/O error.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
+    /// Opens an existing file that may be write-protected, such as a backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Disk::open`], which it calls by default.
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path)
+    }
     /// Creates an empty file and opens it for reading and writing.
     ///
     /// An existing file is unlinked, not truncated, because it may have other hard links.
@@ -175,6 +183,10 @@ impl RealDisk {
 impl Disk for RealDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(OpenOptions::new().read(true).write(true).open(path)?))
+    }
+
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(File::open(path)?))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -539,7 +551,7 @@ pub(crate) fn read_small_file(
     path: &Path,
     limit: u64,
 ) -> Result<Vec<u8>, StorageError> {
-    let file = disk.open(path).context("open", path)?;
+    let file = disk.open_read_only(path).context("open", path)?;
     let size = file.size().context("stat", path)?;
     if size > limit {
         return Err(StorageError::Other(format!(
@@ -642,6 +654,13 @@ impl dyn Disk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_write_protected_file() {
+        // On Linux, even root cannot open a running program for writing.
+        let program = std::env::current_exe().unwrap();
+        read_small_file(&RealDisk::new(), &program, u64::MAX).unwrap();
+    }
 
     #[test]
     fn drop_releases_lock_despite_inherited_descriptor() {

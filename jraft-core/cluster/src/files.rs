@@ -70,8 +70,10 @@ impl DiskPath {
     }
 
     pub(crate) async fn read_chunk(&self, offset: u64) -> Result<Bytes> {
-        self.run(move |disk, path| read_chunk(|buffer| disk.open(path)?.read_at(offset, buffer)))
-            .await
+        self.run(move |disk, path| {
+            read_chunk(|buffer| disk.open_read_only(path)?.read_at(offset, buffer))
+        })
+        .await
     }
 
     /// Writes `data` at `offset`. Offset 0 creates the file and its directory.

@@ -94,12 +94,13 @@ impl FileDraft {
             let expected = path.strip_prefix(&self.dir).ok().and_then(|name| files.get(name));
             let is_intact = |file: Arc<dyn DiskFile>| {
                 expected.is_some_and(|expected| {
-                    let sum = || {
-                        sha256(|writer| {
-                            io::copy(&mut FileStream::new(file.clone()), writer).map(drop)
-                        })
-                    };
-                    verify_file(file.clone(), expected).is_ok() && sum().ok() == expected.sha256
+                    let stream = || FileStream::new(file.clone());
+                    let sum = || sha256(|writer| io::copy(&mut stream(), writer).map(drop));
+                    // After a failed fsync, the content may exist only in clean pages of the cache,
+                    // which the next fsync skips unless they are rewritten.
+                    verify_file(file.clone(), expected).is_ok()
+                        && io::copy(&mut stream(), &mut stream()).is_ok()
+                        && sum().ok() == expected.sha256
                 })
             };
             if disk.open(&path).is_ok_and(is_intact) {

@@ -119,7 +119,7 @@ impl SnapshotFiles for FileSnapshot {
             let text = format!("snapshot has no file {name:?}");
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
-        let file = self.disk.open(&self.dir.join(name))?;
+        let file = self.disk.open_read_only(&self.dir.join(name))?;
         // The offset may come from a peer. Check it first, because the operating system fails a
         // read at a very large offset instead of returning 0 bytes.
         if offset < file.size()? { file.read_at(offset, buf) } else { Ok(0) }
@@ -144,7 +144,7 @@ fn corruption_error(path: &Path, reason: &str) -> LoadError {
 /// intact snapshot.
 fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound};
-    disk.open(path).map_err(|error| match error.kind() {
+    disk.open_read_only(path).map_err(|error| match error.kind() {
         NotFound | IsADirectory | NotADirectory => corruption_error(path, "file is missing"),
         _ => LoadError::Inaccessible(StorageError::io(format!("open {}", path.display()), error)),
     })

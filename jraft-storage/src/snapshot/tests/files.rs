@@ -323,3 +323,27 @@ fn seal_does_not_overwrite_hard_linked_table() {
     draft.seal(&contract::table(20)).unwrap();
     assert_eq!(std::fs::read(&table).unwrap(), original_bytes);
 }
+
+#[test]
+fn resumed_download_is_durable_after_failed_fsync() {
+    let disk = disk_with_snapshots(&[10]);
+    let mut storage = storage_on(&disk);
+    storage.open().unwrap();
+    let mut download = || {
+        let mut draft = storage.resume(&table(20).files).unwrap();
+        for (name, bytes) in files(20) {
+            if draft.read(name).is_err() {
+                draft.create(name).unwrap().write_all(&bytes).unwrap();
+            }
+        }
+        draft
+    };
+    let mut first = download();
+    disk.fail_next_sync_and_drop_pages();
+    first.seal(&table(20)).unwrap_err();
+    drop(first);
+    let mut second = download();
+    second.seal(&table(20)).unwrap();
+    storage.publish(second, /* is_from_leader */ true).unwrap();
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (20, true));
+}
