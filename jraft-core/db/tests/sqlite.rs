@@ -183,3 +183,13 @@ fn maintenance_waits_for_read_that_keeps_log_large() {
     store.maintain().unwrap();
     assert_eq!(dir.path().join("groups/g/state.sqlite-wal").metadata().unwrap().len(), 0);
 }
+
+#[test]
+fn migration_fails_if_import_could_not_compute_column() {
+    let (_dir, store) = create::<Sqlite>();
+    let db = store.begin().unwrap();
+    let sql = "CREATE TABLE t(doc); INSERT INTO t VALUES('');
+               ALTER TABLE t ADD COLUMN k AS (json_extract(doc, '$.k'))";
+    let result = store.run_migration(&db, &|| Ok(db.execute_batch(sql)?));
+    assert_contains(result.unwrap_err(), "malformed JSON");
+}

@@ -134,6 +134,19 @@ fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Resul
     Ok(size)
 }
 
+/// Computes all virtual columns, as an import does. `ADD COLUMN` accepts an expression that fails
+/// for an existing row.
+pub(super) fn check_virtual_columns(db: &Connection) -> rusqlite::Result<()> {
+    let columns = "SELECT name FROM pragma_table_xinfo(?1) WHERE hidden = 2";
+    for table in tables(db)? {
+        for column in strings(db, columns, [&table])? {
+            let sql = format!("SELECT count({}) FROM {}", quote(&column), quote(&table));
+            db.query_row(&sql, [], |_| Ok(()))?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns a table whose row IDs are not one of its columns.
 pub(super) fn table_with_implicit_row_ids(db: &Connection) -> rusqlite::Result<Option<String>> {
     // Any other primary key than the row ID has an index.

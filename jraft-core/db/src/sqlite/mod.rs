@@ -286,7 +286,7 @@ fn pragma(db: &rusqlite::Connection, name: &str) -> rusqlite::Result<i64> {
     db.query_row(&format!("PRAGMA {name}"), [], |row| row.get(0))
 }
 
-/// Checks the foreign keys, and the clauses of the schema that the authorizer does not see.
+/// Checks the existing rows, and the clauses of the schema that the authorizer does not see.
 fn check_migration(db: &Connection) -> Result<(), ApplyError> {
     for sql in dump::strings(db, "SELECT upper(sql) FROM sqlite_schema WHERE sql NOT NULL", [])? {
         let words = sql.split(|it: char| it.is_whitespace() || "(),".contains(it));
@@ -300,6 +300,7 @@ fn check_migration(db: &Connection) -> Result<(), ApplyError> {
             }
         }
     }
+    dump::check_virtual_columns(db)?;
     match dump::strings(db, "SELECT * FROM pragma_foreign_key_check LIMIT 1", [])?.pop() {
         Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
         None => Ok(()),
