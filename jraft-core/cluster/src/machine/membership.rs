@@ -48,9 +48,11 @@ pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Res
     let (members, id) = (node.members()?, node.status().cluster_id);
     let voters = voters(&members);
     ensure!(!voters.contains(&request.machine), "{} is still a member", request.machine);
+    // The fork says nothing about the entries of an older history than the parent. 0 is no history.
+    let is_inherited = [0, id.parent].contains(&request.history) && request.last_log <= id.fork;
     ensure!(
-        request.history == id.current || request.last_log <= id.fork,
-        "the replica has entries that the group has lost in a recovery"
+        request.history == id.current || is_inherited,
+        "the replica may have entries that the group has lost in a recovery"
     );
     commit_members(&node, members, &voters).await
 }

@@ -189,6 +189,7 @@ fn member_keeps_replica_while_its_move_is_blocked() {
 fn machine_that_crashes_while_joining_stops_after_its_drain() {
     run(1, |world| {
         world.create(3, 2)?;
+        let mut was_drained = false;
         // One of these crashes is after the registration, and before the machine has recorded it.
         for delay in [200, 400] {
             let node = world.join();
@@ -197,31 +198,56 @@ fn machine_that_crashes_while_joining_stops_after_its_drain() {
             world.sleep_ms(1000, 1000)?;
             if world.status()?.machines.len() == 4 {
                 world.drain(node)?;
+                was_drained = true;
             } else {
                 world.members.pop();
                 world.wipe(node);
             }
         }
+        assert!(was_drained, "no machine registered before it crashed");
         world.converge()
     });
+}
+
+/// Loses every replica of one shard, except that of machine 0, which was drained while down.
+fn leave_last_copy_on_drained_machine(world: &mut World<Ledger>) -> Check {
+    world.create(3, 2)?;
+    world.crash(0);
+    world.join();
+    world.sleep_ms(5000, 5000)?;
+    world.admin(async |it| it.drain(&[address(0)]).await)?.unwrap();
+    world.members.remove(0);
+    world.machines[0].expected_exit = Some(Error::Drained);
+    // This machine receives one of the two shards, and the record of the drain.
+    world.join();
+    world.converge()?;
+    world.lose(&[1, 2, 3]);
+    Ok(())
 }
 
 #[test]
 fn recovery_uses_last_copy_on_machine_that_was_drained_while_down() {
     run(1, |world| {
-        world.create(3, 2)?;
-        world.crash(0);
-        world.join();
-        world.sleep_ms(5000, 5000)?;
-        world.admin(async |it| it.drain(&[address(0)]).await)?.unwrap();
-        world.members.remove(0);
-        world.machines[0].expected_exit = Some(Error::Drained);
-        // This machine receives one of the two shards, and the record of the drain.
-        world.join();
-        world.converge()?;
-        world.lose(&[1, 2, 3]);
+        leave_last_copy_on_drained_machine(world)?;
         world.members.push(0);
         world.recover(&[1, 2, 3]).and_then(|()| world.converge())
+    });
+}
+
+#[test]
+fn copy_with_lost_entries_survives_second_recovery() {
+    run(1, |world| {
+        leave_last_copy_on_drained_machine(world)?;
+        world.recover(&[1, 2, 3])?;
+        world.fill_missing(None)?;
+        world.converge()?;
+        world.lose(&[5, 6]);
+        world.recover(&[5, 6])?;
+        world.converge()?;
+        world.start(0);
+        world.sleep_ms(30_000, 30_000)?;
+        assert!(world.has_log(0));
+        Ok(())
     });
 }
 
