@@ -404,3 +404,17 @@ fn idle_group_records_no_load_samples_beside_busy_group() {
         assert_eq!(cluster.others.iter().map(samples).collect::<Vec<_>>(), [4, 0]);
     });
 }
+
+#[test]
+fn replacement_reports_waiting_group_that_it_cannot_find() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start_groups(0..1, ABC, ABC).await;
+        cluster.start_groups(1..2, "c:1,e:1,f:1", "c:1,e:1,f:1").await;
+        cluster.wait_until_healthy(2).await;
+        cluster.runtime_of("c:1").shutdown().await.unwrap();
+        cluster.start_groups(0..2, "d:1", "").await;
+        let results = cluster.replace("c:1", "d:1").await;
+        assert_eq!(failures(&results), [("g001", RaftError::EINVAL)]);
+    });
+}

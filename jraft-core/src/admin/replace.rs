@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl CliService {
     /// Replaces the process at `old` with the one at `new`, in every group of which `old` is a
-    /// voter or learner. Returns the result for each of these groups.
+    /// voter or learner. Returns the result for each group that may be among them.
     ///
     /// First start the groups on `new`, without an initial configuration. `old` may be down, and
     /// may be a leader. The groups are found with [`list_groups`](Self::list_groups), starting from
@@ -42,8 +42,8 @@ impl CliService {
     /// replacement appears complete: `new` is a member, and none of its nodes waits to be added.
     ///
     /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and
-    /// with `EINVAL` if `new` is already a voter, because the group would lose a member, or if
-    /// nodes of the group have different cluster IDs. The errors of
+    /// with `EINVAL` if `new` is already a voter, because the group would lose a member, if nodes
+    /// of the group have different cluster IDs, or if `new` is the only node found. The errors of
     /// [`change_peers`](Self::change_peers) are also possible.
     ///
     /// # Cancel safety
@@ -77,7 +77,8 @@ impl CliService {
             Err(error) if error.status().is(RaftError::ENOENT) => None,
             Err(error) => return Err(error),
         };
-        let is_new_waiting = new_nodes.iter().flatten().any(|node| node.status.conf.is_empty());
+        let waiting = new_nodes.iter().flatten().filter(|node| node.status.conf.is_empty());
+        let waiting: Vec<GroupId> = waiting.map(|node| node.status.group.clone()).collect();
         let new_nodes = new_nodes.map(|nodes| {
             nodes.into_iter().map(|node| (node.status.group, node.status.id)).collect()
         });
@@ -99,11 +100,23 @@ impl CliService {
         }
         // A process that responds is recorded under the address of its nodes.
         let is_alias = !inventory.processes.contains_key(old);
-        if changes.is_empty() && (is_alias || is_new_waiting || !inventory.has_member_at(new)) {
+        if changes.is_empty() && (is_alias || !waiting.is_empty() || !inventory.has_member_at(new))
+        {
             return Err(Rejection::Invalid(inventory.not_a_member(old)));
         }
-        Ok(self.run_for_groups(changes, CONCURRENT_CHANGES).await)
+        let mut results = self.run_for_groups(changes, CONCURRENT_CHANGES).await;
+        for name in waiting {
+            if inventory.groups.get(&name).is_none_or(|group| group.view().status.conf.is_empty()) {
+                results.entry(name).or_insert_with(|| Err(no_member_found(new)));
+            }
+        }
+        Ok(results)
     }
+}
+
+fn no_member_found(new: &Endpoint) -> Error {
+    let message = format!("{new} waits to join, but no member was found; pass the address of one");
+    Rejection::Invalid(Status::new(RaftError::EINVAL, message)).into()
 }
 
 struct Replacement<'a> {
