@@ -31,6 +31,8 @@ use crate::service::{RaftGroupService, StartError};
 const MAX_INLINE_BYTES: usize = 128 << 10;
 /// The encoded size of the queries that may be in memory in decoded form, which can be much larger.
 const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
+/// The time after which a member starts no further query of a request.
+const MAX_QUERY_BATCH_TIME: Duration = Duration::from_millis(100);
 
 impl<A: Application> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
@@ -72,7 +74,8 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     ///
     /// `query` is called once this member has applied every command that was acknowledged before
     /// the query was sent, so [`read_local`](AppHandle::read_local) is linearizable in it. Its
-    /// future is polled on the event loop, and must not block.
+    /// future is polled on the event loop, and must not block. It must also limit how long it
+    /// waits: it delays other queries, and is not dropped when the client gives up.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -313,6 +316,7 @@ where
             space.fit_reply(result);
         }
         let mut buffer = BytesMut::new();
+        let respond_by = self.env().clock.now() + MAX_QUERY_BATCH_TIME;
         while let Some((position, query)) = queries.pop().filter(|_| !space.is_full) {
             let answer = match &barrier {
                 Ok(index) => self.answer(query, &mut buffer).await.map(|answer| (*index, answer)),
@@ -322,6 +326,10 @@ where
                 Ok((index, answer)) => space.fit_answer(index, answer),
                 Err(status) => CommandResult::Rejected(status),
             };
+            // Respond before the client's attempt times out. It sends the other queries again.
+            if barrier.is_ok() && self.env().clock.now() >= respond_by {
+                break;
+            }
         }
         results
     }
@@ -503,7 +511,7 @@ impl ResponseSpace {
 }
 
 fn no_space() -> Status {
-    Status::new(RaftError::EBUSY, "the results of the batch do not fit into one response")
+    Status::new(RaftError::EBUSY, "the batch needs too much space or time for one response")
 }
 
 /// Returns the status of a rejection with its most specific message.

@@ -7,12 +7,15 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 use jraft_spi::LogIndex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{Counter, TestHost, faulty_cluster, in_virtual_time};
 use crate::app::{App, AppHandle};
+use crate::client::{Api, Client};
 use crate::error::Rejection;
 use crate::service::RaftGroupService;
 use crate::support::cluster::{Cluster, Typed};
@@ -301,5 +304,24 @@ fn dropped_event_loop_fails_all_waiters() {
         let reason = member.handle().while_leading(|_| async { panic!("the node has stopped") });
         let reason = within(1, reason).await.unwrap();
         assert!(reason.message().contains("event loop has stopped"), "{reason}");
+    });
+}
+
+#[test]
+fn batch_of_slow_remote_queries_completes() {
+    struct Delay;
+    impl Api for Delay {
+        type Command = i64;
+        type Reply = i64;
+        type Query = u64;
+        type Answer = ();
+    }
+    in_virtual_time(async {
+        let host = TestHost::new();
+        let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
+        service.serve_async::<Delay, _>(|_, _| true, |ms| sleep_ms(ms).map(Ok)).unwrap();
+        service.handle().propose(1).await.unwrap();
+        let client = Client::new(&host.runtime, "a:1").unwrap().group::<Delay>("g").unwrap();
+        try_join_all((0..100).map(|_| client.query(60))).await.unwrap();
     });
 }
