@@ -1,6 +1,7 @@
 //! Executes writes, with the semantics of Redis.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -95,7 +96,9 @@ impl Keyspace<'_> {
     }
 
     fn set_many(&mut self, pairs: Vec<(Bytes, Bytes)>, only_if_absent: bool) -> Result {
-        for (key, _) in pairs.iter().filter(|_| only_if_absent) {
+        // Read a repeated key only once, because it may hold a large expired value.
+        for key in BTreeSet::from_iter(pairs.iter().filter(|_| only_if_absent).map(|(key, _)| key))
+        {
             if self.lookup(key)?.item().is_some() {
                 return Ok(false.into());
             }

@@ -249,3 +249,13 @@ fn deleting_field_keeps_all_other_rows() {
         }
     }
 }
+
+#[test]
+fn msetnx_does_not_read_expired_value_for_each_repetition() {
+    let database = Database::new();
+    database.run(["setrange k 100000 v", "pexpire k 5"]);
+    database.set_time(5);
+    let batch = Batch(vec![write(&format!("msetnx{}", " k v".repeat(100)))], 0);
+    let work = database.commit(|it| it.write_batch(batch).map(|_| it.work));
+    assert!(work < 300_000, "{work}");
+}
