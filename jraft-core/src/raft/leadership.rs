@@ -63,6 +63,8 @@ pub(crate) struct Leadership {
     /// empty. To request a readmission, a caller submits a membership change whose target is the
     /// current configuration, for example by replacing a member with itself.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
+    /// When a voter was last excluded from the quorum, or else when this leadership began.
+    pub(crate) last_exclusion_at: MonoTime,
     /// The earliest time of the next readmission.
     pub(crate) earliest_readmission_at: MonoTime,
     /// The leader does not ask the voters for a leader lease before this time. After a failed
@@ -116,6 +118,7 @@ impl Leadership {
             incarnations: Incarnations::default(),
             awaiting_readmission: Vec::new(),
             readmission_waiters: Vec::new(),
+            last_exclusion_at: now,
             earliest_readmission_at: now + setup.timing.election_timeout,
             earliest_lease_request_at: now,
             checks_without_lease: 0,

@@ -11,6 +11,7 @@ use jraft_spi::{Cause, PeerId};
 use crate::node_status::Halted;
 use crate::raft::effect::Step;
 use crate::raft::health::halt::Halt;
+use crate::raft::leadership::LeaderOnly;
 use crate::raft::log_event::LogEvent;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
@@ -30,6 +31,9 @@ impl NodeState {
             return;
         }
         self.record_stalls(step);
+        if self.log.durable() < self.log.last().index && self.does_quorum_wait_for_disk(step.now) {
+            self.health.disk.record_lag(step.now);
+        }
         if self.is_disk_stalled(step.now) {
             return self.step_down_for_disk(step);
         }
@@ -160,14 +164,13 @@ impl NodeState {
     /// Returns whether the leader must step down because its disk is stalled.
     ///
     /// The disk must have completed no write for an election timeout while a follower was ahead of
-    /// it, and one of these must hold:
+    /// it or waited for it, and one of these must hold:
     ///
     /// - The group kept committing entries for an election timeout, so the other disks work.
     /// - All entries are committed, but the leader rejects proposals because its in-memory log or
     ///   its disk is full.
     /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`] election timeouts, and a follower has the
-    ///   whole log. The other followers may need entries that this leader cannot read from its
-    ///   disk, and can get them from that follower once it is the leader.
+    ///   whole log or waits for this disk. The followers can then catch up from a new leader.
     /// - The state machine is on disk, and only this disk keeps an entry from being committed.
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
@@ -186,7 +189,20 @@ impl NodeState {
         let successor_has_all =
             self.best_successor(now).is_some_and(|successor| successor.matched() == last);
         self.health.disk.time_group_kept_committing() >= timeout
-            || stalled_for >= timeout * MAX_STALLED_TIMEOUTS && successor_has_all
+            || stalled_for >= timeout * MAX_STALLED_TIMEOUTS
+                && (successor_has_all || self.does_quorum_wait_for_disk(now))
+    }
+
+    /// Returns whether the other live voters could elect a leader, and one of them needs entries
+    /// or a snapshot from this leader's disk. A disk that is merely full can still be read.
+    fn does_quorum_wait_for_disk(&self, now: MonoTime) -> bool {
+        let voters = &self.conf.conf;
+        let mut live = self.leadership.required().replicators.values().filter(|replicator| {
+            voters.peers().contains(&replicator.peer) && self.is_alive(&replicator.peer, now)
+        });
+        self.health.disk.full.is_none()
+            && live.clone().count() >= voters.quorum()
+            && live.any(|replicator| replicator.is_reading() || replicator.needs_snapshot())
     }
 
     /// Steps down, and blocks campaigns until the disk completes a write.

@@ -84,16 +84,8 @@ impl NodeState {
         let deadline = step.now + timeout;
         let stage = TransferStage::CatchingUp;
         let catch_up_index = self.log.last().index;
-        let is_only_probed = leadership.replicators.get(&target).is_some_and(|successor| {
-            successor.position() == Some(catch_up_index) && successor.matched() < catch_up_index
-        });
         leadership.transfer =
             Some(Transfer { target, stage, catch_up_index, started, deadline, cause, responder });
-        // A probe does not show that the target has persisted its log. In an idle group, nothing
-        // else would raise the match index.
-        if is_only_probed {
-            self.append_no_op(step);
-        }
     }
 
     /// Moves the transfer to its next stage if possible, or aborts it at its deadline.

@@ -37,7 +37,7 @@ struct TimedWrite {
     is_reported: bool,
 }
 
-/// A period during which a follower has persisted entries that this leader has not, and no local
+/// A period during which a follower is ahead of this leader's disk or waits for it, and no local
 /// write has completed.
 #[derive(Clone, Copy, Debug)]
 struct DiskLag {
@@ -67,14 +67,14 @@ pub(crate) struct OverShare {
 }
 
 impl DiskWatchdog {
-    /// Records that a follower has persisted entries that are not durable locally.
-    pub(crate) fn record_peer_ahead_of_own_disk(&mut self, now: MonoTime) {
+    /// Records that a write is pending while a follower is ahead of this disk or waits for it.
+    pub(crate) fn record_lag(&mut self, now: MonoTime) {
         self.lag.get_or_insert(DiskLag { started_at: now, last_commit_at: now });
     }
 
     /// Records the commit of entries that are not durable locally.
     pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
-        self.record_peer_ahead_of_own_disk(now);
+        self.record_lag(now);
         self.lag = self.lag.map(|lag| DiskLag { last_commit_at: now, ..lag });
     }
 
@@ -113,7 +113,7 @@ impl DiskWatchdog {
         (self.lag, self.is_stalled) = (None, false);
     }
 
-    /// Returns how long a follower has been ahead while no local write completed.
+    /// Returns how long a follower has been ahead or waiting while no local write completed.
     pub(crate) fn stall_duration(&self, now: MonoTime) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| now.since(lag.started_at))
     }

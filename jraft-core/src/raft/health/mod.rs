@@ -15,7 +15,8 @@
 //! followers is enough to commit an entry. A leader therefore monitors its own disk. If no write
 //! completes for an election timeout while the quorum makes progress, the leader steps down and
 //! sends TimeoutNow to the most up-to-date follower. If all disks stall, nothing commits and the
-//! leader does not step down. A node keeps running when its disk is full (see `full_disk`).
+//! leader does not step down, unless a lagging voter has waited for its disk for several timeouts.
+//! A node keeps running when its disk is full (see `full_disk`).
 //!
 //! # State machines
 //!

@@ -139,11 +139,7 @@ impl NodeState {
         if !leadership.awaiting_readmission.contains(peer) {
             leadership.awaiting_readmission.push(peer.clone());
         }
-        // The recorded incarnation can vote, unless a readmission is in the log that cannot commit.
-        // Leave this leader time to step down if it has no quorum among the other voters.
-        if self.conf.incarnation(peer) == Some(incarnation) {
-            leadership.earliest_readmission_at = step.now + 2 * self.setup.timing.election_timeout;
-        }
+        leadership.last_exclusion_at = step.now;
         let version = leadership.next_replicator_version();
         let replicator = leadership.replicators.get_mut(peer).expect("a voter has a replicator");
         replicator.reset_after_data_loss(incarnation, version, self.log.last().index, step.now);
@@ -198,6 +194,7 @@ impl NodeState {
         };
         let can_readmit = |replicator: &&Replicator| {
             replicator.pending_incarnation() != 0
+                && self.can_commit_without(&replicator.peer)
                 && !lacks_database(replicator)
                 && replicator.contact.has_responded_within(timing.leader_lease, now)
                 && replicator.has_been_sent_up_to(catch_up_index)
@@ -209,6 +206,20 @@ impl NodeState {
                     ))
         };
         leadership.replicators.values().find(can_readmit).map(|replicator| replicator.peer.clone())
+    }
+
+    /// Returns whether a majority of the other voters has confirmed this leader since it excluded
+    /// `peer`. A readmission that cannot commit would keep the recorded incarnation from voting.
+    fn can_commit_without(&self, peer: &PeerId) -> bool {
+        let leadership = self.leadership.required();
+        let has_confirmed = |replicator: &Replicator| {
+            replicator.contact.leadership_confirmed_at() >= Some(leadership.last_exclusion_at)
+        };
+        let others = self.conf.conf.peers().iter().filter(|other| *other != peer);
+        let confirmed = others.clone().filter(|other| {
+            *other == self.me() || leadership.replicators.get(*other).is_some_and(has_confirmed)
+        });
+        confirmed.count() > others.count() / 2
     }
 
     /// Returns the voters that lost their data and are not readmitted yet. While there are any, the

@@ -483,6 +483,10 @@ impl Replicator {
         }
     }
 
+    pub(crate) const fn is_reading(&self) -> bool {
+        self.is_reading
+    }
+
     pub(crate) const fn start_log_read(&mut self) {
         assert!(!self.is_reading, "a peer must have at most one log read in flight");
         self.is_reading = true;

@@ -12,6 +12,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 
 use super::replicator::Replicator;
+use crate::node_status::Role;
 use crate::raft::effect::{RequestKind, SentRequest, Step};
 use crate::raft::election::no_leader::VoteResult;
 use crate::raft::ids::Version;
@@ -277,9 +278,26 @@ impl NodeState {
         {
             leadership.record_apply_progress(sent, response);
         }
-        let match_index = leadership.on_response(sent, result, &self.log, step);
-        if let Some(last) = match_index.filter(|_| counts_toward_quorum) {
-            self.acknowledge(last, &sent.peer, step);
+        match leadership.on_response(sent, result, &self.log, step) {
+            Some(last) if counts_toward_quorum => self.acknowledge(last, &sent.peer, step),
+            Some(_) => {}
+            None => self.append_no_op_if_only_probed(&sent.peer, step),
+        }
+    }
+
+    /// Gives a voter an entry to acknowledge if a probe found that it has the whole log. A probe
+    /// does not raise the match index, which would otherwise stay behind while the group is idle.
+    fn append_no_op_if_only_probed(&mut self, peer: &PeerId, step: &mut Step) {
+        let last = self.log.last().index;
+        let is_only_probed = self
+            .leadership
+            .required()
+            .replicators
+            .get(peer)
+            .is_some_and(|peer| peer.matched() < last && peer.position() == Some(last));
+        // The log must not grow while a successor takes over.
+        if is_only_probed && self.conf.contains(peer) && self.role == Role::Leader {
+            self.append_no_op(step);
         }
     }
 
@@ -351,7 +369,7 @@ impl NodeState {
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
         let leadership = self.leadership.required_mut();
         if last > self.log.durable() && self.conf.contains(peer) {
-            self.health.disk.record_peer_ahead_of_own_disk(step.now);
+            self.health.disk.record_lag(step.now);
         }
         // `commit_at` records the acknowledgement, and returns the commit index if it advanced.
         if leadership.ballot_box.commit_at(last, peer) > Some(self.log.durable()) {

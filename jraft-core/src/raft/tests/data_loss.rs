@@ -432,8 +432,8 @@ fn replacing_member_with_itself_waits_for_readmission() {
     response.try_recv().expect("the change must complete").expect("the change must succeed");
 }
 
-/// Node 1 votes for node 2 and is then wiped. The vote reaches node 2 only after the leader, node
-/// 0, has started to readmit node 1 with its new incarnation.
+/// The leader, node 0, starts to readmit node 1 with a new incarnation. Then the old directory of
+/// node 1 returns, and votes for node 2.
 #[test]
 fn vote_from_old_incarnation_does_not_lose_committed_entries() {
     let mut group = Group::with_directory_ids_and_leader(3);
@@ -441,13 +441,12 @@ fn vote_from_old_incarnation_does_not_lose_committed_entries() {
         group.advance_ms(100);
         group.run_heartbeat_round(0);
     }
-    group.cut_links.extend([(0, 2), (2, 0)]);
-    group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    group.deliver_if(|packet| packet.is_request() && packet.to == 1 && packet.from == 2);
-    let votes = group.take(|packet| packet.to == 2 && packet.from == 1);
-    assert_eq!(votes.len(), 1);
+    let original = Disk::from_image(group.disk(1).durable.clone());
     group.wipe(1);
-    group.cut_links.extend([(1, 2), (2, 1)]);
+    group.advance_ms(100);
+    group.fire(0, TimerKind::Heartbeat);
+    group.settle();
+    group.cut_links.extend([(0, 2), (2, 0)]);
     for _ in 0..8 {
         group.advance_ms(50);
         group.run_heartbeat_round(0);
@@ -457,9 +456,10 @@ fn vote_from_old_incarnation_does_not_lose_committed_entries() {
     assert_eq!(group.state(0).role(), Role::Leader);
     assert!(!group.state(0).conf().is_stable(), "the readmission must have started");
     assert_eq!(group.outcome(task), "pending", "the commit must need node 2");
-    for vote in votes {
-        group.deliver_packet(vote);
-    }
+    group.isolate(0);
+    restart_with_original_directory(&mut group, 1, original);
+    group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
     group.heal();
     group.settle();
@@ -563,14 +563,18 @@ fn stale_copy_is_detected_despite_equal_log_length() {
 
 /// Restarts node 2 with an empty directory, which the leader detects, and then with its own.
 fn start_without_directory_once(group: &mut Group) {
-    let original = group.disk(2).durable.clone();
+    let original = Disk::from_image(group.disk(2).durable.clone());
     group.wipe(2);
     group.run_heartbeat_round(0);
     assert_eq!(group.state(0).awaiting_readmission(), [peer(2)]);
-    group.crash(2);
-    group.members[2].disk = Disk::from_image(original);
-    group.members[2].directory_id = 3;
-    group.start(2);
+    restart_with_original_directory(group, 2, original);
+}
+
+fn restart_with_original_directory(group: &mut Group, node: usize, original: Disk) {
+    group.crash(node);
+    group.members[node].disk = original;
+    group.members[node].directory_id = node as u64 + 1;
+    group.start(node);
 }
 
 #[test]

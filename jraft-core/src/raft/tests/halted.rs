@@ -84,7 +84,7 @@ fn candidate_that_halts_is_elected_as_last_resort() {
     group.halt(1, 3);
     group.start(2);
     group.run_secs(60);
-    assert!(group.leader().is_some());
+    assert_eq!(group.leader(), Some(2), "node 1 must replicate its log, and then transfer");
 }
 
 #[test]

@@ -90,6 +90,30 @@ fn leader_with_stalled_log_reads_transfers_leadership() {
 }
 
 #[test]
+fn leader_steps_down_if_all_followers_wait_for_its_stalled_disk() {
+    let mut group = Group::new(3);
+    group.elect(0);
+    // After its restart, node 0 has these entries only on its disk.
+    group.isolate(0);
+    group.propose(0, 20);
+    group.settle();
+    (0..3).for_each(|i| group.crash(i));
+    (0..3).for_each(|i| group.start(i));
+    group.heal();
+    group.advance_ms(3000);
+    group.fire(0, TimerKind::Election);
+    group.settle_except(|packet| packet.append_kind().is_some());
+    group.pause_disk(0);
+    group.propose(0, 1);
+    run_heartbeats(&mut group, 0, 4500);
+    assert_eq!(group.leader(), Some(0), "the leader must tolerate a short stall");
+    group.run_secs(10);
+    let task = group.propose(group.leader().expect("there must be a leader"), 1);
+    group.settle();
+    assert_eq!(group.outcome(task), "committed");
+}
+
+#[test]
 fn stall_of_all_disks_causes_no_step_down() {
     let mut group = Group::new(3);
     group.elect(0);

@@ -300,7 +300,6 @@ fn idle_group_transfers_after_lost_install_response() {
         replicator.start_install(last, last, version);
         replicator.reset(version);
     });
-    group.settle();
     group.transfer(0, Some(2));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
