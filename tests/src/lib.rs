@@ -52,12 +52,17 @@ pub fn until(description: &str, timeout: Duration, mut condition: impl FnMut() -
 ///
 /// Prefer this to [`until`] followed by a lookup. That lookup could fail, for example because the
 /// leader that was just found has stepped down.
-pub fn until_some<T>(
+pub fn until_some<T>(description: &str, timeout: Duration, find: impl FnMut() -> Option<T>) -> T {
+    poll_every(Duration::from_millis(20), description, timeout, find)
+}
+
+/// Like [`until_some`], but waits for `step` between the calls of `find`.
+pub fn poll_every<T>(
+    step: Duration,
     description: &str,
     timeout: Duration,
     mut find: impl FnMut() -> Option<T>,
 ) -> T {
-    let step = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
     loop {
         if let Some(found) = find() {

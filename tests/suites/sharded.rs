@@ -18,7 +18,7 @@ use jraft_cluster::ClusterClient;
 use jraft_core::block_on;
 use jraft_sim::ClusterSim;
 use jraft_tests::programs::{free_addresses, program, run};
-use jraft_tests::{until, until_some};
+use jraft_tests::{poll_every, until, until_some};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -141,9 +141,7 @@ impl Site {
 
     #[track_caller]
     fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
-        // The timeout excludes this sleep, which is ten times that of `until_some`.
-        until_some("the status matches", TIMEOUT / 10, || {
-            thread::sleep(Duration::from_millis(200));
+        poll_every(Duration::from_millis(200), "the status matches", TIMEOUT, || {
             Some(self.try_admin("status").1).filter(|it| it["groups"].is_array() && condition(it))
         })
     }

@@ -132,10 +132,15 @@ impl World {
         self.await_readmission();
         // Wait for messages delayed during the fault phase, which could depose the leader.
         self.run_until(self.last_delayed_arrival(), |_| false);
+        let has_backup = self.nodes.iter().any(|node| node.backup.lock().is_some());
+        if has_backup {
+            // A leader that was cut off until now may step down before it can detect the loss.
+            let timeout = self.max_election_timeout().as_nanos() as u64;
+            self.run_until(self.executor.now() + timeout, |_| false);
+        }
         // `run_until` retries `restore_backup` until it has restored a node, or the deadline
         // passes.
         let deadline = self.executor.now() + self.election_and_commit_limit_nanos();
-        let has_backup = self.nodes.iter().any(|node| node.backup.lock().is_some());
         if (has_backup || !self.plan().sustained_load)
             && self.run_until(deadline, Self::restore_backup)
         {
@@ -149,45 +154,28 @@ impl World {
         self.await_catch_up(is_done, "progress: a wiped member was not readmitted");
     }
 
-    /// Waits for a condition that needs a member to catch up. Reports `violation` on timeout,
-    /// unless the lag is still decreasing: a follower with a tiny `max_logs_in_memory_bytes`
-    /// accepts only a few entries per heartbeat interval.
+    /// Waits for a condition that needs a member to catch up. Reports `violation` on timeout.
     pub(super) fn await_catch_up(
         self: &Arc<Self>,
         mut is_done: impl FnMut() -> bool,
         violation: &str,
     ) {
-        let timeout = MAX_ELECTION_TIMEOUTS * self.max_election_timeout().as_nanos() as u64;
+        let mut timeout = MAX_ELECTION_TIMEOUTS * self.max_election_timeout().as_nanos() as u64;
         // With some options, the leader sends only one small entry at a time, so a member cannot
         // catch up while clients keep writing. Pause them after a quarter of the time limit.
         let pause_at = self.executor.now() + timeout / 4;
-        let mut poll = |world: &Arc<Self>| {
+        // A follower with such a small buffer accepts only a few entries per heartbeat interval.
+        if (0..=2_000).contains(&self.options().raft.max_logs_in_memory_bytes) {
+            timeout *= 10;
+        }
+        let poll = |world: &Arc<Self>| {
             world.set_clients_paused(world.executor.now() >= pause_at);
             let was_done = is_done();
             world.restart_down_nodes();
             was_done
         };
-        let mut previous_lag = u64::MAX;
-        while self.is_ok() && !self.run_until(self.executor.now() + timeout / 2, &mut poll) {
-            let lag = self.total_lag();
-            if lag >= previous_lag {
-                self.await_or_fail(/* timeout */ 0, poll, || violation.to_owned());
-                break;
-            }
-            previous_lag = lag;
-        }
+        self.await_or_fail(timeout, poll, || violation.to_owned());
         self.set_clients_paused(false);
-    }
-
-    /// Returns the number of committed entries that the running nodes lack, in all groups.
-    fn total_lag(&self) -> u64 {
-        let lag = |group: &Arc<SimGroup>| {
-            let nodes = (0..self.nodes.len()).filter_map(|node| group.node(node));
-            let indexes = Vec::from_iter(nodes.map(|node| node.status().committed.0));
-            let highest = indexes.iter().copied().max().unwrap_or(0);
-            indexes.iter().map(|index| highest - index).sum::<u64>()
-        };
-        self.groups.iter().map(lag).sum()
     }
 
     fn add_all_members(self: &Arc<Self>, conf: &Configuration) {
