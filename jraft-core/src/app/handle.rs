@@ -71,8 +71,9 @@ impl<A: Application> AppHandle<A> {
     /// whether a command can still commit, and retries only if it cannot, so the command is applied
     /// at most once.
     ///
-    /// The reply comes from this member's own state machine. Once the command is committed here, it
-    /// waits for that state machine without a timeout.
+    /// The reply comes from this member's own state machine. Once this member knows that the
+    /// command is committed, it waits for that state machine without a timeout. A follower may not
+    /// know that before it applies the command, for example if the leader's response is lost.
     ///
     /// A member holds at most `disruptor_buffer_size` pending commands (default 16,384), and at
     /// most 64 MiB of them. Further commands are rejected immediately with

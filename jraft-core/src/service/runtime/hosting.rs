@@ -173,9 +173,12 @@ impl Runtime {
     /// Each leader first transfers its leadership, as in
     /// [`RaftGroupService::shutdown`](crate::RaftGroupService::shutdown).
     ///
+    /// Await every start first. This call neither stops nor reports a node that has not begun to
+    /// open its storage, even if its start was cancelled.
+    ///
     /// # Errors
     /// Returns `ETIMEDOUT` with the nodes that may still write: those that are blocked in their
-    /// state machine or storage, and those that are being started or destroyed concurrently.
+    /// state machine or storage, and those that are being opened or destroyed concurrently.
     ///
     /// # Cancel safety
     /// If the future is dropped, the nodes that have begun to stop still stop. Call it again to
