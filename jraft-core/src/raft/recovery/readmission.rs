@@ -217,7 +217,7 @@ impl NodeState {
         };
         let others = self.conf.conf.peers().iter().filter(|other| *other != peer);
         let confirmed = others.clone().filter(|other| {
-            *other == self.me() || leadership.replicators.get(*other).is_some_and(has_confirmed)
+            *other == self.me() || leadership.replicators.get(other).is_some_and(has_confirmed)
         });
         confirmed.count() > others.count() / 2
     }
