@@ -274,7 +274,7 @@ fn format_recovery(plan: &Recovery) -> String {
     let mut lines = Vec::new();
     if !plan.lost.is_empty() {
         lines.push(format!(
-            "These machines are removed, and never serve again: {}",
+            "These machines are removed, and can rejoin only without their data: {}",
             join(&plan.lost)
         ));
     }

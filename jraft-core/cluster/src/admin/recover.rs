@@ -25,7 +25,7 @@ const ELECTION_TIME: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Recovery {
-    /// The machines that are removed. They never serve again.
+    /// The machines that are removed. They can rejoin only without their data.
     pub lost: Vec<Endpoint>,
     /// Whether the placement group has no quorum. It continues from the newest copy.
     pub is_placement_lost: bool,
