@@ -40,7 +40,7 @@ causes! {
     StateMachineFailed = "state_machine_failed",
     /// The leader's disk is full.
     DiskFull = "disk_full",
-    /// The leader's disk stalled while other members made progress.
+    /// The leader's disk stalled while other members made progress or waited for it.
     DiskHung = "disk_hung",
     /// The leader's host was suspended.
     Suspended = "suspended",

@@ -71,7 +71,7 @@ pub(crate) enum Reason {
     #[error("Majority of the group dies: {dead}/{total}")]
     QuorumLost { dead: usize, total: usize },
     /// `full` holds the storage error if the disk stalled because it is full.
-    #[error("disk completed no write for {} ms while followers made progress{}", stalled_for.as_millis(), error_suffix(full))]
+    #[error("disk completed no write for {} ms while followers were ahead or waiting{}", stalled_for.as_millis(), error_suffix(full))]
     DiskStalled { stalled_for: Duration, full: Option<Status> },
     /// Holds the target of the transfer, and why the transfer was started.
     #[error("Raft leader is transferring leadership to {0}")]
