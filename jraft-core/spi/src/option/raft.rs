@@ -30,7 +30,8 @@ options! {
         /// which makes split votes rare (milliseconds; SOFAJRaft: 1000).
         max_election_delay_ms: u64 = 200, 1..=JAVA_INT_MAX, because "without a random delay, split votes could repeat indefinitely";
         /// The maximum size of the entries held in memory until they are persisted and applied. At
-        /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
+        /// the limit, the node applies backpressure and accepts no new entries. A follower may
+        /// then catch up by only this much per heartbeat interval. -1 means unlimited,
         /// which lets a slow disk exhaust memory (bytes; SOFAJRaft: -1).
         max_logs_in_memory_bytes: i64 = 256 * 1024 * 1024, OrMinusOne(1..=i64::MAX);
         /// The number of heartbeats per election timeout. An event loop with 200 groups or more

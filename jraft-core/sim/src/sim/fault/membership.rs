@@ -160,14 +160,10 @@ impl World {
         mut is_done: impl FnMut() -> bool,
         violation: &str,
     ) {
-        let mut timeout = MAX_ELECTION_TIMEOUTS * self.max_election_timeout().as_nanos() as u64;
+        let timeout = MAX_ELECTION_TIMEOUTS * self.max_election_timeout().as_nanos() as u64;
         // With some options, the leader sends only one small entry at a time, so a member cannot
         // catch up while clients keep writing. Pause them after a quarter of the time limit.
         let pause_at = self.executor.now() + timeout / 4;
-        // A follower with such a small buffer accepts only a few entries per heartbeat interval.
-        if (0..=2_000).contains(&self.options().raft.max_logs_in_memory_bytes) {
-            timeout *= 10;
-        }
         let poll = |world: &Arc<Self>| {
             world.set_clients_paused(world.executor.now() >= pause_at);
             let was_done = is_done();

@@ -152,8 +152,6 @@ fn add_membership_changes(plan: &mut Plan) {
 /// of the changes succeed, unless there are many other faults.
 pub(crate) fn add_continuous_membership_changes(plan: &mut Plan) {
     plan.events.retain(|event| !loses_data(&event.action));
-    // Use the default memory limit: with a tiny one, a new member needs minutes to catch up.
-    plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
     if plan.nodes >= 3 {
         let mut rng = SimRng::new(plan.seed, "many changes");
         add_random_configurations(plan, plan.fault_ms / 100, &mut rng);
@@ -166,6 +164,8 @@ const fn loses_data(action: &Action) -> bool {
 }
 
 fn add_random_configurations(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
+    // Use the default memory limit: with a tiny one, a new member needs minutes to catch up.
+    plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
     for _ in 0..changes {
         let at = rng.within(500_000, plan.fault_ms * 1000);
         let (mut voters, mut learners) = (Vec::new(), Vec::new());
