@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse};
+use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse, VoteRejection};
 use jraft_spi::{ConfigurationEntry, LogId, Term};
 
 use super::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
@@ -232,8 +232,13 @@ impl NodeState {
         let ballot = self.new_election_ballot();
         let incarnations = Incarnations::default();
         let reports = PeerReports::default();
-        self.election.candidacy =
-            Some(Candidacy { ballot, own_vote_write_id, incarnations, reports });
+        self.election.candidacy = Some(Candidacy {
+            ballot,
+            own_vote_write_id,
+            incarnations,
+            reports,
+            is_log_stale: false,
+        });
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote_write_id, request_votes, step);
     }
@@ -281,13 +286,12 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
-        if !response.granted {
-            return self
-                .election
-                .no_leader
-                .record(&sent.peer, VoteResult::rejected(response.rejection));
-        }
         let Some(candidacy) = &mut self.election.candidacy else { return };
+        if !response.granted {
+            candidacy.is_log_stale |= response.rejection == Some(VoteRejection::NewerLog);
+            let result = VoteResult::rejected(response.rejection);
+            return self.election.no_leader.record(&sent.peer, result);
+        }
         if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
             return step.record(LogEvent::DataLoss(sent.peer.clone()));
         }
@@ -307,7 +311,9 @@ impl NodeState {
             return;
         }
         let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
-        if self.setup.options.raft.step_down_when_vote_timedout || must_wait {
+        // Further terms would only disrupt the campaign of the voter with the newer log.
+        let is_log_stale = self.election.candidacy.as_ref().is_some_and(|it| it.is_log_stale);
+        if self.setup.options.raft.step_down_when_vote_timedout || must_wait || is_log_stale {
             self.step_down(self.term, Reason::VoteTimeout, step);
             if !must_wait {
                 self.start_pre_vote(step);

@@ -131,6 +131,8 @@ pub(super) struct Candidacy {
     pub(super) incarnations: Incarnations,
     /// The supported versions and the wall-clock times that those voters reported with their votes.
     pub(super) reports: PeerReports,
+    /// Whether a voter has rejected the candidate because its own log is newer.
+    pub(super) is_log_stale: bool,
 }
 
 /// The latest pre-vote that this node granted. Until the grant expires, the node rejects pre-vote

@@ -468,6 +468,20 @@ fn disk_slower_than_vote_timeout_does_not_inflate_term() {
 }
 
 #[test]
+fn candidate_with_stale_log_does_not_inflate_term() {
+    let mut group = Group::with_options(3, options_without_step_down());
+    group.elect(0);
+    group.isolate(2);
+    group.propose(0, 1);
+    group.settle();
+    group.heal();
+    group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    group.settle();
+    group.fire(2, TimerKind::Vote);
+    assert_eq!((group.state(2).role(), group.state(2).term().0), (Role::Follower, 2));
+}
+
+#[test]
 fn only_granted_vote_delays_campaign() {
     for (last_log, is_granted) in [(at(1, 0), true), (at(0, 0), false)] {
         let mut group = Group::bootstrapped(3, NodeOptions::default());
