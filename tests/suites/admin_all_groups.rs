@@ -85,7 +85,10 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let ([a, b, c], [first, second, third]) = start_three(&world);
     let all = format!("{a} --all");
     rebalance(&world, &a);
-    assert_prints(&format!("{all} status"), 0, "tolerates 1 failure");
+    // A new leader counts a follower only after a heartbeat has shown that it is ready.
+    world.until("a failure is tolerated", || {
+        matches!(admin(&format!("{all} status")), (0, text) if text.contains("tolerates 1 failure"))
+    });
     assert_prints(&format!("{all} transfer best"), 2, "applies to one group");
     assert_prints(&format!("{a} groups --on 127.0.0.1:1"), 1, "is not a member of any group");
     assert_prints(&format!("{all} top"), 0, "All 6 groups are healthy. 3 of 3 processes reachable");
