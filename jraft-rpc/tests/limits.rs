@@ -204,6 +204,39 @@ fn limits_memory_across_connections() {
     });
 }
 
+/// Sends `count` echo requests of `len` bytes on each of 16 connections in turn, and reads the
+/// responses afterwards. Returns the peak memory use in bytes. The connections stay open.
+fn peak_bytes_of_echoes(count: usize, len: usize) -> u64 {
+    let frame = encode_user_request(UserMessage::new("test.Echo", vec![0; len]));
+    let frames = frame.to_frame(/* id */ 7, /* timeout_ms */ 1000).repeat(count);
+    let scenario = async {
+        let options = RuntimeOptions::default();
+        let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
+        let mut idle_streams = Vec::new();
+        for _ in 0..16 {
+            let mut raw_client = server.connect_raw().await;
+            raw_client.send(&frames).await;
+            for _ in 0..count {
+                assert_eq!(raw_client.response().await.content.len(), len);
+            }
+            idle_streams.push(raw_client.frames.into_inner());
+        }
+    };
+    allocation_counter::measure(|| run_paused(scenario)).bytes_max
+}
+
+#[test]
+fn idle_connections_release_the_buffer_of_a_large_request() {
+    let peak_bytes = peak_bytes_of_echoes(1, 1_000_000);
+    assert!(peak_bytes < 8 << 20, "{peak_bytes} bytes");
+}
+
+#[test]
+fn idle_connections_release_the_buffer_of_their_responses() {
+    let peak_bytes = peak_bytes_of_echoes(500, 2000);
+    assert!(peak_bytes < 8 << 20, "{peak_bytes} bytes");
+}
+
 /// A network whose listeners return the queued errors from `accept` before they accept a
 /// connection.
 #[derive(Clone)]

@@ -76,6 +76,13 @@ pub(super) struct State {
     is_closed: bool,
 }
 
+impl State {
+    /// Returns whether the client is known to be a member. Members have no memory budget.
+    pub(super) fn is_member(&self) -> bool {
+        self.kind == ConnectionKind::Member
+    }
+}
+
 impl Connection {
     pub(super) fn new(context: Arc<Context>, client_addr: String) -> Arc<Self> {
         let now = context.env.clock.now();
@@ -172,7 +179,7 @@ impl Connection {
         let mut state = self.state.lock();
         let result = f(&mut state);
         // An empty queue keeps the capacity of its largest buffer, which the budget would not see.
-        if state.is_closed || (self.guest.get().is_some() && state.out_queue.unsent_bytes() == 0) {
+        if state.is_closed || (!state.is_member() && state.out_queue.unsent_bytes() == 0) {
             state.out_queue = OutQueue::default();
         } else if state.out_queue.has_queued_data() {
             self.writer_wakeup.notify_one();
@@ -201,8 +208,8 @@ impl Connection {
             if unsent_bytes == 0 { 0 } else { state.peak_unsent_bytes.max(unsent_bytes) };
         let request_bytes =
             state.accepted_bytes + state.in_flight.bytes + state.in_flight.len() * REQUEST_OVERHEAD;
-        let is_member = state.kind == ConnectionKind::Member;
-        let held_bytes = if is_member { 0 } else { request_bytes + state.peak_unsent_bytes };
+        let held_bytes =
+            if state.is_member() { 0 } else { request_bytes + state.peak_unsent_bytes };
         if held_bytes != state.held_bytes {
             self.memory().update(std::mem::replace(&mut state.held_bytes, held_bytes), held_bytes);
         }
@@ -215,7 +222,7 @@ impl Connection {
     }
 
     fn has_memory(&self, state: &State) -> bool {
-        state.kind == ConnectionKind::Member || self.memory().has_room()
+        state.is_member() || self.memory().has_room()
     }
 
     fn memory(&self) -> &MemoryShare {

@@ -38,10 +38,8 @@ impl FrameReader {
     pub(super) fn next(&mut self, connection: &Connection) -> io::Result<Option<Input>> {
         let input = self.parse(connection)?;
         if input.is_none() {
-            let missing_bytes = self.accepted_bytes().saturating_sub(self.buffer.len());
-            let is_guest = connection.guest.get().is_some();
-            let min_bytes = if is_guest { GUEST_BUFFER_BYTES } else { MIN_RESERVE_BYTES };
-            reserve_for_read(&mut self.buffer, missing_bytes, min_bytes);
+            let missing_bytes = self.missing_bytes();
+            reserve_for_read(&mut self.buffer, missing_bytes, idle_buffer_bytes(connection));
         }
         Ok(input)
     }
@@ -49,6 +47,16 @@ impl FrameReader {
     /// Returns the full length of the frame that is being buffered, or 0 if there is none.
     pub(super) fn accepted_bytes(&self) -> usize {
         self.accepted.as_ref().map_or(0, |(header, _)| header.frame_len())
+    }
+
+    /// Returns the limit for the next read. It keeps the input that follows a large frame small,
+    /// because that input is copied to the next buffer and determines its size.
+    pub(super) fn max_read_bytes(&self) -> u64 {
+        self.missing_bytes().max(MIN_RESERVE_BYTES) as u64
+    }
+
+    fn missing_bytes(&self) -> usize {
+        self.accepted_bytes().saturating_sub(self.buffer.len())
     }
 
     fn parse(&mut self, connection: &Connection) -> io::Result<Option<Input>> {
@@ -88,9 +96,9 @@ impl FrameReader {
             unreachable!("only requests are accepted");
         };
         // Slices keep their whole allocation alive, which the memory budget would not see.
-        if connection.guest.get().is_some() {
+        if !connection.state.lock().is_member() {
             request.content = Bytes::copy_from_slice(&request.content);
-            if header.frame_len() > GUEST_BUFFER_BYTES {
+            if header.frame_len() > idle_buffer_bytes(connection) {
                 self.buffer = BytesMut::from(&self.buffer[..]);
             }
         }
@@ -98,7 +106,11 @@ impl FrameReader {
     }
 }
 
+/// Returns the size of the read buffer between large frames.
+fn idle_buffer_bytes(connection: &Connection) -> usize {
+    if connection.guest.get().is_some() { GUEST_BUFFER_BYTES } else { MIN_RESERVE_BYTES }
+}
+
 /// A longer class name is not read, and counts as unknown.
 const MAX_CLASS_LEN: usize = 4096;
-/// The size of a guest's read buffer between large frames.
 const GUEST_BUFFER_BYTES: usize = 8 << 10;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, split};
+use tokio::io::{AsyncRead, AsyncReadExt, split};
 
 use super::connection::{Connection, MAX_UNSENT_BYTES};
 use super::dispatch::dispatch;
@@ -140,7 +140,8 @@ impl Connection {
                 step_bytes = 0;
                 end_step().await;
             }
-            match read_some(&mut reader, &mut frames.buffer).await {
+            let mut limited_reader = (&mut reader).take(frames.max_read_bytes());
+            match read_some(&mut limited_reader, &mut frames.buffer).await {
                 Ok(bytes) => {
                     self.context.metrics.received_bytes.add(bytes as u64);
                     step_bytes = bytes.saturating_add(step_bytes);
