@@ -362,7 +362,7 @@ impl<'a> RawRequest<'a> {
 
 // Extension fields, which SOFAJRaft ignores. Each key is the varint encoding of the field number
 // and wire type 0.
-const INCARNATION: u64 = 100;
+pub(super) const INCARNATION: u64 = 100;
 const INCARNATION_KEY: [u8; 2] = [0xa0, 0x06];
 const LEASE_NUMBER: u64 = 101;
 const LEASE_NUMBER_KEY: [u8; 2] = [0xa8, 0x06];
@@ -372,7 +372,7 @@ const PROTOCOL_VERSION: u64 = 103;
 const PROTOCOL_VERSION_KEY: [u8; 2] = [0xb8, 0x06];
 const APP_VERSION: u64 = 104;
 const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
-const CLUSTER_ID: u64 = 105;
+pub(super) const CLUSTER_ID: u64 = 105;
 const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
 const GROUP_TIME: u64 = 120;
 const GROUP_TIME_KEY: [u8; 2] = [0xc0, 0x07];

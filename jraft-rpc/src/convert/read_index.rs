@@ -5,6 +5,7 @@ use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
 use jraft_spi::{ReadOnlyOption, Term, pb};
 
 use super::DecodeError;
+use super::append::{CLUSTER_ID, INCARNATION};
 use super::encoded::EncodedRequest;
 use super::fields::{ClusterIdField, parse_group, parse_optional_peer, parse_peer};
 use super::wire::Reader;
@@ -45,8 +46,8 @@ pub(super) fn decode(content: &[u8]) -> Result<ReadIndexRequest, DecodeError> {
             2 => server = Some(reader.string(key)?),
             4 => peer = Some(reader.string(key)?),
             5 => is_lease_based = reader.int64(key)? == pb::ReadOnlyType::ReadOnlyLeaseBased as i64,
-            100 => incarnation = reader.int64(key)?.cast_unsigned(),
-            105 => cluster_id.push(reader.int64(key)?),
+            INCARNATION => incarnation = reader.int64(key)?.cast_unsigned(),
+            CLUSTER_ID => cluster_id.push(reader.int64(key)?),
             150 => term = reader.int64(key)?.cast_unsigned(),
             _ => reader.skip(key)?,
         }
