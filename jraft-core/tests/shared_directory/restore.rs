@@ -64,6 +64,16 @@ fn rejects_backup_of_group_with_other_name() {
 }
 
 #[test]
+fn rejects_restore_without_members() {
+    in_virtual_time(async {
+        let (host, _other) = host_with_backup().await;
+        let builder = host.builder("g").initial_conf("-").recover_from(BACKUP);
+        let error = builder.start(ByteCount::default()).await.unwrap_err().to_string();
+        assert!(error.contains("without an initial configuration"), "{error}");
+    });
+}
+
+#[test]
 fn group_with_entries_is_restored_only_after_it_is_destroyed() {
     in_virtual_time(async {
         let (host, _other) = host_with_backup().await;

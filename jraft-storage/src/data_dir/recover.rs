@@ -33,9 +33,10 @@ impl DataDir {
     /// # Errors
     ///
     /// - [`StorageError::Locked`] if another engine has the directory open.
-    /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if the
-    ///   backup is corrupt or names another group, if `backup_dir` has other snapshots nested in
-    ///   it, or if the group has log entries, which may be newer than the backup.
+    /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if `members`
+    ///   is empty, if the backup is corrupt or names another group, if `backup_dir` has other
+    ///   snapshots nested in it, or if the group has log entries, which may be newer than the
+    ///   backup.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         &self,
@@ -54,6 +55,11 @@ impl DataDir {
                 "dir" => %self.path.display(), "group" => %group, "from" => %backup_dir.display()
             );
             return Ok(());
+        }
+        if members.is_empty() {
+            return Err(StorageError::Other(format!(
+                "cannot restore group {group} without an initial configuration: list its members"
+            )));
         }
         let source = FileSnapshot::open(&self.disk, backup_dir)?;
         if let Some(owner) = source.table().group.as_ref().filter(|owner| *owner != group) {
