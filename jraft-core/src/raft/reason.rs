@@ -105,8 +105,8 @@ pub(crate) enum Reason {
     InvalidChange(String),
     #[error("Peer {} failed to catch up{}", .0, error_suffix(.1))]
     NotCaughtUp(PeerId, Option<RpcError>),
-    #[error("only {alive} of the {total} new voters are responsive{}", error_suffix(errors))]
-    NewVotersLackQuorum { alive: usize, total: usize, errors: Vec<RpcError> },
+    #[error("only {available} of the {total} new voters accept entries{}", error_suffix(errors))]
+    NewVotersLackQuorum { available: usize, total: usize, errors: Vec<RpcError> },
     /// Holds a voter whose state machine has halted, and the reason that the voter reported.
     #[error("the new configuration depends on {0}, where {1}")]
     VoterHalted(PeerId, String),

@@ -179,17 +179,9 @@ impl NodeState {
         }) {
             return;
         }
-        let voters = change.new_conf.peers();
-        let alive_count = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
-        // The new voters must be able to form a quorum, unless the caller waived this check with
-        // `ConfigurationChange::force`.
-        if alive_count < change.new_conf.quorum() && !change.forced {
-            let errors = voters
-                .iter()
-                .filter_map(|peer| find_replicator(peer)?.contact.last_error())
-                .collect();
-            let reason =
-                Reason::NewVotersLackQuorum { alive: alive_count, total: voters.len(), errors };
+        if !change.forced
+            && let Err(reason) = self.check_new_quorum(leadership, &change.new_conf, step.now)
+        {
             return self.abort_change(reason, step);
         }
         let new_conf = change.new_conf.clone();
@@ -198,6 +190,27 @@ impl NodeState {
         let change = self.leadership.as_mut().and_then(|leadership| leadership.change.as_mut());
         change.expect("a change must be in progress").stage = ChangeStage::Logged;
         self.append_conf(new_conf, old_conf, step);
+    }
+
+    /// Fails unless a quorum of the voters of `conf` responds and accepts entries. Without one, the
+    /// configuration entry would not commit, and neither would any entry after it.
+    fn check_new_quorum(
+        &self,
+        leadership: &Leadership,
+        conf: &Configuration,
+        now: MonoTime,
+    ) -> Result<(), Reason> {
+        let replicator = |peer: &PeerId| leadership.replicators.get(peer);
+        let rejection = |peer: &PeerId| replicator(peer)?.lasting_rejection(self.timing(), now);
+        let is_available = |peer: &&PeerId| self.is_alive(peer, now) && rejection(peer).is_none();
+        let voters = conf.peers();
+        let available = voters.iter().filter(is_available).count();
+        if available >= conf.quorum() {
+            return Ok(());
+        }
+        let error = |peer| replicator(peer)?.contact.last_error().or(rejection(peer).cloned());
+        let errors = voters.iter().filter_map(error).collect();
+        Err(Reason::NewVotersLackQuorum { available, total: voters.len(), errors })
     }
 
     /// Returns whether the `added` voters have applied what was committed when the change began.

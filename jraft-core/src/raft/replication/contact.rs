@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jraft_spi::RaftError;
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
@@ -35,7 +36,9 @@ pub(crate) struct Contact {
     /// The error of the last request, unless a response has arrived since.
     last_error: Option<RpcError>,
     /// The number of failures of each kind since the peer last accepted entries.
-    pub(crate) failure_counts: BTreeMap<String, u32>,
+    failure_counts: BTreeMap<String, u32>,
+    /// The peer's latest rejection for lack of disk space or memory since it last accepted entries.
+    backpressure: Option<RpcError>,
 }
 
 impl Contact {
@@ -52,6 +55,7 @@ impl Contact {
             reachable: true,
             last_error: None,
             failure_counts: BTreeMap::new(),
+            backpressure: None,
         }
     }
 
@@ -142,6 +146,19 @@ impl Contact {
     pub(crate) fn on_failure(&mut self, error: Option<&RpcError>) {
         self.reachable = false;
         self.last_error = error.cloned();
+        if matches!(error, Some(RpcError::Remote(status)) if status.is(RaftError::EBUSY)) {
+            self.backpressure = error.cloned();
+        }
+    }
+
+    /// Records that the peer has persisted entries or a snapshot.
+    pub(crate) fn on_persisted(&mut self) {
+        self.failure_counts.clear();
+        self.backpressure = None;
+    }
+
+    pub(crate) const fn backpressure(&self) -> Option<&RpcError> {
+        self.backpressure.as_ref()
     }
 
     pub(crate) const fn is_reachable(&self) -> bool {

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::ApplyProgress;
+use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogIndex, PeerId};
 
 use super::contact::Contact;
@@ -298,6 +299,13 @@ impl Replicator {
         problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem))
     }
 
+    /// Returns the peer's error if it rejects entries, as on a full disk, and lags because of that.
+    /// Brief backpressure is normal under load.
+    pub(crate) fn lasting_rejection(&self, timing: &Timing, now: MonoTime) -> Option<&RpcError> {
+        let is_caught_up = self.progress.is_caught_up(timing.election_timeout, now);
+        self.contact.backpressure().filter(|_| !is_caught_up)
+    }
+
     /// Records that the peer can only catch up from a snapshot.
     pub(crate) fn mark_needs_snapshot(&mut self) {
         self.state = ReplicatorState::NeedsSnapshot;
@@ -363,7 +371,7 @@ impl Replicator {
         self.matched = self.matched.max(last);
         self.next_index = last.next().max(self.matched.next());
         self.errors = 0;
-        self.contact.failure_counts.clear();
+        self.contact.on_persisted();
         self.stride = 1;
     }
 
@@ -513,7 +521,7 @@ impl Replicator {
             return None;
         }
         self.errors = 0;
-        self.contact.failure_counts.clear();
+        self.contact.on_persisted();
         self.max_in_flight = self.max_in_flight.saturating_mul(2);
         self.flow_control.record_acknowledged(request.bytes, now);
         let last = LogIndex(request.first.0 + request.count - 1);

@@ -46,7 +46,7 @@ impl Group {
         self.settle();
     }
 
-    fn run_heartbeat_rounds(&mut self, i: usize, count: usize, interval_ms: u64) {
+    pub(super) fn run_heartbeat_rounds(&mut self, i: usize, count: usize, interval_ms: u64) {
         for _ in 0..count {
             self.advance_ms(interval_ms);
             self.run_heartbeat_round(i);

@@ -5,10 +5,11 @@
 //! in one event loop iteration of that node, and `group.fire(node, timer)` fires one of its timers.
 //! `group.net` holds the undelivered messages, and `group.settle()` delivers them all.
 
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{ConfigurationChange, RaftError, Status};
 
+use super::membership::rejection_status;
 use super::messages::append;
-use super::support::{Group, at, data};
+use super::support::{Group, at, data, peer};
 use crate::completion::Outcome;
 use crate::node_status::Role;
 use crate::raft::effect::TimerKind;
@@ -82,6 +83,25 @@ fn leader_steps_down_if_only_its_disk_is_full() {
         group.state(0).election.pre_vote.is_none(),
         "a node with a full disk must not campaign"
     );
+}
+
+#[test]
+fn change_is_rejected_while_new_quorum_needs_a_full_disk() {
+    let mut group = Group::new(3);
+    group.elect(0);
+    group.pause_disk(2);
+    group.propose(0, 1);
+    group.settle();
+    fill_disk(&mut group, 2);
+    group.propose(0, 1);
+    group.run_heartbeat_rounds(0, 40, 100);
+    let shrink = ConfigurationChange::remove_peers([peer(1)]);
+    let reason = rejection_status(group.change(0, &shrink));
+    assert!(reason.is(RaftError::ECATCHUP), "{reason}");
+    assert!(reason.message().contains(DISK_FULL_MESSAGE), "{reason}");
+    group.resume_disk(2);
+    group.run_heartbeat_rounds(0, 20, 100);
+    group.complete_change(0, &shrink);
 }
 
 #[test]

@@ -320,7 +320,7 @@ fn change_is_rejected_if_new_quorum_is_unreachable_unless_forced() {
     let reason = rejection_status(group.change(0, &shrink));
     assert_eq!(reason.error(), RaftError::ECATCHUP);
     assert!(
-        reason.message().ends_with(&format!("new voters are responsive: {}", connection_lost())),
+        reason.message().ends_with(&format!("new voters accept entries: {}", connection_lost())),
         "{reason}"
     );
     let mut forced_change = group.change(0, &shrink.force());

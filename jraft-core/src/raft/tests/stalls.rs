@@ -17,13 +17,7 @@ use crate::raft::effect::TimerKind;
 
 /// Advances time by `millis`, with a heartbeat round and a quorum check every 100 ms.
 fn run_heartbeats(group: &mut Group, leader: usize, millis: u64) {
-    for _ in 0..millis / 100 {
-        group.advance_ms(100);
-        group.fire(leader, TimerKind::Heartbeat);
-        group.settle();
-        group.fire(leader, TimerKind::StepDown);
-        group.settle();
-    }
+    group.run_heartbeat_rounds(leader, millis as usize / 100, 100);
 }
 
 #[test]
