@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::support::mock_server::TestNow;
 use crate::support::*;
+use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, RequestFrame};
 use jraft_rpc::convert::{encode_request, encode_user_request};
 use jraft_rpc::io::{Accept, Accepted, Net, PipeNet, Stream};
 use jraft_spi::env::BoxFuture;
@@ -16,6 +17,7 @@ use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, RaftError, RuntimeOptions};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::codec::Decoder;
 
 /// Returns the frame of a ping with request ID `id` and a timeout of 1000 ms.
 fn ping_frame(id: i32) -> Vec<u8> {
@@ -204,37 +206,58 @@ fn limits_memory_across_connections() {
     });
 }
 
-/// Sends `count` echo requests of `len` bytes on each of 16 connections in turn, and reads the
-/// responses afterwards. Returns the peak memory use in bytes. The connections stay open.
-fn peak_bytes_of_echoes(count: usize, len: usize) -> u64 {
-    let frame = encode_user_request(UserMessage::new("test.Echo", vec![0; len]));
-    let frames = frame.to_frame(/* id */ 7, /* timeout_ms */ 1000).repeat(count);
+/// Sends `frames` on each of 16 connections in turn, and reads the responses afterwards. The
+/// connections stay open. Asserts that the peak memory use is that of a few connections only.
+#[track_caller]
+fn assert_idle_connections_hold_little(frames: &[Vec<u8>]) {
+    let bytes = frames.concat();
     let scenario = async {
         let options = RuntimeOptions::default();
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let mut idle_streams = Vec::new();
         for _ in 0..16 {
             let mut raw_client = server.connect_raw().await;
-            raw_client.send(&frames).await;
-            for _ in 0..count {
-                assert_eq!(raw_client.response().await.content.len(), len);
+            raw_client.send(&bytes).await;
+            for _ in frames {
+                raw_client.response().await;
             }
             idle_streams.push(raw_client.frames.into_inner());
         }
+        assert_eq!(server.listener.stats().bad_requests, Default::default());
     };
-    allocation_counter::measure(|| run_paused(scenario)).bytes_max
+    let peak_bytes = allocation_counter::measure(|| run_paused(scenario)).bytes_max;
+    assert!(peak_bytes < 8 * bytes.len() as u64, "{peak_bytes} bytes");
+}
+
+fn echo_frame(len: usize) -> Vec<u8> {
+    let request = encode_user_request(UserMessage::new("test.Echo", vec![0; len]));
+    request.to_frame(/* id */ 7, /* timeout_ms */ 1000).to_vec()
 }
 
 #[test]
 fn idle_connections_release_the_buffer_of_a_large_request() {
-    let peak_bytes = peak_bytes_of_echoes(1, 1_000_000);
-    assert!(peak_bytes < 8 << 20, "{peak_bytes} bytes");
+    assert_idle_connections_hold_little(&[echo_frame(1_000_000)]);
 }
 
 #[test]
 fn idle_connections_release_the_buffer_of_their_responses() {
-    let peak_bytes = peak_bytes_of_echoes(500, 2000);
-    assert!(peak_bytes < 8 << 20, "{peak_bytes} bytes");
+    assert_idle_connections_hold_little(&vec![echo_frame(2000); 500]);
+}
+
+#[test]
+fn idle_connections_release_the_headers_of_rejected_appends() {
+    let RaftRequest::AppendEntries(mut request) = append(1, 1) else { unreachable!() };
+    request.group = "unknown".parse().unwrap();
+    let request = encode_request(&RaftRequest::AppendEntries(request), /* wall_ms */ 1);
+    let mut bytes = request.to_frame(/* id */ 7, /* timeout_ms */ 1000)[..].into();
+    let frame = BoltCodec::new(Accepts::Requests, 1 << 20).decode(&mut bytes).unwrap();
+    let Some(Frame::Request(frame)) = frame else { unreachable!() };
+    let with_padded_header = |number| {
+        // An unknown field of 16 KiB.
+        let header = [&frame.header, &b"\x22\x80\x80\x01"[..], &[number; 16 << 10]].concat().into();
+        encode(Frame::Request(RequestFrame { header, ..frame.clone() }))
+    };
+    assert_idle_connections_hold_little(&(0..60).map(with_padded_header).collect::<Vec<_>>());
 }
 
 /// A network whose listeners return the queued errors from `accept` before they accept a

@@ -307,9 +307,11 @@ impl Connection {
             response.write_to(&mut state.out_queue, options.max_frame_bytes as usize)
         };
         let response = Response { reply_to: request.reply_to, content };
-        match request.position {
-            Some(position) => state.order.fill(&position, response, put),
-            None => put(response),
+        let Some(position) = request.position else { return put(response) };
+        state.order.fill(&position, response, put);
+        // The budget would not see the key, which can be as long as a bolt header.
+        if !state.is_member() {
+            state.order.remove_if_idle(&position);
         }
     }
 

@@ -71,6 +71,13 @@ impl<T> ResponseOrder<T> {
             }
         }
     }
+
+    /// Removes the queue of `position` if it is empty.
+    pub(super) fn remove_if_idle(&mut self, position: &Position) {
+        if self.pairs.get(&position.pair).is_some_and(|pair| pair.responses.is_empty()) {
+            self.pairs.remove(&position.pair);
+        }
+    }
 }
 
 /// Up to this many pairs always keep their queues.

@@ -97,6 +97,7 @@ impl FrameReader {
         };
         // Slices keep their whole allocation alive, which the memory budget would not see.
         if !connection.state.lock().is_member() {
+            request.header = Bytes::copy_from_slice(&request.header);
             request.content = Bytes::copy_from_slice(&request.content);
             if header.frame_len() > idle_buffer_bytes(connection) {
                 self.buffer = BytesMut::from(&self.buffer[..]);

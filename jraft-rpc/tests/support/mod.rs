@@ -159,6 +159,9 @@ impl RaftServerService for FakeNode {
                 rejection: None,
                 report: Default::default(),
             })),
+            RaftRequest::AppendEntries(append) if append.group.as_str() == "unknown" => {
+                Err(Status::new(RaftError::ENOENT, "no such group"))
+            }
             RaftRequest::AppendEntries(append) => {
                 let first_index = append.prev.index.0 + 1;
                 if append.kind == AppendKind::Entries && *self.holds_append_responses.lock() {
