@@ -57,8 +57,8 @@ impl Node {
     /// # Errors
     /// - [`Error::Rejected`] if the change was not made, because this node is not the leader,
     ///   another change is in progress, the change is invalid, or a new voter did not catch up. The
-    ///   change is also rejected if a new voter's state machine halts, or if only halted voters
-    ///   would remain. The error then includes the reason for the halt.
+    ///   change is also rejected if no quorum of the new voters accepts entries, if a new voter's
+    ///   state machine halts, or if only halted voters would remain. The error includes the reason.
     /// - [`Error::Unknown`] if this node lost leadership or shut down. The next leader
     ///   completes the change if its log contains the change.
     ///

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jraft_spi::RaftError;
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
@@ -37,8 +36,9 @@ pub(crate) struct Contact {
     last_error: Option<RpcError>,
     /// The number of failures of each kind since the peer last accepted entries.
     failure_counts: BTreeMap<String, u32>,
-    /// The peer's latest rejection for lack of disk space or memory since it last accepted entries.
-    backpressure: Option<RpcError>,
+    /// The error with which the peer last failed to store entries or a snapshot, unless it has
+    /// stored any since.
+    pub(crate) rejection: Option<RpcError>,
 }
 
 impl Contact {
@@ -55,7 +55,7 @@ impl Contact {
             reachable: true,
             last_error: None,
             failure_counts: BTreeMap::new(),
-            backpressure: None,
+            rejection: None,
         }
     }
 
@@ -146,19 +146,12 @@ impl Contact {
     pub(crate) fn on_failure(&mut self, error: Option<&RpcError>) {
         self.reachable = false;
         self.last_error = error.cloned();
-        if matches!(error, Some(RpcError::Remote(status)) if status.is(RaftError::EBUSY)) {
-            self.backpressure = error.cloned();
-        }
     }
 
     /// Records that the peer has persisted entries or a snapshot.
     pub(crate) fn on_persisted(&mut self) {
         self.failure_counts.clear();
-        self.backpressure = None;
-    }
-
-    pub(crate) const fn backpressure(&self) -> Option<&RpcError> {
-        self.backpressure.as_ref()
+        self.rejection = None;
     }
 
     pub(crate) const fn is_reachable(&self) -> bool {
