@@ -85,7 +85,7 @@ impl ConfigurationChange {
         self
     }
 
-    /// Applies the change even if a majority of the new voters is unreachable or rejects entries.
+    /// Applies the change even if a majority of the new voters is unreachable or stores no entries.
     /// The group may then be unavailable until they recover. The change also does not wait for new
     /// voters to apply the log, and does not fail if their state machines have halted.
     #[must_use = "this returns the modified change"]

@@ -201,19 +201,19 @@ impl NodeState {
         now: MonoTime,
     ) -> Result<(), Reason> {
         let replicator = |peer: &PeerId| leadership.replicators.get(peer);
-        let rejection = |peer: &PeerId| {
+        let failure = |peer: &PeerId| {
             // An added voter has just caught up, and may still count as lagging.
             let voter = replicator(peer).filter(|_| self.conf.contains(peer))?;
-            voter.lasting_rejection(self.timing(), now)
+            voter.lasting_error(self.timing(), now)
         };
-        let is_available = |peer: &&PeerId| self.is_alive(peer, now) && rejection(peer).is_none();
+        let is_available = |peer: &&PeerId| self.is_alive(peer, now) && failure(peer).is_none();
         let voters = conf.peers();
         let available = voters.iter().filter(is_available).count();
         if available >= conf.quorum() {
             return Ok(());
         }
         let error =
-            |peer| replicator(peer)?.contact.last_error().or_else(|| rejection(peer).cloned());
+            |peer| replicator(peer)?.contact.last_error().or_else(|| failure(peer).cloned());
         let errors = voters.iter().filter_map(error).collect();
         Err(Reason::NewVotersLackQuorum { available, total: voters.len(), errors })
     }

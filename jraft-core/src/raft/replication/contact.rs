@@ -36,9 +36,9 @@ pub(crate) struct Contact {
     last_error: Option<RpcError>,
     /// The number of failures of each kind since the peer last accepted entries.
     failure_counts: BTreeMap<String, u32>,
-    /// The error with which the peer last failed to store entries or a snapshot, unless it has
-    /// stored any since.
-    pub(crate) rejection: Option<RpcError>,
+    /// The error of the last failed replication request, unless the peer has persisted entries or a
+    /// snapshot since. Unlike `last_error`, it outlasts the response to a heartbeat.
+    pub(crate) replication_error: Option<RpcError>,
 }
 
 impl Contact {
@@ -55,7 +55,7 @@ impl Contact {
             reachable: true,
             last_error: None,
             failure_counts: BTreeMap::new(),
-            rejection: None,
+            replication_error: None,
         }
     }
 
@@ -151,7 +151,7 @@ impl Contact {
     /// Records that the peer has persisted entries or a snapshot.
     pub(crate) fn on_persisted(&mut self) {
         self.failure_counts.clear();
-        self.rejection = None;
+        self.replication_error = None;
     }
 
     pub(crate) const fn is_reachable(&self) -> bool {

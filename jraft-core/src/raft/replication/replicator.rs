@@ -299,11 +299,11 @@ impl Replicator {
         problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem))
     }
 
-    /// Returns the peer's error if it lags and rejects entries or snapshots, as on a full disk.
-    /// Brief backpressure is normal under load.
-    pub(crate) fn lasting_rejection(&self, timing: &Timing, now: MonoTime) -> Option<&RpcError> {
+    /// Returns the error if replication to the peer fails and the peer lags, as it does with a full
+    /// or stalled disk. A failure without lag is normal under load.
+    pub(crate) fn lasting_error(&self, timing: &Timing, now: MonoTime) -> Option<&RpcError> {
         let is_caught_up = self.progress.is_caught_up(timing.election_timeout, now);
-        self.contact.rejection.as_ref().filter(|_| !is_caught_up)
+        self.contact.replication_error.as_ref().filter(|_| !is_caught_up)
     }
 
     /// Records that the peer can only catch up from a snapshot.

@@ -186,11 +186,7 @@ pub(in crate::raft) fn back_off(
     timing: &Timing,
     step: &mut Step,
 ) {
-    if let Some(RpcError::Remote(status)) = &error
-        && (status.is(RaftError::EBUSY) || replicator.needs_snapshot())
-    {
-        replicator.contact.rejection.clone_from(&error);
-    }
+    replicator.contact.replication_error.clone_from(&error);
     // An error response usually means that the peer's log is full, so back off exponentially.
     let is_rejected = matches!(error, Some(RpcError::Remote(_)));
     let doublings =

@@ -4,10 +4,8 @@
 use std::time::Duration;
 
 use jraft_spi::message::{AppliedHash, InstallSnapshotResponse, RaftResponse};
-use jraft_spi::rpc::RpcError;
-use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, RaftError, Status};
+use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status};
 
-use super::membership::rejection_status;
 use super::support::{Group, at, peer};
 use crate::completion::Outcome;
 use crate::node_status::Halted;
@@ -191,20 +189,6 @@ impl Group {
             _ => None,
         })
     }
-}
-
-#[test]
-fn change_is_rejected_if_new_quorum_needs_a_voter_that_rejects_its_snapshot() {
-    let mut group = three_node_group();
-    group.diverge_at(3);
-    group.wipe(2);
-    (0..5).for_each(|_| group.run_secs(1));
-    let sent = group.add_snapshot(3).expect("a snapshot must be sent");
-    let error = RpcError::Remote(Status::new(RaftError::EIO, "no space left"));
-    group.step(0, |state, step| state.on_response(&sent, Err(error), step));
-    let shrink = ConfigurationChange::remove_peers([peer(1)]);
-    let reason = rejection_status(group.change(0, &shrink));
-    assert!(reason.message().contains("no space left"), "{reason}");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Health reports: the readiness of a node and the failure tolerance of its group.
 
 use jraft_spi::message::{AppendKind, MemberReport, RaftRequest, RaftResponse};
-use jraft_spi::{ClusterId, ConfigurationChange};
+use jraft_spi::{ClusterId, ConfigurationChange, RaftError};
 
+use super::membership::error_code;
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
 use crate::raft::effect::TimerKind;
@@ -96,6 +97,17 @@ fn lagging_member_is_unhealthy_until_it_catches_up() {
         group.tick_for_a_second();
         assert_eq!(group.health(), (vec![0, 1, 2], 1));
     }
+}
+
+#[test]
+fn change_is_rejected_while_new_quorum_needs_a_voter_that_gets_no_entries() {
+    let mut group = Group::healthy();
+    group.propose(0, 5);
+    group.run_rounds(LAG_ROUNDS, |packet| !is_entries_for(2, packet));
+    let shrink = ConfigurationChange::remove_peers([peer(1)]);
+    assert_eq!(error_code(group.change(0, &shrink)), RaftError::ECATCHUP);
+    group.tick_for_a_second();
+    group.complete_change(0, &shrink);
 }
 
 #[test]
