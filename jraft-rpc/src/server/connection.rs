@@ -179,7 +179,8 @@ impl Connection {
         let mut state = self.state.lock();
         let result = f(&mut state);
         // An empty queue keeps the capacity of its largest buffer, which the budget would not see.
-        if state.is_closed || (!state.is_member() && state.out_queue.unsent_bytes() == 0) {
+        let is_oversized = state.peak_unsent_bytes > RESERVED_BYTES && !state.is_member();
+        if state.is_closed || (is_oversized && state.out_queue.unsent_bytes() == 0) {
             state.out_queue = OutQueue::default();
         } else if state.out_queue.has_queued_data() {
             self.writer_wakeup.notify_one();

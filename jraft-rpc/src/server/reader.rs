@@ -96,12 +96,14 @@ impl FrameReader {
             unreachable!("only requests are accepted");
         };
         // Slices keep their whole allocation alive, which the memory budget would not see.
-        if !connection.state.lock().is_member() {
-            request.header = Bytes::copy_from_slice(&request.header);
+        let is_large = header.frame_len() > idle_buffer_bytes(connection);
+        let must_release_buffer = is_large && !connection.state.lock().is_member();
+        if must_release_buffer || connection.guest.get().is_some() {
             request.content = Bytes::copy_from_slice(&request.content);
-            if header.frame_len() > idle_buffer_bytes(connection) {
-                self.buffer = BytesMut::from(&self.buffer[..]);
-            }
+        }
+        if must_release_buffer {
+            request.header = Bytes::copy_from_slice(&request.header);
+            self.buffer = BytesMut::from(&self.buffer[..]);
         }
         Some(Input::Request(route, request))
     }
