@@ -30,8 +30,9 @@ count_by_group() { # MESSAGE LOG...
   (cd "$work_dir" && grep -sh "$@") | grep -o 'store-[0-9]*' |
     awk -F- -v groups="$groups" '{count[$2]++} END {for (i = 0; i < groups; i++) print count[i] + 0}'
 }
-# Counts the groups for which an awk condition holds. Columns 6 to 10 are those before the restart.
-count_groups() { status | paste - "$work_dir/before" | awk "$1" | wc -l; } # CONDITION
+# Prints `status`, followed by its values before the restart in columns 6 to 10.
+status_with_baseline() { status | paste - "$work_dir/before"; }
+count_groups() { status_with_baseline | awk "$1" | wc -l; } # AWK_CONDITION
 has_groups() { [ "$(count_groups "$2")" -ge "$1" ]; } # MIN_COUNT CONDITION
 
 begin_case "busy repair"
@@ -48,7 +49,9 @@ status >"$work_dir/before"
 start=$EPOCHREALTIME
 start_store 3
 retry_for 300 has_groups $((groups * 3 / 4)) '$5 > 0'
-waiting=$(count_groups '$5 == 0') compacted=$(count_groups "\$5 == 0 && \$1 > \$7 + $retained_entries")
+# Both counts come from one sample, because a transfer can end between two samples.
+read -r waiting compacted < <(status_with_baseline | awk -v retained="$retained_entries" \
+  '$5 == 0 {waiting++; compacted += ($1 > $7 + retained)} END {print waiting + 0, compacted + 0}')
 check "groups that still wait after $(seconds_since "$start") s: $waiting; compacted past the retention: $compacted" \
   "$waiting > 0 && $compacted == $waiting"
 check_within 300 "all members are healthy" is_healthy "$peers"
@@ -61,7 +64,7 @@ check "each group loads one snapshot" "$(count_groups '$5 == 1') == $groups"
 check "each group saves one snapshot" "$(count_groups '$4 - $9 == 1') == $groups"
 downloads=$(grep -c 'fetching snapshot' "$work_dir/3.err")
 check "each group starts one download: $downloads" "$downloads == $groups"
-writes=$(status | paste - "$work_dir/before" | awk '{sum += $3 - $8} END {print sum}')
+writes=$(status_with_baseline | awk '{sum += $3 - $8} END {print sum}')
 check "each group acknowledges writes: $(calc "$writes / $(seconds_since "$start")") a second in total" \
   "$(count_groups "\$3 - \$8 > $retained_entries") == $groups"
 has_equal_rows() { admin_all "$peers" check-hash >"$work_dir/hash.out" 2>&1; }
