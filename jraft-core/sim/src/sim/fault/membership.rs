@@ -104,13 +104,15 @@ impl World {
     }
 
     /// Returns whether the last member that lost its disk or database counts towards the quorum
-    /// again. Also returns `true` if there is no such member.
+    /// again, and votes. Also returns `true` if there is no such member.
     pub(crate) fn is_wiped_member_readmitted(&self, group: &SimGroup) -> bool {
         let wiped = *group.last_wiped.lock();
         wiped.is_none_or(|(node, old_incarnation)| {
             let new_incarnation = self.committed_incarnation(group, node);
             new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
                 && group.members[node].removal.lock().is_none()
+                // The readmission can commit before the member receives it.
+                && persisted_conf(group, node).incarnation(&self.peers()[node]) == new_incarnation
         }) && self.are_databases_repaired(group)
     }
 
@@ -148,10 +150,32 @@ impl World {
         }
     }
 
-    /// Waits until the members that lost their data are readmitted.
+    /// Waits until the members that lost their data are readmitted, or have caught up without
+    /// needing that. All nodes must be members.
     fn await_readmission(self: &Arc<Self>) {
-        let is_done = || self.all_groups(|group| self.is_wiped_member_readmitted(group));
+        let has_recovered = |group: &SimGroup| {
+            self.is_wiped_member_readmitted(group)
+                || (self.has_caught_up_without_readmission(group)
+                    && self.are_databases_repaired(group))
+        };
+        let is_done = || self.all_groups(has_recovered);
         self.await_catch_up(is_done, "progress: a wiped member was not readmitted");
+    }
+
+    /// Returns whether the last member that lost its data is ready, and will never be readmitted:
+    ///
+    /// - It has become a learner, and configurations record only the incarnations of voters.
+    /// - It was restored from a stale backup, and installed a snapshot before a heartbeat could
+    ///   reveal the loss. It therefore keeps its incarnation.
+    fn has_caught_up_without_readmission(&self, group: &SimGroup) -> bool {
+        let Some((node, old_incarnation)) = *group.last_wiped.lock() else { return false };
+        let Some(handle) = group.node(node) else { return false };
+        let is_learner = node >= self.voter_count();
+        let is_loss_undetected = handle.inspect(|it| it.incarnation()) == old_incarnation
+            && handle.metrics().log.snapshot_install_ms.is_some();
+        (is_learner || is_loss_undetected)
+            && group.members[node].removal.lock().is_none()
+            && handle.report().is_ready()
     }
 
     /// Waits for a condition that needs a member to catch up. Reports `violation` on timeout.
