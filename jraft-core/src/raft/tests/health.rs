@@ -3,6 +3,7 @@
 use jraft_spi::message::{AppendKind, MemberReport, RaftRequest, RaftResponse};
 use jraft_spi::{ClusterId, ConfigurationChange, RaftError};
 
+use super::disk::Disk;
 use super::membership::error_code;
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
@@ -108,6 +109,49 @@ fn change_is_rejected_while_new_quorum_needs_a_voter_that_gets_no_entries() {
     assert_eq!(error_code(group.change(0, &shrink)), RaftError::ECATCHUP);
     group.tick_for_a_second();
     group.complete_change(0, &shrink);
+}
+
+/// Returns a group that has committed the readmission of node 2, which has not received it.
+fn group_with_undelivered_readmission() -> Group {
+    let mut group = Group::healthy();
+    group.crash(2);
+    // A node starts with this metadata after it has found a corrupt file.
+    let mut image = group.disk(2).durable.clone();
+    (image.meta.incarnation, image.meta.lost_data) = (30, true);
+    group.members[2].disk = Disk::from_image(image);
+    group.start(2);
+    group.run_rounds(15, |_| true);
+    group.fire(0, TimerKind::StepDown);
+    // This is less than `LAG_ROUNDS`, so the lag alone does not make the node unhealthy.
+    group.run_rounds(5, |packet| !is_entries_for(2, packet));
+    assert!(group.state(0).awaiting_readmission().is_empty());
+    let recorded = [0, 2].map(|i| group.state(i).conf().incarnation(&peer(2)));
+    assert_eq!(recorded, [Some(30), Some(3)]);
+    group
+}
+
+#[test]
+fn readmitted_member_is_unhealthy_until_it_receives_the_readmission() {
+    let mut group = group_with_undelivered_readmission();
+    assert_eq!(group.health(), (vec![0, 1], 0));
+    group.tick_for_a_second();
+    assert_eq!(group.health(), (vec![0, 1, 2], 1));
+}
+
+#[test]
+fn reset_peers_replaces_leader_that_fails_before_it_delivers_a_readmission() {
+    let mut group = group_with_undelivered_readmission();
+    let last_committed = group.state(0).last_log();
+    group.crash(0);
+    group.run_secs(20);
+    assert_eq!(group.leader(), None, "node 2 must not vote yet");
+    for i in [1, 2] {
+        group.act(i, |state, step| state.on_reset_peers("b:1,c:1".parse().unwrap(), step)).unwrap();
+    }
+    group.run_secs(20);
+    assert_eq!(group.leader(), Some(1));
+    assert!(group.state(2).committed() > last_committed.index);
+    assert_eq!(group.health(), (vec![1, 2], 0));
 }
 
 #[test]
