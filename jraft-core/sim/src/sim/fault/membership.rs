@@ -165,8 +165,8 @@ impl World {
     /// Returns whether the last member that lost its data is ready, and will never be readmitted:
     ///
     /// - It has become a learner, and configurations record only the incarnations of voters.
-    /// - It was restored from a stale backup, and installed a snapshot before a heartbeat could
-    ///   reveal the loss. It therefore keeps its incarnation.
+    /// - It was restored from a stale backup, and has kept its incarnation, but installed a
+    ///   snapshot. That may have hidden the loss, so only runs without one test the detection.
     fn has_caught_up_without_readmission(&self, group: &SimGroup) -> bool {
         let Some((node, old_incarnation)) = *group.last_wiped.lock() else { return false };
         let Some(handle) = group.node(node) else { return false };
