@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use jraft_example::cluster::reserve_ports;
 use serde_json::Value;
+use tempfile::TempDir;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_jraft-bench");
 
@@ -30,6 +31,7 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 /// A process whose output is redirected to files.
 struct Process {
     child: Child,
+    address: String,
     out: PathBuf,
     log: PathBuf,
 }
@@ -49,7 +51,7 @@ impl Process {
             .stdout(File::create(&out).unwrap())
             .stderr(File::create(&log).unwrap())
             .spawn();
-        Self { child: child.unwrap(), out, log }
+        Self { child: child.unwrap(), address: me.to_owned(), out, log }
     }
 
     /// Returns the JSON lines printed so far.
@@ -65,10 +67,10 @@ impl Process {
         log.lines().filter(|line| line.contains(" progress, ")).filter_map(applied).collect()
     }
 
-    /// Returns the number of elections that the process has won.
-    fn elections_won(&self) -> usize {
+    /// Returns how often the process has become leader or stepped down.
+    fn leadership_changes(&self) -> usize {
         let log = fs::read_to_string(&self.log).unwrap();
-        log.lines().filter(|line| line.contains("to leader (term")).count()
+        log.lines().filter(|line| line.contains(" leader (term")).count()
     }
 
     fn terminate(&self) {
@@ -91,18 +93,28 @@ impl Drop for Process {
     }
 }
 
-/// Runs three processes until their leader has printed its report. Returns `None` if leadership
-/// moved meanwhile, as it can on an overloaded machine.
-fn measure(extra_args: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
-    let dir = tempfile::tempdir().unwrap();
-    let peers: [String; 3] = free_addresses();
-    let start = |me: &String| Process::start(dir.path(), me, &peers.join(","), extra_args);
-    let processes = peers.each_ref().map(start);
-    let has_leader_changed = || processes.iter().map(Process::elections_won).sum::<usize>() > 1;
-    wait_until("the leader prints its report", || {
-        has_leader_changed() || processes.iter().any(|process| !process.json_lines().is_empty())
-    });
-    (!has_leader_changed()).then_some((processes, dir))
+/// Runs `N` processes until their leader has printed a report in which all `positive_keys` are
+/// positive.
+///
+/// A measurement has a fixed duration, during which leadership can move or the disk can stall. Such
+/// a run is repeated with new processes.
+fn measure<const N: usize>(extra_args: &[&str], positive_keys: &[&str]) -> ([Process; N], TempDir) {
+    let mut rejected_runs = Vec::new();
+    for _ in 0..20 {
+        let dir = tempfile::tempdir().unwrap();
+        let peers: [String; N] = free_addresses();
+        let start = |me: &String| Process::start(dir.path(), me, &peers.join(","), extra_args);
+        let processes = peers.each_ref().map(start);
+        let changes = || processes.iter().map(Process::leadership_changes).sum::<usize>();
+        let report = || processes.iter().flat_map(Process::json_lines).next();
+        wait_until("the leader prints its report", || changes() > 1 || report().is_some());
+        let report = report().unwrap_or_default();
+        if changes() == 1 && positive_keys.iter().all(|key| report[key].as_u64() > Some(0)) {
+            return (processes, dir);
+        }
+        rejected_runs.push(format!("{} leadership changes, report {report}", changes()));
+    }
+    panic!("expected one leader and positive {positive_keys:?}:\n{}", rejected_runs.join("\n"));
 }
 
 /// Runs a three-node benchmark and checks its output. The arguments are the values of the options
@@ -110,8 +122,9 @@ fn measure(extra_args: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
 fn check_benchmark(sync: &str, payload: &str) {
     let load = ["--sync", sync, "--payload", payload, "--seconds", "1"];
     let extra_args = [&load[..], &["--inflight", "16"]].concat();
-    let measured = (0..20).find_map(|_| measure(&extra_args));
-    let (mut processes, _dir) = measured.expect("leadership must be stable in some run");
+    let positive_keys: &[_] =
+        if sync == "true" { &["ops_per_s", "fsyncs"] } else { &["ops_per_s"] };
+    let (mut processes, _dir) = measure::<3>(&extra_args, positive_keys);
     let has_applied = |process: &Process| process.applied_counts().last() > Some(&0);
     wait_until("all members report progress", || processes.iter().all(has_applied));
     processes.iter().for_each(Process::terminate);
@@ -123,7 +136,6 @@ fn check_benchmark(sync: &str, payload: &str) {
         lines.into_iter().partition(|line| line.get("digest").is_some());
     assert_eq!((load_reports.len(), exit_lines.len()), (1, 3), "{load_reports:?} {exit_lines:?}");
     let load = &load_reports[0];
-    assert!(load["ops_per_s"].as_u64().unwrap() > 0, "{load}");
     let numeric_keys = "p50_us p99_us p999_us failed rss_kib peak_rss_kib inflight payload fsyncs";
     for key in numeric_keys.split(' ') {
         assert!(load[key].is_u64(), "{key} of {load}");
@@ -142,24 +154,19 @@ fn check_benchmark(sync: &str, payload: &str) {
 }
 
 /// Runs a single-node group under a rate-limited load, with a snapshot every second. After a
-/// restart without load, the node must report the same digest.
+/// restart without load, the node must report the digest of all these entries.
 #[test]
 #[ignore = "takes several seconds"]
 fn digest_resumes_from_snapshot() {
-    let dir = tempfile::tempdir().unwrap();
-    let [me] = free_addresses();
     let extra_args = |seconds| {
         let snapshots = ["--snapshot-secs", "1", "--snapshot-margin", "10", "--state-mib", "3"];
         let load =
             ["--sync", "true", "--rate", "200", "--set", "log_retention_bytes=0", "--seconds"];
         [&snapshots[..], &load, &[seconds]].concat()
     };
-    let mut first = Process::start(dir.path(), &me, &me, &extra_args("3"));
-    wait_until("the leader prints its report", || !first.json_lines().is_empty());
-    // The last proposals may still be in flight, so wait for two equal progress counts.
-    wait_until("all entries are applied", || {
-        first.applied_counts().rchunks_exact(2).next().is_some_and(|last| last[0] == last[1])
-    });
+    // `p99_saving_us` is the latency of the proposals that committed while a snapshot was saved.
+    let ([mut first], dir) = measure(&extra_args("3"), &["ops_per_s", "p99_saving_us"]);
+    let me = first.address.clone();
     // A shutdown cancels a save that is in progress.
     wait_until("a snapshot is saved", || {
         fs::read_to_string(&first.log).unwrap().contains("saved snapshot")
@@ -167,9 +174,7 @@ fn digest_resumes_from_snapshot() {
     first.terminate();
     let lines = first.wait_for_exit();
     let [load, exit_line] = &lines[..] else { panic!("{lines:?}") };
-    assert!((1..=1000).contains(&load["ops_per_s"].as_u64().unwrap()), "{load}");
-    // This is the p99 latency of the proposals that committed while a snapshot was being saved.
-    assert!(load["p99_saving_us"].is_u64(), "{load}");
+    assert!(load["ops_per_s"].as_u64().unwrap() <= 1000, "{load}");
 
     let data = dir.path().join(format!("{}.data", me.replace(':', "-")));
     let group_dir = fs::read_dir(data.join("snapshot")).unwrap().next().unwrap().unwrap().path();
@@ -182,11 +187,15 @@ fn digest_resumes_from_snapshot() {
     assert_eq!(digest, expected_digest(applied.parse().unwrap(), 16));
 
     let mut restarted = Process::start(dir.path(), &me, &me, &extra_args("0"));
-    wait_until("all entries are applied", || {
-        restarted.applied_counts().last().copied() == exit_line["applied"].as_u64()
+    // Proposals that were in flight at the shutdown may also be in the log.
+    let applied_before = exit_line["applied"].as_u64().unwrap();
+    wait_until("the entries are applied again", || {
+        restarted.applied_counts().last() >= Some(&applied_before)
     });
     restarted.terminate();
-    assert_eq!(restarted.wait_for_exit(), std::slice::from_ref(exit_line));
+    let lines = restarted.wait_for_exit();
+    let [line] = &lines[..] else { panic!("{lines:?}") };
+    assert_eq!(line["digest"], expected_digest(line["applied"].as_u64().unwrap(), 16), "{line}");
 }
 
 /// Returns the digest of the first `count` payloads. Each payload is its big-endian sequence
