@@ -77,6 +77,9 @@ case_lost() {
   rm -r "$work_dir/data2/node"
   restart 2
   check_within 20 "the wiped member is repaired" is_healthy "$peers"
+  # A member that has applied nothing since its snapshot would rebuild its database from that. Each
+  # member applies the entry of the hash check, and therefore saves a checkpoint when it stops.
+  check_within 20 "all members have the same rows" has_equal_rows
   stop_all
   for i in 1 2 3; do mv "$work_dir/data$i"/{node/database,aside}; done
   restart 1 2 3
