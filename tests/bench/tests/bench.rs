@@ -144,13 +144,16 @@ fn check_benchmark(sync: &str, payload: &str) {
     assert_eq!(load["failed"], 0, "{load}");
     // A follower that exits before the next heartbeat has applied fewer entries than the leader, so
     // the digests may differ. Compare each with the expected digest for its own applied count.
-    for line in &exit_lines {
-        let applied = line["applied"].as_u64().unwrap();
-        assert!(applied > 0, "{line}");
-        assert_eq!(line["digest"], expected_digest(applied, payload.parse().unwrap()), "{line}");
-    }
-    let max = exit_lines.iter().map(|line| line["applied"].as_u64().unwrap()).max();
+    let max = exit_lines.iter().map(|line| check_exit_line(line, payload.parse().unwrap())).max();
     assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {exit_lines:?}");
+}
+
+/// Checks that the digest in an exit line matches its applied count, and returns that count.
+fn check_exit_line(line: &Value, payload_length: usize) -> u64 {
+    let applied = line["applied"].as_u64().unwrap();
+    assert!(applied > 0, "{line}");
+    assert_eq!(line["digest"], expected_digest(applied, payload_length), "{line}");
+    applied
 }
 
 /// Runs a single-node group under a rate-limited load, with a snapshot every second. After a
@@ -158,6 +161,8 @@ fn check_benchmark(sync: &str, payload: &str) {
 #[test]
 #[ignore = "takes several seconds"]
 fn digest_resumes_from_snapshot() {
+    // The defaults of `--payload` and `--inflight`.
+    let (payload_length, max_in_flight) = (16, 64);
     let extra_args = |seconds| {
         let snapshots = ["--snapshot-secs", "1", "--snapshot-margin", "10", "--state-mib", "3"];
         let load =
@@ -175,6 +180,7 @@ fn digest_resumes_from_snapshot() {
     let lines = first.wait_for_exit();
     let [load, exit_line] = &lines[..] else { panic!("{lines:?}") };
     assert!(load["ops_per_s"].as_u64().unwrap() <= 1000, "{load}");
+    let applied_before = check_exit_line(exit_line, payload_length);
 
     let data = dir.path().join(format!("{}.data", me.replace(':', "-")));
     let group_dir = fs::read_dir(data.join("snapshot")).unwrap().next().unwrap().unwrap().path();
@@ -183,19 +189,18 @@ fn digest_resumes_from_snapshot() {
     assert_eq!(fs::metadata(latest_snapshot.join("state")).unwrap().len(), 3 << 20);
     let text = fs::read_to_string(latest_snapshot.join("digest")).unwrap();
     let (applied, digest) = text.split_once(' ').unwrap();
-    // The default payload size is 16 bytes.
-    assert_eq!(digest, expected_digest(applied.parse().unwrap(), 16));
+    assert_eq!(digest, expected_digest(applied.parse().unwrap(), payload_length));
 
     let mut restarted = Process::start(dir.path(), &me, &me, &extra_args("0"));
-    // Proposals that were in flight at the shutdown may also be in the log.
-    let applied_before = exit_line["applied"].as_u64().unwrap();
     wait_until("the entries are applied again", || {
         restarted.applied_counts().last() >= Some(&applied_before)
     });
     restarted.terminate();
     let lines = restarted.wait_for_exit();
     let [line] = &lines[..] else { panic!("{lines:?}") };
-    assert_eq!(line["digest"], expected_digest(line["applied"].as_u64().unwrap(), 16), "{line}");
+    // Proposals that were in flight at the shutdown may also be in the log.
+    let expected = applied_before..=applied_before + max_in_flight;
+    assert!(expected.contains(&check_exit_line(line, payload_length)), "{exit_line} {line}");
 }
 
 /// Returns the digest of the first `count` payloads. Each payload is its big-endian sequence
