@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
+use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::option::PlaintextPolicy;
 use jraft_core::status::{MetricsLevel, StatusPort};
@@ -90,39 +91,57 @@ impl MachineArgs {
         &self,
         name: &str,
         runtime: RuntimeBuilder,
-        mut options: NodeOptions,
+        options: NodeOptions,
     ) -> Result<(ClusterBuilder, Option<StatusPort>)> {
-        let listen = self.raft_listen.as_ref().unwrap_or(&self.raft);
-        ensure!(
-            self.insecure || self.tls.cert.is_some() || is_loopback(listen)?,
-            "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or \
-             --insecure"
-        );
-        self.set.iter().try_for_each(|pair| options.set_pair(pair).map(drop)).map_err(failed)?;
-        let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);
-        let runtime =
-            runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
-        // A machine must not look ready while it opens its data directory.
-        runtime.set_readiness_check(|| vec!["this machine is starting".into()]);
-        let status = match &self.status {
-            Some(address) if self.tls.cert.is_some() => {
-                Some(runtime.serve_status_with_tls(address).await?)
-            }
-            Some(address) => Some(runtime.serve_status(address).await?),
-            None => None,
-        };
-        let builder = Cluster::builder(name, &self.raft.to_string())
-            .listen(&listen.to_string())
-            .seeds(self.seeds.as_deref().unwrap_or_default())
-            .zone(self.zone.as_deref().unwrap_or_default())
-            .data_dir(&self.data)
-            .options(options)
-            .runtime(&runtime);
-        let builder = self.dev.into_iter().fold(builder, ClusterBuilder::create_for_development);
-        Ok((
-            builder,
-            status.map(|it| it.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])),
-        ))
+        self.builder_boxed(name, runtime, options).await
+    }
+
+    #[inline(never)]
+    fn builder_boxed<'a>(
+        &'a self,
+        name: &'a str,
+        runtime: RuntimeBuilder,
+        mut options: NodeOptions,
+    ) -> BoxFuture<'a, Result<(ClusterBuilder, Option<StatusPort>)>> {
+        Box::pin(async move {
+            let listen = self.raft_listen.as_ref().unwrap_or(&self.raft);
+            ensure!(
+                self.insecure || self.tls.cert.is_some() || is_loopback(listen)?,
+                "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or \
+                 --insecure"
+            );
+            self.set
+                .iter()
+                .try_for_each(|pair| options.set_pair(pair).map(drop))
+                .map_err(failed)?;
+            let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);
+            let runtime =
+                runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
+            // A machine must not look ready while it opens its data directory.
+            runtime.set_readiness_check(|| vec!["this machine is starting".into()]);
+            let status = match &self.status {
+                Some(address) if self.tls.cert.is_some() => {
+                    Some(runtime.serve_status_with_tls(address).await?)
+                }
+                Some(address) => Some(runtime.serve_status(address).await?),
+                None => None,
+            };
+            let builder = Cluster::builder(name, &self.raft.to_string())
+                .listen(&listen.to_string())
+                .seeds(self.seeds.as_deref().unwrap_or_default())
+                .zone(self.zone.as_deref().unwrap_or_default())
+                .data_dir(&self.data)
+                .options(options)
+                .runtime(&runtime);
+            let builder =
+                self.dev.into_iter().fold(builder, ClusterBuilder::create_for_development);
+            Ok((
+                builder,
+                status.map(|it| {
+                    it.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])
+                }),
+            ))
+        })
     }
 
     fn tls_files(&self) -> Option<TlsFiles> {

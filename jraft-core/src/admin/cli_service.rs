@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use jraft_spi::env::Env;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse};
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, RpcError};
@@ -150,23 +150,27 @@ impl CliService {
     }
 
     /// Asks `peer` which node is the leader, with the given timeout.
-    pub(super) async fn request_leader(
-        &self,
-        group: &GroupId,
-        peer: &PeerId,
+    #[inline(never)]
+    pub(super) fn request_leader<'a>(
+        &'a self,
+        group: &'a GroupId,
+        peer: &'a PeerId,
         timeout: Duration,
-    ) -> Result<PeerId, Status> {
-        let request = GetLeaderRequest { group: group.clone(), peer: Some(peer.clone()) };
-        match self.call(peer, RaftRequest::GetLeader(request), timeout).await {
-            Ok(RaftResponse::GetLeader(leader)) => Ok(leader),
-            Ok(_) => Err(unexpected_response(peer)),
-            Err(error) if error.is(RaftError::EAGAIN) => Err(no_leader_known(peer)),
-            Err(error) if error.is(RaftError::ENOENT) => {
-                let message = format!("{peer} has no node of group {group}: {}", error.message());
-                Err(Status::new(RaftError::ENOENT, message))
+    ) -> BoxFuture<'a, Result<PeerId, Status>> {
+        Box::pin(async move {
+            let request = GetLeaderRequest { group: group.clone(), peer: Some(peer.clone()) };
+            match self.call(peer, RaftRequest::GetLeader(request), timeout).await {
+                Ok(RaftResponse::GetLeader(leader)) => Ok(leader),
+                Ok(_) => Err(unexpected_response(peer)),
+                Err(error) if error.is(RaftError::EAGAIN) => Err(no_leader_known(peer)),
+                Err(error) if error.is(RaftError::ENOENT) => {
+                    let message =
+                        format!("{peer} has no node of group {group}: {}", error.message());
+                    Err(Status::new(RaftError::ENOENT, message))
+                }
+                Err(error) => Err(error),
             }
-            Err(error) => Err(error),
-        }
+        })
     }
 
     pub(super) fn transport(&self) -> &dyn RaftClientService {
@@ -512,15 +516,18 @@ impl CliService {
         response.map(drop).map_err(Error::from_response)
     }
 
-    async fn members_from_leader(
-        &self,
-        group: &GroupId,
-        conf: &Configuration,
+    #[inline(never)]
+    fn members_from_leader<'a>(
+        &'a self,
+        group: &'a GroupId,
+        conf: &'a Configuration,
         members: Members,
-    ) -> Result<Configuration, Rejection> {
-        let leader = self.get_leader(group, conf).await?;
-        let members = self.request_members(group, &leader, members, REQUEST_TIMEOUT).await;
-        members.map_err(Rejection::from_remote_status)
+    ) -> BoxFuture<'a, Result<Configuration, Rejection>> {
+        Box::pin(async move {
+            let leader = self.get_leader(group, conf).await?;
+            let members = self.request_members(group, &leader, members, REQUEST_TIMEOUT).await;
+            members.map_err(Rejection::from_remote_status)
+        })
     }
 
     /// Asks `leader` for the voters and learners, or only for those that are alive.
@@ -539,39 +546,45 @@ impl CliService {
     }
 
     /// Sends a membership change to the leader, and returns the resulting voters or learners.
-    pub(super) async fn change_membership(
-        &self,
-        group: &GroupId,
-        conf: &Configuration,
+    #[inline(never)]
+    pub(super) fn change_membership<'a>(
+        &'a self,
+        group: &'a GroupId,
+        conf: &'a Configuration,
         command: CliCommand,
-    ) -> Result<Vec<PeerId>, Error> {
-        let leader = self.get_leader(group, conf).await?;
-        let response = self.send_command(group, &leader, command, self.change_timeout).await;
-        match response.map_err(Error::from_response)? {
-            CliResponse::AddPeer(change)
-            | CliResponse::RemovePeer(change)
-            | CliResponse::ChangePeers(change)
-            | CliResponse::Learners(change) => Ok(change.new),
-            CliResponse::Done | CliResponse::Members(_) => {
-                Err(Error::Unknown(unexpected_response(&leader)))
+    ) -> BoxFuture<'a, Result<Vec<PeerId>, Error>> {
+        Box::pin(async move {
+            let leader = self.get_leader(group, conf).await?;
+            let response = self.send_command(group, &leader, command, self.change_timeout).await;
+            match response.map_err(Error::from_response)? {
+                CliResponse::AddPeer(change)
+                | CliResponse::RemovePeer(change)
+                | CliResponse::ChangePeers(change)
+                | CliResponse::Learners(change) => Ok(change.new),
+                CliResponse::Done | CliResponse::Members(_) => {
+                    Err(Error::Unknown(unexpected_response(&leader)))
+                }
             }
-        }
+        })
     }
 
-    async fn send_command(
-        &self,
-        group: &GroupId,
-        target: &PeerId,
+    #[inline(never)]
+    fn send_command<'a>(
+        &'a self,
+        group: &'a GroupId,
+        target: &'a PeerId,
         command: CliCommand,
         timeout: Duration,
-    ) -> Result<CliResponse, Status> {
-        let peer = Some(target.clone());
-        // `caller` is left empty, because the receiving transport sets it to this client's address.
-        let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
-        match self.call(target, RaftRequest::Cli(request), timeout).await? {
-            RaftResponse::Cli(response) => Ok(response),
-            _ => Err(unexpected_response(target)),
-        }
+    ) -> BoxFuture<'a, Result<CliResponse, Status>> {
+        Box::pin(async move {
+            let peer = Some(target.clone());
+            // `caller` is left empty, because the receiving transport sets it to this client's address.
+            let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
+            match self.call(target, RaftRequest::Cli(request), timeout).await? {
+                RaftResponse::Cli(response) => Ok(response),
+                _ => Err(unexpected_response(target)),
+            }
+        })
     }
 
     async fn call(

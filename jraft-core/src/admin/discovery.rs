@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::{CliService, Members, REQUEST_TIMEOUT};
@@ -70,55 +71,67 @@ impl CliService {
     #[doc(hidden)]
     pub async fn discover(
         &self,
-        mut inventory: Inventory,
+        inventory: Inventory,
         seeds: &[PeerId],
         timeout: Duration,
     ) -> Inventory {
-        let selected = &inventory.selected.clone();
-        let skipped: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
-        let mut queried = BTreeSet::new();
-        let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
-        let mut discovered: BTreeSet<PeerId> = nodes.flat_map(known_peers).cloned().collect();
-        discovered.extend(seeds.iter().cloned());
-        let mut requests = FuturesUnordered::new();
-        loop {
-            for peer in std::mem::take(&mut discovered) {
-                // SOFAJRaft must be asked about each node, whose index is part of its ID.
-                let (key, is_known) = match selected {
-                    Some(group) => {
-                        let nodes = inventory.groups.get(group).map(|group| &group.nodes);
-                        (peer.clone(), nodes.is_some_and(|nodes| nodes.contains_key(&peer)))
+        self.discover_boxed(inventory, seeds, timeout).await
+    }
+
+    #[inline(never)]
+    fn discover_boxed<'a>(
+        &'a self,
+        mut inventory: Inventory,
+        seeds: &'a [PeerId],
+        timeout: Duration,
+    ) -> BoxFuture<'a, Inventory> {
+        Box::pin(async move {
+            let selected = &inventory.selected.clone();
+            let skipped: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
+            let mut queried = BTreeSet::new();
+            let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
+            let mut discovered: BTreeSet<PeerId> = nodes.flat_map(known_peers).cloned().collect();
+            discovered.extend(seeds.iter().cloned());
+            let mut requests = FuturesUnordered::new();
+            loop {
+                for peer in std::mem::take(&mut discovered) {
+                    // SOFAJRaft must be asked about each node, whose index is part of its ID.
+                    let (key, is_known) = match selected {
+                        Some(group) => {
+                            let nodes = inventory.groups.get(group).map(|group| &group.nodes);
+                            (peer.clone(), nodes.is_some_and(|nodes| nodes.contains_key(&peer)))
+                        }
+                        None => {
+                            let address = peer.endpoint();
+                            (address.clone().into(), inventory.processes.contains_key(address))
+                        }
+                    };
+                    let is_wanted = !is_known && !skipped.contains(peer.endpoint());
+                    if is_wanted && queried.len() < MAX_QUERIED && queried.insert(key) {
+                        requests.push(async move {
+                            (self.list_process(&peer, selected.as_ref(), timeout).await, peer)
+                        });
                     }
-                    None => {
-                        let address = peer.endpoint();
-                        (address.clone().into(), inventory.processes.contains_key(address))
+                }
+                let Some((result, peer)) = requests.next().await else { return inventory };
+                let page = match result {
+                    Ok(page) => page,
+                    Err(failure) => {
+                        inventory.processes.entry(peer.endpoint().clone()).or_insert(failure);
+                        continue;
                     }
                 };
-                let is_wanted = !is_known && !skipped.contains(peer.endpoint());
-                if is_wanted && queried.len() < MAX_QUERIED && queried.insert(key) {
-                    requests.push(async move {
-                        (self.list_process(&peer, selected.as_ref(), timeout).await, peer)
-                    });
+                // A process is recorded under the address of its nodes, which may differ from the
+                // address that was queried.
+                let node = page.nodes.first().map_or(&peer, |(report, _)| &report.status.id);
+                let listing = Listing::Listed { hidden: page.hidden };
+                inventory.processes.insert(node.endpoint().clone(), listing);
+                for (report, metrics) in page.nodes {
+                    discovered.extend(known_peers(&report).cloned());
+                    inventory.add(report, metrics);
                 }
             }
-            let Some((result, peer)) = requests.next().await else { return inventory };
-            let page = match result {
-                Ok(page) => page,
-                Err(failure) => {
-                    inventory.processes.entry(peer.endpoint().clone()).or_insert(failure);
-                    continue;
-                }
-            };
-            // A process is recorded under the address of its nodes, which may differ from the
-            // address that was queried.
-            let node = page.nodes.first().map_or(&peer, |(report, _)| &report.status.id);
-            let listing = Listing::Listed { hidden: page.hidden };
-            inventory.processes.insert(node.endpoint().clone(), listing);
-            for (report, metrics) in page.nodes {
-                discovered.extend(known_peers(&report).cloned());
-                inventory.add(report, metrics);
-            }
-        }
+        })
     }
 
     /// Lists the nodes in the process of `peer`: those of `group`, or else all.
@@ -146,30 +159,33 @@ impl CliService {
     }
 
     /// Fetches and merges all pages of a process's reports. `timeout` applies to each page.
-    async fn fetch_reports(
-        &self,
-        endpoint: &Endpoint,
-        group: Option<&GroupId>,
+    #[inline(never)]
+    fn fetch_reports<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        group: Option<&'a GroupId>,
         timeout: Duration,
-    ) -> Result<Page, Status> {
-        let mut all = Page::default();
-        for _ in 0..MAX_PAGES {
-            let last = all.nodes.last().map(|(report, _)| &report.status);
-            let after = last.map(|status| (status.group.clone(), status.id.clone()));
-            let request = PageRequest { group: group.cloned(), after };
-            let page = self.query(REPORTS_RPC, endpoint, &request, timeout).await;
-            let page: Page = page.map_err(|error| explain_listing_error(endpoint, error))?;
-            let is_selected =
-                |report: &NodeReport| group.is_none_or(|it| report.status.group == *it);
-            all.nodes.extend(page.nodes.into_iter().filter(|(report, _)| is_selected(report)));
-            if !page.has_more {
-                return Ok(Page { hidden: page.hidden, ..all });
+    ) -> BoxFuture<'a, Result<Page, Status>> {
+        Box::pin(async move {
+            let mut all = Page::default();
+            for _ in 0..MAX_PAGES {
+                let last = all.nodes.last().map(|(report, _)| &report.status);
+                let after = last.map(|status| (status.group.clone(), status.id.clone()));
+                let request = PageRequest { group: group.cloned(), after };
+                let page = self.query(REPORTS_RPC, endpoint, &request, timeout).await;
+                let page: Page = page.map_err(|error| explain_listing_error(endpoint, error))?;
+                let is_selected =
+                    |report: &NodeReport| group.is_none_or(|it| report.status.group == *it);
+                all.nodes.extend(page.nodes.into_iter().filter(|(report, _)| is_selected(report)));
+                if !page.has_more {
+                    return Ok(Page { hidden: page.hidden, ..all });
+                }
             }
-        }
-        Err(Status::new(
-            RaftError::EINVAL,
-            format!("the list of groups from {endpoint} does not end"),
-        ))
+            Err(Status::new(
+                RaftError::EINVAL,
+                format!("the list of groups from {endpoint} does not end"),
+            ))
+        })
     }
 
     /// Derives a report from the requests that SOFAJRaft supports: `GetLeader` and `GetPeers`.

@@ -15,7 +15,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use jraft_spi::env::Env;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::{Configuration, GroupId, LogIndex, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
@@ -135,27 +135,38 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<HashCheck, Rejection> {
-        let members = self.members(group, conf).await?;
-        let checker = HashChecker { env: &self.env, client: self.transport(), group };
-        let deadline = self.env.clock.now() + REQUEST_TIMEOUT;
-        let index = loop {
-            let leader = self.get_leader(group, conf).await?;
-            match checker.call(&leader, &HashCheckRequest::Start).await {
-                // A new leader returns `EBUSY` until it knows the group time.
-                Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
-                    self.env.sleep(POLL_INTERVAL).await;
+        self.check_hash_boxed(group, conf).await
+    }
+
+    #[inline(never)]
+    fn check_hash_boxed<'a>(
+        &'a self,
+        group: &'a GroupId,
+        conf: &'a Configuration,
+    ) -> BoxFuture<'a, Result<HashCheck, Rejection>> {
+        Box::pin(async move {
+            let members = self.members(group, conf).await?;
+            let checker = HashChecker { env: &self.env, client: self.transport(), group };
+            let deadline = self.env.clock.now() + REQUEST_TIMEOUT;
+            let index = loop {
+                let leader = self.get_leader(group, conf).await?;
+                match checker.call(&leader, &HashCheckRequest::Start).await {
+                    // A new leader returns `EBUSY` until it knows the group time.
+                    Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
+                        self.env.sleep(POLL_INTERVAL).await;
+                    }
+                    result => break result.map_err(Rejection::from_remote_status)?,
                 }
-                result => break result.map_err(Rejection::from_remote_status)?,
+            };
+            let check = checker.collect(&members, index).await;
+            if check.has_diverged() {
+                // The leader also broadcasts the divergence, but the operator may stop a member as soon
+                // as this method returns, before that broadcast arrives. So notify the members here
+                // too.
+                checker.broadcast_divergence(&members, &check).await;
             }
-        };
-        let check = checker.collect(&members, index).await;
-        if check.has_diverged() {
-            // The leader also broadcasts the divergence, but the operator may stop a member as soon
-            // as this method returns, before that broadcast arrives. So notify the members here
-            // too.
-            checker.broadcast_divergence(&members, &check).await;
-        }
-        Ok(check)
+            Ok(check)
+        })
     }
 }
 

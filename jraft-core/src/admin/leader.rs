@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
@@ -51,54 +52,58 @@ impl CliService {
         self.find_leader(group, conf, timeout, should_retry).await
     }
 
-    async fn find_leader(
-        &self,
-        group: &GroupId,
-        conf: &Configuration,
+    #[inline(never)]
+    fn find_leader<'a>(
+        &'a self,
+        group: &'a GroupId,
+        conf: &'a Configuration,
         timeout: Duration,
         should_retry: bool,
-    ) -> Result<PeerId, Rejection> {
-        let clock = &self.env.clock;
-        let deadline = clock.now() + timeout;
-        // Waits for `delay`, and then asks `peer` which node is the leader.
-        let request = |peer: PeerId, delay: Duration| async move {
-            if !delay.is_zero() {
-                self.env.sleep(delay).await;
-            }
-            let response = self.request_leader(group, &peer, deadline.since(clock.now())).await;
-            (peer, response)
-        };
-        let mut requests = FuturesUnordered::new();
-        for (peer, position) in conf.peers().iter().zip(0..) {
-            requests.push(request(peer.clone(), STAGGER_DELAY * position));
-        }
-        let mut reported_leaders = BTreeSet::new();
-        let mut errors = BTreeMap::new();
-        while let Some((peer, response)) = requests.next().await {
-            let error = match response {
-                Ok(leader) if leader == peer => return Ok(leader),
-                // The peer's view may be stale, so query the reported leader for confirmation.
-                Ok(leader) => {
-                    let message =
-                        format!("{peer} follows {leader}, which did not confirm its leadership");
-                    if reported_leaders.insert(leader.clone()) {
-                        requests.push(request(leader, Duration::ZERO));
-                    }
-                    Status::new(RaftError::EAGAIN, message)
+    ) -> BoxFuture<'a, Result<PeerId, Rejection>> {
+        Box::pin(async move {
+            let clock = &self.env.clock;
+            let deadline = clock.now() + timeout;
+            // Waits for `delay`, and then asks `peer` which node is the leader.
+            let request = |peer: PeerId, delay: Duration| async move {
+                if !delay.is_zero() {
+                    self.env.sleep(delay).await;
                 }
-                Err(error) => error,
+                let response = self.request_leader(group, &peer, deadline.since(clock.now())).await;
+                (peer, response)
             };
-            if clock.now() + RETRY_INTERVAL >= deadline {
-                // The deadline may have cut this attempt short, so an earlier error says more.
-                errors.entry(peer).or_insert(error);
-                continue;
+            let mut requests = FuturesUnordered::new();
+            for (peer, position) in conf.peers().iter().zip(0..) {
+                requests.push(request(peer.clone(), STAGGER_DELAY * position));
             }
-            if should_retry && !is_non_member(&error) {
-                requests.push(request(peer.clone(), RETRY_INTERVAL));
+            let mut reported_leaders = BTreeSet::new();
+            let mut errors = BTreeMap::new();
+            while let Some((peer, response)) = requests.next().await {
+                let error = match response {
+                    Ok(leader) if leader == peer => return Ok(leader),
+                    // The peer's view may be stale, so query the reported leader for confirmation.
+                    Ok(leader) => {
+                        let message = format!(
+                            "{peer} follows {leader}, which did not confirm its leadership"
+                        );
+                        if reported_leaders.insert(leader.clone()) {
+                            requests.push(request(leader, Duration::ZERO));
+                        }
+                        Status::new(RaftError::EAGAIN, message)
+                    }
+                    Err(error) => error,
+                };
+                if clock.now() + RETRY_INTERVAL >= deadline {
+                    // The deadline may have cut this attempt short, so an earlier error says more.
+                    errors.entry(peer).or_insert(error);
+                    continue;
+                }
+                if should_retry && !is_non_member(&error) {
+                    requests.push(request(peer.clone(), RETRY_INTERVAL));
+                }
+                errors.insert(peer, error);
             }
-            errors.insert(peer, error);
-        }
-        Err(Rejection::from_remote_status(no_leader_error(group, conf, &errors)))
+            Err(Rejection::from_remote_status(no_leader_error(group, conf, &errors)))
+        })
     }
 }
 

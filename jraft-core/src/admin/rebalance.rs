@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
 use super::cli_service::{CliService, GroupResults, Members, REQUEST_TIMEOUT};
@@ -41,32 +42,46 @@ impl CliService {
         groups: &[GroupId],
         conf: &Configuration,
     ) -> Result<BTreeMap<GroupId, PeerId>, Error> {
-        let groups: BTreeSet<&GroupId> = groups.iter().collect();
-        let lookups: Vec<_> = groups.into_iter().map(|group| self.placement(group, conf)).collect();
-        let lookups: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
-        let (mut placements, mut leaders, mut errors) = (Vec::new(), BTreeMap::new(), Vec::new());
-        for lookup in lookups {
-            match lookup {
-                Ok(placement) => {
-                    leaders.insert(placement.group.clone(), placement.leader.clone());
-                    placements.push(placement);
+        self.rebalance_boxed(groups, conf).await
+    }
+
+    #[inline(never)]
+    fn rebalance_boxed<'a>(
+        &'a self,
+        groups: &'a [GroupId],
+        conf: &'a Configuration,
+    ) -> BoxFuture<'a, Result<BTreeMap<GroupId, PeerId>, Error>> {
+        Box::pin(async move {
+            let groups: BTreeSet<&GroupId> = groups.iter().collect();
+            let lookups: Vec<_> =
+                groups.into_iter().map(|group| self.placement(group, conf)).collect();
+            let lookups: Vec<_> =
+                stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
+            let (mut placements, mut leaders, mut errors) =
+                (Vec::new(), BTreeMap::new(), Vec::new());
+            for lookup in lookups {
+                match lookup {
+                    Ok(placement) => {
+                        leaders.insert(placement.group.clone(), placement.leader.clone());
+                        placements.push(placement);
+                    }
+                    Err(error) => errors.push(error.into()),
                 }
-                Err(error) => errors.push(error.into()),
             }
-        }
-        let transfers = plan_transfers(&placements);
-        let results = self.run_transfers(&transfers).await;
-        for (Placement { group, .. }, to) in transfers {
-            match &results[group] {
-                Ok(()) => drop(leaders.insert(group.clone(), to.clone())),
-                Err(error) => errors.push(transfer_error(group, error.status())),
+            let transfers = plan_transfers(&placements);
+            let results = self.run_transfers(&transfers).await;
+            for (Placement { group, .. }, to) in transfers {
+                match &results[group] {
+                    Ok(()) => drop(leaders.insert(group.clone(), to.clone())),
+                    Err(error) => errors.push(transfer_error(group, error.status())),
+                }
             }
-        }
-        // An unknown outcome takes precedence, because a rejection implies that nothing changed.
-        match errors.into_iter().min_by_key(Error::is_rejected) {
-            Some(error) => Err(error),
-            None => Ok(leaders),
-        }
+            // An unknown outcome takes precedence, because a rejection implies that nothing changed.
+            match errors.into_iter().min_by_key(Error::is_rejected) {
+                Some(error) => Err(error),
+                None => Ok(leaders),
+            }
+        })
     }
 
     /// Transfers leadership so that the leaders of all groups are spread evenly over the processes.
@@ -94,31 +109,41 @@ impl CliService {
         &self,
         seeds: &[Endpoint],
     ) -> Result<GroupResults, Rejection> {
-        let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
-        let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
-        inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
-        let (mut placements, mut conflicts) = (Vec::new(), GroupResults::new());
-        for (name, group) in &inventory.groups {
-            if let Err(error) = group.check_same_group() {
-                conflicts.insert(name.clone(), Err(Rejection::Invalid(error).into()));
-                continue;
+        self.rebalance_everywhere_boxed(seeds).await
+    }
+
+    #[inline(never)]
+    fn rebalance_everywhere_boxed<'a>(
+        &'a self,
+        seeds: &'a [Endpoint],
+    ) -> BoxFuture<'a, Result<GroupResults, Rejection>> {
+        Box::pin(async move {
+            let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
+            let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
+            inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
+            let (mut placements, mut conflicts) = (Vec::new(), GroupResults::new());
+            for (name, group) in &inventory.groups {
+                if let Err(error) = group.check_same_group() {
+                    conflicts.insert(name.clone(), Err(Rejection::Invalid(error).into()));
+                    continue;
+                }
+                let view = group.view();
+                let Some(leader) = view.status.leader.clone() else { continue };
+                // Without the leader's view, the members' health is unknown and the leader stays.
+                let is_healthy = |voter: &PeerId| {
+                    view.status.is_leader()
+                        && view.unhealthy_peers().all(|peer| peer != voter)
+                        && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
+                };
+                let voters = view.status.conf.peers();
+                placements.push(Placement::new(name.clone(), leader, voters, is_healthy));
             }
-            let view = group.view();
-            let Some(leader) = view.status.leader.clone() else { continue };
-            // Without the leader's view, the members' health is unknown and the leader stays.
-            let is_healthy = |voter: &PeerId| {
-                view.status.is_leader()
-                    && view.unhealthy_peers().all(|peer| peer != voter)
-                    && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
-            };
-            let voters = view.status.conf.peers();
-            placements.push(Placement::new(name.clone(), leader, voters, is_healthy));
-        }
-        let mut results = self.run_transfers(&plan_transfers(&placements)).await;
-        let moved = results.iter().filter(|(_, result)| result.is_ok()).map(|(group, _)| group);
-        self.wait_until_as_healthy(moved.collect(), &inventory).await;
-        results.append(&mut conflicts);
-        Ok(results)
+            let mut results = self.run_transfers(&plan_transfers(&placements)).await;
+            let moved = results.iter().filter(|(_, result)| result.is_ok()).map(|(group, _)| group);
+            self.wait_until_as_healthy(moved.collect(), &inventory).await;
+            results.append(&mut conflicts);
+            Ok(results)
+        })
     }
 
     /// Waits until each of `groups` has a leader, and no unhealthy member that was healthy

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 
 use super::cli_service::CliService;
@@ -40,37 +41,44 @@ impl CliService {
     /// and skips a process after its first timeout.
     #[doc(hidden)]
     pub async fn records(&self, inventory: &Inventory) -> ClusterRecords {
-        let mut result = ClusterRecords::default();
-        let nodes = select_nodes(inventory, &mut result.errors);
-        let one_per_process: BTreeMap<_, _> =
-            nodes.iter().map(|node| (node.id.endpoint(), *node)).collect();
-        let measurements: Vec<_> =
-            one_per_process.values().map(|node| self.measure_clock_offset(node)).collect();
-        let mut offsets: BTreeMap<&Endpoint, Result<i64, Status>> =
-            one_per_process.keys().copied().zip(join_all(measurements).await).collect();
-        for (position, batch) in nodes.chunks(CONCURRENT_DOWNLOADS).enumerate() {
-            self.report_progress(position * CONCURRENT_DOWNLOADS, nodes.len());
-            let mut downloads = Vec::new();
-            for node in batch {
-                let offset_ms = offsets[node.id.endpoint()].clone();
-                downloads.push(async move { self.download_records(node, offset_ms?).await });
-            }
-            for (node, records) in batch.iter().zip(join_all(downloads).await) {
-                let address = node.id.endpoint();
-                match records {
-                    Ok(records) => {
-                        result.groups.entry(node.group.clone()).or_default().extend(records);
-                    }
-                    Err(error) => {
-                        if error.is(RaftError::ETIMEDOUT) {
-                            offsets.insert(address, Err(error.clone()));
+        self.records_boxed(inventory).await
+    }
+
+    #[inline(never)]
+    fn records_boxed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, ClusterRecords> {
+        Box::pin(async move {
+            let mut result = ClusterRecords::default();
+            let nodes = select_nodes(inventory, &mut result.errors);
+            let one_per_process: BTreeMap<_, _> =
+                nodes.iter().map(|node| (node.id.endpoint(), *node)).collect();
+            let measurements: Vec<_> =
+                one_per_process.values().map(|node| self.measure_clock_offset(node)).collect();
+            let mut offsets: BTreeMap<&Endpoint, Result<i64, Status>> =
+                one_per_process.keys().copied().zip(join_all(measurements).await).collect();
+            for (position, batch) in nodes.chunks(CONCURRENT_DOWNLOADS).enumerate() {
+                self.report_progress(position * CONCURRENT_DOWNLOADS, nodes.len());
+                let mut downloads = Vec::new();
+                for node in batch {
+                    let offset_ms = offsets[node.id.endpoint()].clone();
+                    downloads.push(async move { self.download_records(node, offset_ms?).await });
+                }
+                for (node, records) in batch.iter().zip(join_all(downloads).await) {
+                    let address = node.id.endpoint();
+                    match records {
+                        Ok(records) => {
+                            result.groups.entry(node.group.clone()).or_default().extend(records);
                         }
-                        result.errors.entry(address.clone()).or_insert(error);
+                        Err(error) => {
+                            if error.is(RaftError::ETIMEDOUT) {
+                                offsets.insert(address, Err(error.clone()));
+                            }
+                            result.errors.entry(address.clone()).or_insert(error);
+                        }
                     }
                 }
             }
-        }
-        result
+            result
+        })
     }
 
     /// Returns the milliseconds to add to a timestamp of `node`.

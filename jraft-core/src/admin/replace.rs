@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
+use jraft_spi::env::BoxFuture;
 use jraft_spi::message::CliCommand;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
@@ -68,49 +69,66 @@ impl CliService {
         old: &Endpoint,
         new: &Endpoint,
     ) -> Result<GroupResults, Rejection> {
-        if old == new {
-            let message = format!("the old and the new address are both {old}");
-            return Err(Rejection::Invalid(Status::new(RaftError::EINVAL, message)));
-        }
-        let new_nodes = match self.list_groups(new).await {
-            Ok(nodes) => Some(nodes),
-            Err(error) if error.status().is(RaftError::ENOENT) => None,
-            Err(error) => return Err(error),
-        };
-        let waiting = new_nodes.iter().flatten().filter(|node| node.status.conf.is_empty());
-        let waiting: Vec<GroupId> = waiting.map(|node| node.status.group.clone()).collect();
-        let new_nodes = new_nodes.map(|nodes| {
-            nodes.into_iter().map(|node| (node.status.group, node.status.id)).collect()
-        });
-        let seeds = seeds.iter().chain([old]).filter(|seed| *seed != new);
-        let seeds: Vec<PeerId> = seeds.cloned().map(PeerId::from).collect();
-        let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
-        inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
-        let replacement = &Replacement { cli: self, old, new, new_nodes };
-        let mut changes = Vec::new();
-        for (name, group) in &inventory.groups {
-            // The leader's configuration may be uncommitted, so also consider its followers.
-            let term = group.view().status.term;
-            let mut nodes = group.nodes.values().map(|node| &node.status);
-            if group.member_at(old).is_some()
-                || nodes.any(|node| node.term == term && member_at(&node.conf, old).is_some())
+        self.replace_everywhere_boxed(seeds, old, new).await
+    }
+
+    #[inline(never)]
+    fn replace_everywhere_boxed<'a>(
+        &'a self,
+        seeds: &'a [Endpoint],
+        old: &'a Endpoint,
+        new: &'a Endpoint,
+    ) -> BoxFuture<'a, Result<GroupResults, Rejection>> {
+        Box::pin(async move {
+            if old == new {
+                let message = format!("the old and the new address are both {old}");
+                return Err(Rejection::Invalid(Status::new(RaftError::EINVAL, message)));
+            }
+            let new_nodes = match self.list_groups(new).await {
+                Ok(nodes) => Some(nodes),
+                Err(error) if error.status().is(RaftError::ENOENT) => None,
+                Err(error) => return Err(error),
+            };
+            let waiting = new_nodes.iter().flatten().filter(|node| node.status.conf.is_empty());
+            let waiting: Vec<GroupId> = waiting.map(|node| node.status.group.clone()).collect();
+            let new_nodes = new_nodes.map(|nodes| {
+                nodes.into_iter().map(|node| (node.status.group, node.status.id)).collect()
+            });
+            let seeds = seeds.iter().chain([old]).filter(|seed| *seed != new);
+            let seeds: Vec<PeerId> = seeds.cloned().map(PeerId::from).collect();
+            let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
+            inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
+            let replacement = &Replacement { cli: self, old, new, new_nodes };
+            let mut changes = Vec::new();
+            for (name, group) in &inventory.groups {
+                // The leader's configuration may be uncommitted, so also consider its followers.
+                let term = group.view().status.term;
+                let mut nodes = group.nodes.values().map(|node| &node.status);
+                if group.member_at(old).is_some()
+                    || nodes.any(|node| node.term == term && member_at(&node.conf, old).is_some())
+                {
+                    changes.push(async move { (name.clone(), replacement.run(group).await) });
+                }
+            }
+            // A process that responds is recorded under the address of its nodes.
+            let is_alias = !inventory.processes.contains_key(old);
+            if changes.is_empty()
+                && (is_alias || !waiting.is_empty() || !inventory.has_member_at(new))
             {
-                changes.push(async move { (name.clone(), replacement.run(group).await) });
+                return Err(Rejection::Invalid(inventory.not_a_member(old)));
             }
-        }
-        // A process that responds is recorded under the address of its nodes.
-        let is_alias = !inventory.processes.contains_key(old);
-        if changes.is_empty() && (is_alias || !waiting.is_empty() || !inventory.has_member_at(new))
-        {
-            return Err(Rejection::Invalid(inventory.not_a_member(old)));
-        }
-        let mut results = self.run_for_groups(changes, CONCURRENT_CHANGES).await;
-        for name in waiting {
-            if inventory.groups.get(&name).is_none_or(|group| group.view().status.conf.is_empty()) {
-                results.entry(name).or_insert_with(|| Err(no_member_found(new)));
+            let mut results = self.run_for_groups(changes, CONCURRENT_CHANGES).await;
+            for name in waiting {
+                if inventory
+                    .groups
+                    .get(&name)
+                    .is_none_or(|group| group.view().status.conf.is_empty())
+                {
+                    results.entry(name).or_insert_with(|| Err(no_member_found(new)));
+                }
             }
-        }
-        Ok(results)
+            Ok(results)
+        })
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use jraft_spi::env::BoxFuture;
+
 use super::dedup::budget::TrimProcessor;
 use super::envelope::extract_command;
 use super::forward::leader::BatchProcessor;
@@ -16,35 +18,37 @@ use crate::state_machine::ForwardingStateMachine;
 
 impl RaftGroupBuilder {
     /// Starts a node of a forwarding group, whose log stores each command in an envelope (the
-    /// header that forwarding adds). Not generic, so it is compiled once rather than per
-    /// application type.
-    pub(crate) async fn start_forwarding_node(
+    /// header that forwarding adds).
+    #[inline(never)]
+    pub(crate) fn start_forwarding_node(
         self,
         machine: Box<dyn ForwardingStateMachine>,
         app_info: AppInfo,
-    ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let forwarding = ForwardingState::new(app_info);
-        let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
-        let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
-        // Register the handlers for forwarded commands and for requests that compare the members'
-        // state hashes. Each closure runs at startup, before the node's listener opens.
-        let state_for_forwarding = Arc::clone(&forwarding);
-        let builder = self
-            .app_version(forwarding.app_info.version)
-            .with_envelope(extract_command)
-            .user_processor(move |node: &Node| {
-                state_for_forwarding.attach(node);
-                BatchProcessor::new(member(node, state_for_forwarding))
+    ) -> BoxFuture<'static, Result<RaftGroupService<RawHandle>, StartError>> {
+        Box::pin(async move {
+            let forwarding = ForwardingState::new(app_info);
+            let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
+            let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
+            // Register the handlers for forwarded commands and for requests that compare the members'
+            // state hashes. Each closure runs at startup, before the node's listener opens.
+            let state_for_forwarding = Arc::clone(&forwarding);
+            let builder = self
+                .app_version(forwarding.app_info.version)
+                .with_envelope(extract_command)
+                .user_processor(move |node: &Node| {
+                    state_for_forwarding.attach(node);
+                    BatchProcessor::new(member(node, state_for_forwarding))
+                });
+            let state_for_trims = Arc::clone(&forwarding);
+            let builder = builder
+                .user_processor(move |node| TrimProcessor::new(member(node, state_for_trims)));
+            let state_for_hash_check = Arc::clone(&forwarding);
+            let builder = builder.user_processor(move |node| {
+                HashCheckProcessor::new(member(node, state_for_hash_check))
             });
-        let state_for_trims = Arc::clone(&forwarding);
-        let builder =
-            builder.user_processor(move |node| TrimProcessor::new(member(node, state_for_trims)));
-        let state_for_hash_check = Arc::clone(&forwarding);
-        let builder = builder.user_processor(move |node| {
-            HashCheckProcessor::new(member(node, state_for_hash_check))
-        });
-        let service = builder.start_boxed(Box::new(machine)).await?;
-        spawn_sender(member(service.node(), Arc::clone(&forwarding)));
-        Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
+            let service = builder.start_boxed(Box::new(machine)).await?;
+            spawn_sender(member(service.node(), Arc::clone(&forwarding)));
+            Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
+        })
     }
 }

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::{Env, SpawnTarget};
+use jraft_spi::env::{BoxFuture, Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{LogReader, RaftMeta, StorageError};
@@ -231,16 +231,19 @@ impl NodeImpl {
 
     /// Shuts the node down and waits for completion. Concurrent calls wait for the same shutdown.
     /// Fails if a worker is still running after the timeout.
-    pub(crate) async fn shutdown(self: &Arc<Self>) -> Result<(), Status> {
-        let node = Arc::clone(self);
-        let stopped = async move { node.shutdown_without_timeout().await };
-        let result = self.await_shutdown(stopped).await;
-        if let Err(error) = &result {
-            slog::warn!(self.env.log, "shutdown timed out"; "reason" => %error);
-            // A blocked worker cannot fail its waiters.
-            self.fsm.waiters.close(&shutdown_status());
-        }
-        result
+    #[inline(never)]
+    pub(crate) fn shutdown(self: &Arc<Self>) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let node = Arc::clone(self);
+            let stopped = async move { node.shutdown_without_timeout().await };
+            let result = self.await_shutdown(stopped).await;
+            if let Err(error) = &result {
+                slog::warn!(self.env.log, "shutdown timed out"; "reason" => %error);
+                // A blocked worker cannot fail its waiters.
+                self.fsm.waiters.close(&shutdown_status());
+            }
+            result
+        })
     }
 
     /// Shuts the node down, and waits until its workers have stopped and its log is closed.
@@ -301,9 +304,12 @@ impl NodeImpl {
     }
 
     /// Waits until the node fails or shuts down. Returns the error, or OK after a clean shutdown.
-    pub(crate) async fn stopped(&self) -> Status {
-        let has_failed = |status: &NodeStatus| status.role == Role::Error;
-        self.watch_leader().until_or_shutdown(has_failed).await.error.unwrap_or_else(Status::ok)
+    #[inline(never)]
+    pub(crate) fn stopped(&self) -> BoxFuture<'_, Status> {
+        Box::pin(async move {
+            let has_failed = |status: &NodeStatus| status.role == Role::Error;
+            self.watch_leader().until_or_shutdown(has_failed).await.error.unwrap_or_else(Status::ok)
+        })
     }
 
     /// Returns a watch that wakes when this node's role changes, or when the leader changes.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jraft_spi::env::BoxFuture;
 use jraft_spi::rpc::UserProcessor;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::{
@@ -325,29 +326,33 @@ impl RaftGroupBuilder {
     }
 
     /// Starts the node in a task on the event loop, so cancellation cannot leave it half started.
-    pub(crate) async fn start_boxed(
+    #[inline(never)]
+    pub(crate) fn start_boxed(
         self,
         machine: Box<dyn HostedMachine>,
-    ) -> Result<RaftGroupService, StartError> {
-        let plan = self.plan()?;
-        let runtime = plan.runtime.clone();
-        let (sender, receiver) = oneshot::channel();
-        let env = plan.env.clone();
-        env.spawn_on_loop("start", async move {
-            let started = plan.execute(machine).await.map(|member| UnclaimedMember(Some(member)));
-            // If the caller has dropped its future, the send fails and the `UnclaimedMember` is
-            // dropped, which stops the node.
-            drop(sender.send(started));
-        });
-        let stopped_error =
-            || StartError::Threads(std::io::Error::other("the event loop has stopped"));
-        let started = receiver.await.map_err(|_| stopped_error())?;
-        if started.is_err() {
-            // Flush the logger, because its messages have more detail than the error, and the
-            // process may exit next.
-            runtime.flush_logger().await;
-        }
-        started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)
+    ) -> BoxFuture<'static, Result<RaftGroupService, StartError>> {
+        Box::pin(async move {
+            let plan = self.plan()?;
+            let runtime = plan.runtime.clone();
+            let (sender, receiver) = oneshot::channel();
+            let env = plan.env.clone();
+            env.spawn_on_loop("start", async move {
+                let started =
+                    plan.execute(machine).await.map(|member| UnclaimedMember(Some(member)));
+                // If the caller has dropped its future, the send fails and the `UnclaimedMember` is
+                // dropped, which stops the node.
+                drop(sender.send(started));
+            });
+            let stopped_error =
+                || StartError::Threads(std::io::Error::other("the event loop has stopped"));
+            let started = receiver.await.map_err(|_| stopped_error())?;
+            if started.is_err() {
+                // Flush the logger, because its messages have more detail than the error, and the
+                // process may exit next.
+                runtime.flush_logger().await;
+            }
+            started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)
+        })
     }
 
     /// Applies the changes to the options, and creates the runtime unless there is one.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jraft_spi::Status;
+use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{UserMessage, UserProcessor, UserRequest};
 use jraft_spi::storage::StorageError;
@@ -165,19 +166,8 @@ impl<H> RaftGroupService<H> {
     /// # Cancel safety
     /// If the future is dropped after its first poll, the removal continues in the background.
     pub async fn destroy(self) -> Result<(), StorageError> {
-        let (sender, receiver) = oneshot::channel();
-        let member = Arc::clone(&self.member.0);
-        // These clones keep the log open, and the ID claimed, after the node has released them.
-        let engine = member.engine.lock().clone();
-        let claim = member.claim();
-        let task = async move {
-            let result = member.destroy(engine).await;
-            drop(claim);
-            drop(sender.send(result));
-        };
-        self.node().inner().env.spawn_on_loop("destroy", task);
         let stopped_error = |_| Err(StorageError::Other("the event loop has stopped".into()));
-        receiver.await.unwrap_or_else(stopped_error)
+        self.member.0.spawn_destroy().await.unwrap_or_else(stopped_error)
     }
 
     /// Waits until the node stops. Returns an OK status after a shutdown, and otherwise the error
@@ -245,6 +235,22 @@ impl Member {
         async { drop(receiver.await) }
     }
 
+    /// Stops the node and deletes its data, in a task on the event loop.
+    #[inline(never)]
+    fn spawn_destroy(self: &Arc<Self>) -> oneshot::Receiver<Result<(), StorageError>> {
+        let (sender, receiver) = oneshot::channel();
+        let member = Arc::clone(self);
+        // These clones keep the log open, and the ID claimed, after the node has released them.
+        let engine = member.engine.lock().clone();
+        let claim = member.claim();
+        self.node.inner().env.spawn_on_loop("destroy", async move {
+            let result = member.destroy(engine).await;
+            drop(claim);
+            drop(sender.send(result));
+        });
+        receiver
+    }
+
     /// Registers the member to be stopped by [`Runtime::shutdown`].
     pub(super) fn set_running(self: &Arc<Self>) {
         let Some(claim) = self.claim() else { return };
@@ -256,8 +262,9 @@ impl Member {
         }));
     }
 
-    async fn stop(self: &Arc<Self>) -> Result<(), Status> {
-        self.node.inner().await_shutdown(self.spawn_stop()).await
+    #[inline(never)]
+    fn stop(self: &Arc<Self>) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move { self.node.inner().await_shutdown(self.spawn_stop()).await })
     }
 
     async fn destroy(

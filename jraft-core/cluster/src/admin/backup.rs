@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jraft_core::GroupId;
+use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::snapshot::TABLE_NAME;
 use serde::{Deserialize, Serialize};
@@ -66,33 +67,41 @@ impl Admin {
     /// Fails if `dir` is not empty or not writable, or if any shard cannot be saved. The directory
     /// then has no manifest, and cannot be restored.
     pub async fn backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
-        let dir = &DiskPath { runtime: self.directory.runtime.clone(), path: dir.into() };
-        let placement = self.directory.fetch().await?;
-        let missing = placement.groups_where(Assignment::is_missing);
-        ensure!(missing.is_empty(), "there is no data of {}", Group::describe(&missing));
-        let _lock = dir
-            .run(|disk, path| {
-                disk.create_dir_durable(path)?;
-                ensure!(disk.list(path)?.is_empty(), "the directory is not empty");
-                Ok(disk.lock(&path.join("LOCK"))?)
-            })
-            .await?;
-        let shard_count = placement.shards.len();
-        let save = |shard| async move {
-            let result = self.retry(|| self.save_shard(shard, shard_dir(dir, shard))).await;
-            result.map_err(|error| failed(format!("cannot back up shard {shard}: {error}")))
-        };
-        let shards = self.for_shards("shards saved", (0..shard_count).map(save).collect()).await?;
-        let (info, id) = (BackupInfo::new(&shards), random_id(&self.directory.env, "backup"));
-        let manifest = Manifest {
-            format: FORMAT,
-            id,
-            name: placement.name.clone(),
-            first_cluster_id: placement.first_cluster_id,
-            shard_count,
-            shards,
-        };
-        dir.join(MANIFEST).write_json(manifest).await.map(|()| info)
+        self.backup_boxed(dir.into()).await
+    }
+
+    #[inline(never)]
+    fn backup_boxed(&self, path: PathBuf) -> BoxFuture<'_, Result<BackupInfo>> {
+        Box::pin(async move {
+            let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
+            let placement = self.directory.fetch().await?;
+            let missing = placement.groups_where(Assignment::is_missing);
+            ensure!(missing.is_empty(), "there is no data of {}", Group::describe(&missing));
+            let _lock = dir
+                .run(|disk, path| {
+                    disk.create_dir_durable(path)?;
+                    ensure!(disk.list(path)?.is_empty(), "the directory is not empty");
+                    Ok(disk.lock(&path.join("LOCK"))?)
+                })
+                .await?;
+            let shard_count = placement.shards.len();
+            let save = |shard| async move {
+                let result = self.retry(|| self.save_shard(shard, shard_dir(dir, shard))).await;
+                result.map_err(|error| failed(format!("cannot back up shard {shard}: {error}")))
+            };
+            let shards =
+                self.for_shards("shards saved", (0..shard_count).map(save).collect()).await?;
+            let (info, id) = (BackupInfo::new(&shards), random_id(&self.directory.env, "backup"));
+            let manifest = Manifest {
+                format: FORMAT,
+                id,
+                name: placement.name.clone(),
+                first_cluster_id: placement.first_cluster_id,
+                shard_count,
+                shards,
+            };
+            dir.join(MANIFEST).write_json(manifest).await.map(|()| info)
+        })
     }
 
     /// Runs a few of `tasks` at a time, and keeps the directory current meanwhile.

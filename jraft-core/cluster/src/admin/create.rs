@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 
 use super::service::Admin;
@@ -42,11 +43,18 @@ impl Admin {
     /// Returns [`Error::Exists`] if any of the machines knows a cluster. Fails after 20 s if too
     /// few are up, or if one of their seeds is down, because that might have a cluster.
     pub async fn init(&self, shards: usize, options: InitOptions) -> Result<()> {
-        let mut placement = self.new_placement(shards, options).await?;
-        let (groups, version) = (placement.groups_where(|_| true), placement.version);
-        self.place(&mut placement, &groups, Source::Empty)?;
-        self.install(placement).await?;
-        self.wait_until_created(version).await
+        self.init_boxed(shards, options).await
+    }
+
+    #[inline(never)]
+    fn init_boxed(&self, shards: usize, options: InitOptions) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut placement = self.new_placement(shards, options).await?;
+            let (groups, version) = (placement.groups_where(|_| true), placement.version);
+            self.place(&mut placement, &groups, Source::Empty)?;
+            self.install(placement).await?;
+            self.wait_until_created(version).await
+        })
     }
 
     /// Returns a placement of the waiting machines, in which all groups are missing.

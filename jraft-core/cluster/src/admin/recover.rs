@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::status::NodeReport;
 use jraft_core::{LogIndex, PeerId};
@@ -75,7 +76,12 @@ impl Admin {
     /// # Errors
     /// Fails unless all other machines and seeds are up, and none of `lost` is.
     pub async fn plan_recovery(&self, lost: &[Endpoint]) -> Result<Recovery> {
-        Ok(self.plan(lost, &Recovery::default()).await?.0)
+        self.plan_recovery_boxed(lost).await
+    }
+
+    #[inline(never)]
+    fn plan_recovery_boxed<'a>(&'a self, lost: &'a [Endpoint]) -> BoxFuture<'a, Result<Recovery>> {
+        Box::pin(async move { Ok(self.plan(lost, &Recovery::default()).await?.0) })
     }
 
     /// Executes a plan, and waits until each shard that has a copy serves again. The cluster then
@@ -85,27 +91,34 @@ impl Admin {
     /// Fails like [`plan_recovery`](Self::plan_recovery), or if more would be lost than planned.
     /// After any error, plan and recover again.
     pub async fn recover(&self, accepted: &Recovery) -> Result<()> {
-        let (mut recovery, mut placement) = self.plan(&accepted.lost, accepted).await?;
-        ensure!(recovery.is_within(accepted), "more would be lost than planned: recover again");
-        let current = self.directory.current()?;
-        let missing = current.groups_where(Assignment::is_missing);
-        recovery.lost.retain(|machine| current.machines.contains_key(machine));
-        if recovery == (Recovery { missing, ..Recovery::default() }) {
-            return Ok(());
-        }
-        // If two sides of a partition are recovered, the later recovery wins.
-        placement.version.generation =
-            self.directory.env.wall_ms().max(placement.version.generation + 1);
-        self.place(&mut placement, &[Group::Placement], Source::Empty)?;
-        let version = placement.version;
-        self.install(placement).await?;
-        self.wait(version, "groups have a leader", 3 * RETRY_TIME, |survey| {
-            let is_down = |(group, it): &(Group, &Assignment)| {
-                it.is_new() || !it.is_missing() && survey.leader(*group).is_none()
-            };
-            survey.placement.groups().filter(is_down).count()
+        self.recover_boxed(accepted).await
+    }
+
+    #[inline(never)]
+    fn recover_boxed<'a>(&'a self, accepted: &'a Recovery) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (mut recovery, mut placement) = self.plan(&accepted.lost, accepted).await?;
+            ensure!(recovery.is_within(accepted), "more would be lost than planned: recover again");
+            let current = self.directory.current()?;
+            let missing = current.groups_where(Assignment::is_missing);
+            recovery.lost.retain(|machine| current.machines.contains_key(machine));
+            if recovery == (Recovery { missing, ..Recovery::default() }) {
+                return Ok(());
+            }
+            // If two sides of a partition are recovered, the later recovery wins.
+            placement.version.generation =
+                self.directory.env.wall_ms().max(placement.version.generation + 1);
+            self.place(&mut placement, &[Group::Placement], Source::Empty)?;
+            let version = placement.version;
+            self.install(placement).await?;
+            self.wait(version, "groups have a leader", 3 * RETRY_TIME, |survey| {
+                let is_down = |(group, it): &(Group, &Assignment)| {
+                    it.is_new() || !it.is_missing() && survey.leader(*group).is_none()
+                };
+                survey.placement.groups().filter(is_down).count()
+            })
+            .await
         })
-        .await
     }
 
     /// Plans a recovery. If it would lose more than `accepted`, first waits for elections.

@@ -4,6 +4,8 @@ use std::future::ready;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use jraft_core::env::BoxFuture;
+
 use super::backup::{BackupInfo, FORMAT, MANIFEST, Manifest, copy, shard_dir};
 use super::create::{InitOptions, NewGroup};
 use super::service::Admin;
@@ -26,23 +28,36 @@ impl Admin {
         dir: impl Into<PathBuf>,
         options: InitOptions,
     ) -> Result<BackupInfo> {
-        let dir = &DiskPath { runtime: self.directory.runtime.clone(), path: dir.into() };
-        let manifest = &self.verify(dir).await?;
-        let placement = &*self.target_of(manifest, options).await?;
-        let missing = placement.groups_where(Assignment::is_missing);
-        let load = |new: NewGroup| async move {
-            let files = self.retry(|| self.upload(dir, manifest, &new)).await?;
-            Ok((files, self.fill(placement, &new).await?))
-        };
-        let groups = self.place(&mut placement.clone(), &missing, Source::Backup(manifest.id))?;
-        let loaded =
-            self.for_shards("shards uploaded", groups.into_iter().map(load).collect()).await;
-        let incomplete =
-            |error| Error::Incomplete(format!("{error}. Run the restore again to continue it"));
-        let (files, versions): (Vec<_>, Vec<_>) = loaded.map_err(incomplete)?.into_iter().unzip();
-        let latest = versions.into_iter().max_by_key(|it| it.changes);
-        self.wait_until_created(latest.unwrap_or(placement.version)).await?;
-        Ok(BackupInfo::new(&files))
+        self.restore_boxed(dir.into(), options).await
+    }
+
+    #[inline(never)]
+    fn restore_boxed(
+        &self,
+        path: PathBuf,
+        options: InitOptions,
+    ) -> BoxFuture<'_, Result<BackupInfo>> {
+        Box::pin(async move {
+            let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
+            let manifest = &self.verify(dir).await?;
+            let placement = &*self.target_of(manifest, options).await?;
+            let missing = placement.groups_where(Assignment::is_missing);
+            let load = |new: NewGroup| async move {
+                let files = self.retry(|| self.upload(dir, manifest, &new)).await?;
+                Ok((files, self.fill(placement, &new).await?))
+            };
+            let groups =
+                self.place(&mut placement.clone(), &missing, Source::Backup(manifest.id))?;
+            let loaded =
+                self.for_shards("shards uploaded", groups.into_iter().map(load).collect()).await;
+            let incomplete =
+                |error| Error::Incomplete(format!("{error}. Run the restore again to continue it"));
+            let (files, versions): (Vec<_>, Vec<_>) =
+                loaded.map_err(incomplete)?.into_iter().unzip();
+            let latest = versions.into_iter().max_by_key(|it| it.changes);
+            self.wait_until_created(latest.unwrap_or(placement.version)).await?;
+            Ok(BackupInfo::new(&files))
+        })
     }
 
     /// Starts the shards that have no data with **empty** state, and returns them.
@@ -50,14 +65,21 @@ impl Admin {
     /// # Errors
     /// Fails during a restore, if the placement group has no quorum, or if too few machines are up.
     pub async fn recreate(&self) -> Result<Vec<Group>> {
-        let placement = &*self.directory.fetch().await?;
-        ensure!(placement.restoring.is_none(), "a restore is incomplete: run it again instead");
-        let (missing, mut version) =
-            (placement.groups_where(Assignment::is_missing), placement.version);
-        for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
-            version = self.fill(placement, &new).await?;
-        }
-        self.wait_until_created(version).await.map(|()| missing)
+        self.recreate_boxed().await
+    }
+
+    #[inline(never)]
+    fn recreate_boxed(&self) -> BoxFuture<'_, Result<Vec<Group>>> {
+        Box::pin(async move {
+            let placement = &*self.directory.fetch().await?;
+            ensure!(placement.restoring.is_none(), "a restore is incomplete: run it again instead");
+            let (missing, mut version) =
+                (placement.groups_where(Assignment::is_missing), placement.version);
+            for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
+                version = self.fill(placement, &new).await?;
+            }
+            self.wait_until_created(version).await.map(|()| missing)
+        })
     }
 
     async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {

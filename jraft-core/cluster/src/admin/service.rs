@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jraft_core::Runtime;
+use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 
 use super::status::ClusterStatus;
@@ -88,7 +89,12 @@ impl Admin {
     /// # Errors
     /// Fails if no machine of a cluster responds.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        Ok(ClusterStatus::new(&Survey::take(&self.directory).await?))
+        self.status_boxed().await
+    }
+
+    #[inline(never)]
+    fn status_boxed(&self) -> BoxFuture<'_, Result<ClusterStatus>> {
+        Box::pin(async move { Ok(ClusterStatus::new(&Survey::take(&self.directory).await?)) })
     }
 
     /// Moves all replicas off `machines`, and removes them from the cluster.
@@ -99,13 +105,20 @@ impl Admin {
     /// # Errors
     /// Fails if fewer machines than replicas would remain, or if the placement group has no quorum.
     pub async fn drain(&self, machines: &[Endpoint]) -> Result<()> {
-        let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
-        self.wait(version, "replicas moved", self.timeout, |Survey { placement, .. }| {
-            let hosts = placement.groups().flat_map(|(_, it)| it.hosts());
-            // A machine that has joined again is not draining.
-            hosts.filter(|it| machines.contains(it) && !placement.is_active(it)).count()
+        self.drain_boxed(machines).await
+    }
+
+    #[inline(never)]
+    fn drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
+            self.wait(version, "replicas moved", self.timeout, |Survey { placement, .. }| {
+                let hosts = placement.groups().flat_map(|(_, it)| it.hosts());
+                // A machine that has joined again is not draining.
+                hosts.filter(|it| machines.contains(it) && !placement.is_active(it)).count()
+            })
+            .await
         })
-        .await
     }
 
     /// Sets [`Settings::replace_after`](crate::placement::Settings::replace_after).
@@ -113,8 +126,15 @@ impl Admin {
     /// # Errors
     /// Fails if the placement group has no quorum.
     pub async fn set_replace_after(&self, time: Option<Duration>) -> Result<()> {
-        let version = self.change(Change::ReplaceAfter(time)).await?;
-        self.wait(version, "changes", self.timeout, |_| 0).await
+        self.set_replace_after_boxed(time).await
+    }
+
+    #[inline(never)]
+    fn set_replace_after_boxed(&self, time: Option<Duration>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let version = self.change(Change::ReplaceAfter(time)).await?;
+            self.wait(version, "changes", self.timeout, |_| 0).await
+        })
     }
 
     async fn change(&self, change: Change) -> Result<Version> {

@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::status::MetricsLevel;
 use jraft_core::{GroupId, NodeOptions, Runtime};
@@ -218,59 +219,63 @@ impl ClusterBuilder {
         .map(|()| cluster)
     }
 
-    async fn open(self) -> Result<(Arc<Host>, Option<Membership>)> {
-        let Self { name, machine, options, .. } = self;
-        let me = self.me.parse::<Endpoint>()?.validate_port()?;
-        let listen = self.listen.unwrap_or(self.me).parse()?;
-        let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&me.host());
-        ensure!(!is_wildcard, "other machines cannot connect to {me}: use it only to listen");
-        ensure!(!self.data_dir.as_os_str().is_empty(), "a machine needs a data directory");
-        name.parse::<GroupId>()?;
-        machine.validate()?;
-        options.validate().map_err(failed)?;
-        let new_runtime = || {
-            Runtime::builder()
-                .options(options.runtime.clone())
-                .metrics(MetricsLevel::Totals)
-                .build()
-        };
-        let runtime = self.runtime.map_or_else(new_runtime, Ok)?;
-        let directory = Directory::new(
-            &runtime,
-            parse_addresses(&self.seeds)?,
-            Some((name.clone(), me.clone())),
-        );
-        let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
-        let (data, membership) = DataDir::open(root, &me).await?;
-        membership.iter().try_for_each(|it| directory.update(Arc::clone(&it.placement)))?;
-        let report = Report {
-            name,
-            address: me.clone(),
-            process_id: random_id(&runtime.env(), "process"),
-            directory_id: data.id,
-            machine: Machine { id: data.id, ..machine },
-            has_data: membership.is_some() || !runtime.stored_groups(data.raft()).await?.is_empty(),
-            version: None,
-            peers: directory.addresses(),
-            replicas: [].into(),
-            is_low_on_space: false,
-            problems: [].into(),
-        };
-        let host = Host {
-            env: runtime.env(),
-            runtime,
-            me,
-            listen,
-            options,
-            data,
-            placement_group: Router::new(&directory, DEFAULT_TIMEOUT / 2),
-            directory,
-            placement: Watch::default(),
-            replicas: Mutex::default(),
-            problems: Mutex::default(),
-            unprobed_for: Mutex::default(),
-            report: Mutex::new(report.into()),
-        };
-        Ok((host.into(), membership))
+    #[inline(never)]
+    fn open(self) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
+        Box::pin(async move {
+            let Self { name, machine, options, .. } = self;
+            let me = self.me.parse::<Endpoint>()?.validate_port()?;
+            let listen = self.listen.unwrap_or(self.me).parse()?;
+            let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&me.host());
+            ensure!(!is_wildcard, "other machines cannot connect to {me}: use it only to listen");
+            ensure!(!self.data_dir.as_os_str().is_empty(), "a machine needs a data directory");
+            name.parse::<GroupId>()?;
+            machine.validate()?;
+            options.validate().map_err(failed)?;
+            let new_runtime = || {
+                Runtime::builder()
+                    .options(options.runtime.clone())
+                    .metrics(MetricsLevel::Totals)
+                    .build()
+            };
+            let runtime = self.runtime.map_or_else(new_runtime, Ok)?;
+            let directory = Directory::new(
+                &runtime,
+                parse_addresses(&self.seeds)?,
+                Some((name.clone(), me.clone())),
+            );
+            let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
+            let (data, membership) = DataDir::open(root, &me).await?;
+            membership.iter().try_for_each(|it| directory.update(Arc::clone(&it.placement)))?;
+            let report = Report {
+                name,
+                address: me.clone(),
+                process_id: random_id(&runtime.env(), "process"),
+                directory_id: data.id,
+                machine: Machine { id: data.id, ..machine },
+                has_data: membership.is_some()
+                    || !runtime.stored_groups(data.raft()).await?.is_empty(),
+                version: None,
+                peers: directory.addresses(),
+                replicas: [].into(),
+                is_low_on_space: false,
+                problems: [].into(),
+            };
+            let host = Host {
+                env: runtime.env(),
+                runtime,
+                me,
+                listen,
+                options,
+                data,
+                placement_group: Router::new(&directory, DEFAULT_TIMEOUT / 2),
+                directory,
+                placement: Watch::default(),
+                replicas: Mutex::default(),
+                problems: Mutex::default(),
+                unprobed_for: Mutex::default(),
+                report: Mutex::new(report.into()),
+            };
+            Ok((host.into(), membership))
+        })
     }
 }

@@ -27,7 +27,16 @@ const SNAPSHOT_IDLE_TIME: Duration = Duration::from_secs(120);
 type Sender = Option<Arc<Identity>>;
 
 pub(super) fn register<S: Sharded>(host: &Arc<Host>) -> Result<()> {
-    serve(host, probe::<S>)?;
+    let allows_client = |sender: Option<&Identity>| S::allow(sender, Request::Connect);
+    register_handlers(host, allows_client)
+}
+
+/// Returns whether the application lets a sender connect.
+type AllowsClient = fn(Option<&Identity>) -> bool;
+
+#[inline(never)]
+fn register_handlers(host: &Arc<Host>, allows_client: AllowsClient) -> Result<()> {
+    serve(host, move |host, request, sender| probe(host, request, sender, allows_client))?;
     serve(host, |host, request, _| async move { confirm_removal(&host, request).await })?;
     serve(host, install)?;
     serve(host, save_snapshot)?;
@@ -36,7 +45,10 @@ pub(super) fn register<S: Sharded>(host: &Arc<Host>) -> Result<()> {
     serve(host, upload)
 }
 
-fn serve<R: Rpc, F>(host: &Arc<Host>, handler: fn(Arc<Host>, R, Sender) -> F) -> Result<()>
+fn serve<R: Rpc, F>(
+    host: &Arc<Host>,
+    handler: impl Fn(Arc<Host>, R, Sender) -> F + Copy + Send + Sync + 'static,
+) -> Result<()>
 where
     F: Future<Output = Result<R::Response>> + Send + 'static,
 {
@@ -52,13 +64,14 @@ where
     })?)
 }
 
-async fn probe<S: Sharded>(
+async fn probe(
     host: Arc<Host>,
     request: Probe,
     sender: Sender,
+    allows_client: AllowsClient,
 ) -> Result<ProbeResponse> {
     let is_trusted = is_trusted(sender.as_deref());
-    ensure!(is_trusted || S::allow(sender.as_deref(), Request::Connect), "access is denied");
+    ensure!(is_trusted || allows_client(sender.as_deref()), "access is denied");
     let own = host.directory.version();
     let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));
     if let Some(address) = request.sender.filter(|_| is_trusted) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use jraft_core::env::BoxFuture;
 use slog::{info, warn};
+use tokio::sync::oneshot;
 
 use super::data_dir::Membership;
 use super::host::{Host, INTERVAL};
@@ -23,27 +25,30 @@ const SAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 const ATTEMPTS_PER_LOG_LINE: u32 = 120;
 
 /// Runs the machine until `stop` resolves or it must stop, and shuts it down.
-pub(super) async fn run(
+#[inline(never)]
+pub(super) fn run(
     host: Arc<Host>,
     membership: Option<Membership>,
     start_shard: StartShard,
-    stop: impl Future,
-) -> Result<()> {
-    let result = until(stop, serve(&host, membership, &start_shard)).await.unwrap_or(Ok(()));
-    let reason = result.clone().err().unwrap_or_else(|| failed("this machine has shut down"));
-    host.directory.closed.set(Some(reason.clone()));
-    host.replicas.lock().clear();
-    if reason == Error::Lost
-        && let Err(error) = host.data.mark_lost().await
-    {
-        warn!(host.env.log, "cannot record that this machine is lost"; "error" => %error);
-    }
-    let mut cleanup = host.runtime.shutdown().await.map_err(Error::from);
-    if reason == Error::Drained && cleanup.is_ok() {
-        cleanup = host.data.delete_data().await;
-    }
-    host.data.unlock();
-    if reason == Error::Drained { cleanup.and(result) } else { result.and(cleanup) }
+    stop: oneshot::Receiver<()>,
+) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let result = until(stop, serve(&host, membership, &start_shard)).await.unwrap_or(Ok(()));
+        let reason = result.clone().err().unwrap_or_else(|| failed("this machine has shut down"));
+        host.directory.closed.set(Some(reason.clone()));
+        host.replicas.lock().clear();
+        if reason == Error::Lost
+            && let Err(error) = host.data.mark_lost().await
+        {
+            warn!(host.env.log, "cannot record that this machine is lost"; "error" => %error);
+        }
+        let mut cleanup = host.runtime.shutdown().await.map_err(Error::from);
+        if reason == Error::Drained && cleanup.is_ok() {
+            cleanup = host.data.delete_data().await;
+        }
+        host.data.unlock();
+        if reason == Error::Drained { cleanup.and(result) } else { result.and(cleanup) }
+    })
 }
 
 async fn serve(

@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use jraft_rpc::io::{
     Accept, Accepted, Acceptor, Authenticated, Net, PendingConnections, PendingSlot, Stream, TcpNet,
 };
-use jraft_spi::env::Env;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Configuration, Endpoint, GroupId};
@@ -121,39 +121,48 @@ impl Runtime {
         self.serve_status_on(self.tls_net_with_optional_client_auth()?, address, has_tls).await
     }
 
-    async fn serve_status_on(
-        &self,
+    #[inline(never)]
+    fn serve_status_on<'a>(
+        &'a self,
         net: Arc<dyn Net>,
-        address: &str,
+        address: &'a str,
         has_tls: bool,
-    ) -> Result<StatusPort, StartError> {
-        let endpoint: Endpoint = address.parse()?;
-        let env = self.env();
-        let (sender, bind_result) = oneshot::channel();
-        let bind_address = endpoint.clone();
-        // Bind on the event loop: a socket belongs to the executor that opens it.
-        env.spawn_on_loop("status port", async move {
-            drop(sender.send(net.listen(&bind_address).await));
-        });
-        let listen_error = |reason: String| {
-            StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason })
-        };
-        let listener = bind_result
-            .await
-            .map_err(|_| listen_error("the runtime has shut down".to_owned()))?
-            .map_err(|error| listen_error(error.to_string()))?;
-        let address = Endpoint::new(endpoint.host(), listener.port());
-        let groups = Groups::new(self);
-        let server = Arc::new(Server {
-            routes: Arc::new(Routes::new(groups)),
-            report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
-            closed: Notify::new(),
-        });
-        env.spawn_on_loop("status port", Arc::clone(&server).accept_loop(listener, env.clone()));
-        env.spawn_on_loop("status history", sample_history(Arc::downgrade(&server), env.clone()));
-        let log = env.log.clone();
-        info!(log, "status port listening"; "address" => %address);
-        Ok(StatusPort { address, has_tls, server, log })
+    ) -> BoxFuture<'a, Result<StatusPort, StartError>> {
+        Box::pin(async move {
+            let endpoint: Endpoint = address.parse()?;
+            let env = self.env();
+            let (sender, bind_result) = oneshot::channel();
+            let bind_address = endpoint.clone();
+            // Bind on the event loop: a socket belongs to the executor that opens it.
+            env.spawn_on_loop("status port", async move {
+                drop(sender.send(net.listen(&bind_address).await));
+            });
+            let listen_error = |reason: String| {
+                StartError::from(RpcError::Listen { endpoint: endpoint.clone(), reason })
+            };
+            let listener = bind_result
+                .await
+                .map_err(|_| listen_error("the runtime has shut down".to_owned()))?
+                .map_err(|error| listen_error(error.to_string()))?;
+            let address = Endpoint::new(endpoint.host(), listener.port());
+            let groups = Groups::new(self);
+            let server = Arc::new(Server {
+                routes: Arc::new(Routes::new(groups)),
+                report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
+                closed: Notify::new(),
+            });
+            env.spawn_on_loop(
+                "status port",
+                Arc::clone(&server).accept_loop(listener, env.clone()),
+            );
+            env.spawn_on_loop(
+                "status history",
+                sample_history(Arc::downgrade(&server), env.clone()),
+            );
+            let log = env.log.clone();
+            info!(log, "status port listening"; "address" => %address);
+            Ok(StatusPort { address, has_tls, server, log })
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_spi::env::BoxFuture;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{
@@ -295,8 +296,15 @@ impl Node {
     /// # Cancel safety
     /// Cancel safe: waiting has no side effects.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
-        let node = Arc::clone(&self.inner);
-        self.inner.run_on_event_loop(async move { node.wait_for_leader(timeout).await }).await
+        self.wait_for_leader_boxed(timeout).await
+    }
+
+    #[inline(never)]
+    fn wait_for_leader_boxed(&self, timeout: Duration) -> BoxFuture<'_, Result<PeerId, Rejection>> {
+        Box::pin(async move {
+            let node = Arc::clone(&self.inner);
+            self.inner.run_on_event_loop(async move { node.wait_for_leader(timeout).await }).await
+        })
     }
 
     /// Waits until this node has applied everything that was committed before the call.
@@ -397,11 +405,22 @@ impl Node {
         to: Option<PeerId>,
         timeout: Duration,
     ) -> Result<PeerId, Error> {
-        self.check_running()?;
-        let node = Arc::clone(&self.inner);
-        let transfer =
-            async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
-        self.inner.run_on_event_loop(transfer).await.map_err(Error::from_submitted_request)?
+        self.transfer_leadership_boxed(to, timeout).await
+    }
+
+    #[inline(never)]
+    fn transfer_leadership_boxed(
+        &self,
+        to: Option<PeerId>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<PeerId, Error>> {
+        Box::pin(async move {
+            self.check_running()?;
+            let node = Arc::clone(&self.inner);
+            let transfer =
+                async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
+            self.inner.run_on_event_loop(transfer).await.map_err(Error::from_submitted_request)?
+        })
     }
 
     /// Returns a rejection if the node has shut down. Without this check, the caller of an

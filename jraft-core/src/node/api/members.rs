@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, ConfigurationChange, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -69,19 +70,31 @@ impl Node {
         &self,
         change: ConfigurationChange,
     ) -> Result<Configuration, Error> {
-        self.check_running()?;
-        self.wait_until_conf_committed().await;
-        let (sender, receiver) = oneshot::channel();
-        self.inner().inbox.send(Event::ChangeMembers(change, ChangeResponder(sender)));
-        match receiver.await {
-            Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(ChangeError::Rejected(reason))) => Err(Error::Rejected(self.rejection(&reason))),
-            Ok(Err(ChangeError::Unknown(reason))) => Err(Error::Unknown(reason.status())),
-            Err(_) => {
-                let status = Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN);
-                Err(Error::Unknown(status))
+        self.change_members_boxed(change).await
+    }
+
+    #[inline(never)]
+    fn change_members_boxed(
+        &self,
+        change: ConfigurationChange,
+    ) -> BoxFuture<'_, Result<Configuration, Error>> {
+        Box::pin(async move {
+            self.check_running()?;
+            self.wait_until_conf_committed().await;
+            let (sender, receiver) = oneshot::channel();
+            self.inner().inbox.send(Event::ChangeMembers(change, ChangeResponder(sender)));
+            match receiver.await {
+                Ok(Ok(conf)) => Ok(conf),
+                Ok(Err(ChangeError::Rejected(reason))) => {
+                    Err(Error::Rejected(self.rejection(&reason)))
+                }
+                Ok(Err(ChangeError::Unknown(reason))) => Err(Error::Unknown(reason.status())),
+                Err(_) => {
+                    let status = Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN);
+                    Err(Error::Unknown(status))
+                }
             }
-        }
+        })
     }
 
     /// Waits up to one election timeout until this leader's first entry and the entry of the

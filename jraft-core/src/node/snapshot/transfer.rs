@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::Env;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::snapshot::SnapshotUri;
@@ -25,12 +25,18 @@ use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {
     /// Returns a snapshot that serves `purpose`, and saves it if necessary. See `Node::snapshot`.
-    pub(crate) async fn snapshot(&self, purpose: SnapshotPurpose) -> Result<LogId, Status> {
-        let applied = self.view.applied();
-        let (sender, receiver) = oneshot::channel();
-        self.inbox.send(Event::SaveSnapshot(purpose, SnapshotResponder(sender), applied));
-        let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
-        receiver.await.unwrap_or_else(shutdown_error)
+    #[inline(never)]
+    pub(crate) fn snapshot(
+        &self,
+        purpose: SnapshotPurpose,
+    ) -> BoxFuture<'_, Result<LogId, Status>> {
+        Box::pin(async move {
+            let applied = self.view.applied();
+            let (sender, receiver) = oneshot::channel();
+            self.inbox.send(Event::SaveSnapshot(purpose, SnapshotResponder(sender), applied));
+            let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
+            receiver.await.unwrap_or_else(shutdown_error)
+        })
     }
 
     /// Speeds up the next start of a state machine on disk. Does nothing if it is blocked in a long

@@ -5,7 +5,7 @@ use std::path::{Component, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::Env;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::storage::StorageError;
 use jraft_spi::{Endpoint, GroupId, NodeId, NodeOptions};
 use jraft_storage::{DataDirEngine, Disk, RealDisk, WalOptions};
@@ -112,50 +112,56 @@ impl Directories {
     }
 
     /// Returns the groups that are stored in a directory.
-    pub(in crate::service) async fn groups(
-        &self,
-        path: &DirPath,
-        env: &Env,
-    ) -> Result<Vec<GroupId>, StorageError> {
-        let (latest, engine) = self.lock(path, env).await;
-        if let Some((worker, engine)) =
-            latest.as_ref().map(|latest| Arc::clone(&latest.worker)).zip(engine)
-        {
-            drop(latest);
-            let groups = worker.groups().await;
-            engine.release().await;
-            return groups;
-        }
-        // Starting groups wait until the directory is closed again, even if the caller has dropped
-        // this future. The first of them then opens it with its own options.
-        let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
-        run_blocking(env, "list groups", move || {
-            let _latest = latest;
-            DataDirEngine::stored_groups(disk, &path, log)
+    #[inline(never)]
+    pub(in crate::service) fn groups<'a>(
+        &'a self,
+        path: &'a DirPath,
+        env: &'a Env,
+    ) -> BoxFuture<'a, Result<Vec<GroupId>, StorageError>> {
+        Box::pin(async move {
+            let (latest, engine) = self.lock(path, env).await;
+            if let Some((worker, engine)) =
+                latest.as_ref().map(|latest| Arc::clone(&latest.worker)).zip(engine)
+            {
+                drop(latest);
+                let groups = worker.groups().await;
+                engine.release().await;
+                return groups;
+            }
+            // Starting groups wait until the directory is closed again, even if the caller has dropped
+            // this future. The first of them then opens it with its own options.
+            let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
+            run_blocking(env, "list groups", move || {
+                let _latest = latest;
+                DataDirEngine::stored_groups(disk, &path, log)
+            })
+            .await
         })
-        .await
     }
 
     /// Deletes a group that is not running from a directory.
-    pub(in crate::service) async fn destroy_group(
-        &self,
-        path: &DirPath,
+    #[inline(never)]
+    pub(in crate::service) fn destroy_group<'a>(
+        &'a self,
+        path: &'a DirPath,
         group: GroupId,
-        env: &Env,
-    ) -> Result<(), StorageError> {
-        let (latest, engine) = self.lock(path, env).await;
-        if let Some(engine) = engine {
-            drop(latest);
-            let result = engine.remove(group, env).await;
-            engine.release().await;
-            return result;
-        }
-        let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
-        run_blocking(env, "destroy group", move || {
-            let _latest = latest;
-            DataDirEngine::destroy_stored_group(disk, &path, &group, log)
+        env: &'a Env,
+    ) -> BoxFuture<'a, Result<(), StorageError>> {
+        Box::pin(async move {
+            let (latest, engine) = self.lock(path, env).await;
+            if let Some(engine) = engine {
+                drop(latest);
+                let result = engine.remove(group, env).await;
+                engine.release().await;
+                return result;
+            }
+            let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
+            run_blocking(env, "destroy group", move || {
+                let _latest = latest;
+                DataDirEngine::destroy_stored_group(disk, &path, &group, log)
+            })
+            .await
         })
-        .await
     }
 
     /// Locks the entry of a directory, and returns it with the engine if that is in use. Otherwise

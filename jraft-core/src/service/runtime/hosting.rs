@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{UserMessage, UserRequest};
 use jraft_spi::{Endpoint, NodeId, ParseError, RaftError, Status};
@@ -62,6 +63,12 @@ impl Runtime {
         E::Error: Into<ParseError>,
     {
         let endpoint = address.try_into().map_err(Into::into)?.validate_port()?;
+        let stopped_error = |_| std::io::Error::other("the event loop has stopped");
+        self.spawn_listen(endpoint).await.map_err(stopped_error)?
+    }
+
+    #[inline(never)]
+    fn spawn_listen(&self, endpoint: Endpoint) -> oneshot::Receiver<Result<(), StartError>> {
         let factory = self.inner.net.factory(&self.env());
         let (sender, receiver) = oneshot::channel();
         let runtime = self.clone();
@@ -71,8 +78,7 @@ impl Runtime {
             // The caller may not be waiting.
             drop(sender.send(result));
         });
-        let stopped_error = |_| std::io::Error::other("the event loop has stopped");
-        receiver.await.map_err(stopped_error)?
+        receiver
     }
 
     /// Registers an async handler for the application request `name` on all ports of this runtime.
@@ -151,20 +157,28 @@ impl Runtime {
     /// # }
     /// ```
     pub async fn stopped(&self) -> (NodeId, Status) {
-        let mut started = self.inner.members.started.subscribe();
-        loop {
-            let wait = async |node: Node| (node.inner().id.clone(), node.inner().stopped().await);
-            let stops: FuturesUnordered<_> = self.nodes().into_iter().map(wait).collect();
-            let mut failures = stops.filter(|(_, status)| ready(!status.is_ok()));
-            tokio::select! {
-                biased;
-                Some(failure) = failures.next() => {
-                    self.flush_logger().await;
-                    return failure;
+        self.stopped_boxed().await
+    }
+
+    #[inline(never)]
+    fn stopped_boxed(&self) -> BoxFuture<'_, (NodeId, Status)> {
+        Box::pin(async move {
+            let mut started = self.inner.members.started.subscribe();
+            loop {
+                let wait =
+                    async |node: Node| (node.inner().id.clone(), node.inner().stopped().await);
+                let stops: FuturesUnordered<_> = self.nodes().into_iter().map(wait).collect();
+                let mut failures = stops.filter(|(_, status)| ready(!status.is_ok()));
+                tokio::select! {
+                    biased;
+                    Some(failure) = failures.next() => {
+                        self.flush_logger().await;
+                        return failure;
+                    }
+                    _ = started.changed() => {}
                 }
-                _ = started.changed() => {}
             }
-        }
+        })
     }
 
     /// Shuts down all groups of this runtime concurrently, then closes the ports of
@@ -184,10 +198,17 @@ impl Runtime {
     /// If the future is dropped, the nodes that have begun to stop still stop. Call it again to
     /// complete the shutdown.
     pub async fn shutdown(&self) -> Result<(), Status> {
-        let result = self.inner.members.stop_all(&self.env()).await;
-        self.inner.listeners.release_runtime().await;
-        self.inner.repeats.flush();
-        self.flush_logger().await;
-        result
+        self.shutdown_boxed().await
+    }
+
+    #[inline(never)]
+    fn shutdown_boxed(&self) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(async move {
+            let result = self.inner.members.stop_all(&self.env()).await;
+            self.inner.listeners.release_runtime().await;
+            self.inner.repeats.flush();
+            self.flush_logger().await;
+            result
+        })
     }
 }

@@ -18,7 +18,7 @@ use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
 use crate::node::{EventLoop, LimitSettings, Node, NodeManager, ProcessLimits};
 use crate::sync::Mutex;
-use jraft_spi::env::Env;
+use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Identity;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::metrics::HistogramSnapshot;
@@ -379,9 +379,12 @@ impl Runtime {
 
     /// Waits until the queued log lines are written, since the process may exit right after a node
     /// stops. Gives up after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
-    pub(super) async fn flush_logger(&self) {
-        let Some(thread) = &self.inner.log else { return };
-        self.env().timeout(LOG_FLUSH_TIMEOUT, thread.flush()).await;
+    #[inline(never)]
+    pub(super) fn flush_logger(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(thread) = &self.inner.log else { return };
+            self.env().timeout(LOG_FLUSH_TIMEOUT, thread.flush()).await;
+        })
     }
 
     /// Selects the event loop for a new group, round-robin.
