@@ -116,7 +116,14 @@ impl Client {
     /// # Errors
     /// Returns a [`ParseError`] if `name` is not a valid group name.
     pub fn group<P: Api>(&self, name: &str) -> Result<GroupClient<P>, ParseError> {
-        let (env, group): (_, GroupId) = (self.runtime.env(), name.parse()?);
+        Ok(GroupClient { shared: self.start_sender(name.parse()?), api: PhantomData })
+    }
+
+    /// Starts the task that sends the calls of one group. It does not depend on the group's `Api`,
+    /// so it is compiled only once.
+    #[inline(never)]
+    fn start_sender(&self, group: GroupId) -> Arc<Shared> {
+        let env = self.runtime.env();
         let (commands, command_receiver) = mpsc::channel(QUEUE_CAPACITY);
         let (queries, query_receiver) = mpsc::channel(QUEUE_CAPACITY);
         let transport = Arc::clone(&self.transport);
@@ -128,8 +135,7 @@ impl Client {
         let calls = [commands, queries];
         let (timeout, _runtime) = (self.timeout, self.runtime.clone());
         let max_call_bytes = RuntimeOptions::default().max_frame_bytes as usize / 2;
-        let shared = Arc::new(Shared { group, env, calls, timeout, max_call_bytes, _runtime });
-        Ok(GroupClient { shared, api: PhantomData })
+        Arc::new(Shared { group, env, calls, timeout, max_call_bytes, _runtime })
     }
 }
 
