@@ -19,10 +19,11 @@ const DIFFERENT_DEFAULTS: [(&str, &str); 3] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 16] = [
+const EXTENSIONS: [&str; 17] = [
     "database_cache_bytes",
     "hash_check_interval_secs",
     "log_dir_bytes",
+    "log_elections",
     "log_retention_bytes",
     "log_retention_for_peer_bytes",
     "max_call_bytes",

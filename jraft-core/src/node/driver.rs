@@ -34,7 +34,7 @@ use super::scheduler::{Buffers, Driver, Job};
 use super::snapshot::slots::{JobGuard, Reservation, ReservationRequest};
 use super::snapshot::transfer::Transfer;
 use crate::completion::{AcceptedTask, Context, Done, Outcome, Task};
-use crate::raft::effect::{Effect, SentRequest, SnapshotWork, Step};
+use crate::raft::effect::{Effect, SentRequest, SnapshotWork, Step, TimerAction, TimerKind};
 use crate::raft::event::Event;
 use crate::raft::ids::JobId;
 use crate::raft::log::EntrySlices;
@@ -288,7 +288,7 @@ impl NodeDriver {
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
             Effect::DropUnexecutedEffects(effects) => drop(effects),
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
-            Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
+            Effect::Timer(kind, action) => self.update_timer(kind, action),
             Effect::LogEvent(time, event) => {
                 self.log_event(&event);
                 self.node.record_event(time, event);
@@ -301,6 +301,15 @@ impl NodeDriver {
         let inbox = Arc::clone(&self.node.inbox);
         let on_response = Box::new(move |result| inbox.send(Event::Response(sent, result)));
         self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
+    }
+
+    fn update_timer(&self, kind: TimerKind, action: TimerAction) {
+        if self.node.options.log_elections
+            && let Some(event) = self.node.timers.election_event(kind, action)
+        {
+            self.log_event(&LogEvent::Election(Box::new(event)));
+        }
+        self.node.timers.apply(kind, action);
     }
 
     fn save_without_slot(&mut self, job_id: JobId, kind: SnapshotKind) {

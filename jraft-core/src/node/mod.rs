@@ -27,7 +27,6 @@ mod timers;
 mod view;
 
 #[cfg(test)]
-#[cfg(feature = "shuttle")]
 mod tests;
 
 pub use self::api::handle::Node;

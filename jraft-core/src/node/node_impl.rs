@@ -2,6 +2,28 @@
 //!
 //! Only the node driver, the task that handles the node's events, writes `NodeState`. Any thread
 //! may read it. Code that holds its lock must not block.
+//!
+//! # Where the methods of SOFAJRaft's `NodeImpl` are
+//!
+//! This type has the lock, the timers and the storage of its Java namesake. The Raft logic is in
+//! methods of [`NodeState`], which the [driver](super::driver) calls under the lock. Paths are
+//! relative to `jraft-core/src/raft`.
+//!
+//! | SOFAJRaft | method of `NodeState` | file |
+//! | --- | --- | --- |
+//! | `handleElectionTimeout` | `on_election_timeout` | `election/campaign.rs` |
+//! | `preVote` | `start_pre_vote` | `election/campaign.rs` |
+//! | `handlePreVoteRequest` | `on_request_vote` | `election/vote.rs` |
+//! | `handlePreVoteResponse` | `on_pre_vote_response` | `election/campaign.rs` |
+//! | `electSelf` | `elect_self` | `election/campaign.rs` |
+//! | `handleRequestVoteRequest` | `on_request_vote` | `election/vote.rs` |
+//! | `handleRequestVoteResponse` | `on_vote_response` | `election/campaign.rs` |
+//! | `handleVoteTimeout` | `on_vote_timeout` | `election/campaign.rs` |
+//! | `becomeLeader` | `become_leader` | `election/become_leader.rs` |
+//! | `handleStepDownTimeout` | `on_step_down_tick` | `election/step_down.rs` |
+//! | `stepDown` | `step_down` | `role.rs` |
+//!
+//! `docs/election.md` explains how they work together. `PORTING.md` maps the rest of the class.
 
 use std::fmt;
 use std::sync::{Arc, Weak};

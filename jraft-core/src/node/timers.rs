@@ -17,6 +17,7 @@ use jraft_spi::{NodeId, NodeOptions};
 
 use super::event_loop::{EventLoop, stable_hash};
 use crate::raft::effect::{TimerAction, TimerKind};
+use crate::raft::election::trace::ElectionEvent;
 use crate::raft::event::Event;
 use crate::raft::setup::Timing;
 use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
@@ -49,16 +50,15 @@ impl NodeTimers {
     ) -> Self {
         let timer = &event_loop.timer;
         let timing = Timing::new(options);
-        let make_timer = |kind| {
-            let (name, period) = match kind {
-                TimerKind::Election => ("election", timing.election_timeout),
-                TimerKind::Vote => ("vote", timing.election_timeout),
-                TimerKind::StepDown => ("step-down", timing.election_timeout / 2),
-                TimerKind::Heartbeat => ("heartbeat", timing.heartbeat_interval),
-                TimerKind::CommitBroadcast => ("commit broadcast", timing.commit_broadcast_delay),
+        let make_timer = |kind: TimerKind| {
+            let period = match kind {
+                TimerKind::Election | TimerKind::Vote => timing.election_timeout,
+                TimerKind::StepDown => timing.election_timeout / 2,
+                TimerKind::Heartbeat => timing.heartbeat_interval,
+                TimerKind::CommitBroadcast => timing.commit_broadcast_delay,
             };
             let inbox = Arc::clone(inbox);
-            let name = format!("{name} {id}");
+            let name = format!("{} {id}", kind.name());
             let fire = Arc::new(move || inbox.send(Event::Timer(kind)));
             let adjust = delay_adjuster(kind, id, options, Arc::clone(event_loop));
             RepeatedTimer::new(name, timer.clone(), period, adjust, fire)
@@ -73,6 +73,24 @@ impl NodeTimers {
             TimerAction::Restart => timer.restart(),
             // The first delay is shortened by `elapsed`.
             TimerAction::RestartWithElapsed(elapsed) => timer.restart_since(elapsed),
+        }
+    }
+
+    /// Returns the event to log if `action` would start or stop one of the timers of the election.
+    /// A follower restarts its running timer regularly, which is not an event.
+    pub(super) fn election_event(
+        &self,
+        kind: TimerKind,
+        action: TimerAction,
+    ) -> Option<ElectionEvent> {
+        if matches!(kind, TimerKind::Heartbeat | TimerKind::CommitBroadcast) {
+            return None;
+        }
+        let is_running = self.timers[kind as usize].is_scheduled();
+        if action == TimerAction::Stop {
+            is_running.then_some(ElectionEvent::TimerStopped(kind))
+        } else {
+            (!is_running).then_some(ElectionEvent::TimerStarted(kind))
         }
     }
 

@@ -357,11 +357,11 @@ pub(crate) enum RequestKind {
 /// The timers of a node. Each timer runs in only one role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerKind {
-    /// Follower: the election timeout.
+    /// Follower: the election timeout. SOFAJRaft's `electionTimer`.
     Election,
-    /// Candidate: the time limit for collecting a quorum of votes.
+    /// Candidate: the time limit for collecting a quorum of votes. SOFAJRaft's `voteTimer`.
     Vote,
-    /// Leader: checks the quorum and the local disk.
+    /// Leader: checks the quorum and the local disk. SOFAJRaft's `stepDownTimer`.
     StepDown,
     /// Leader: sends heartbeats.
     Heartbeat,
@@ -372,6 +372,16 @@ pub(crate) enum TimerKind {
 impl TimerKind {
     pub(crate) const ALL: [Self; 5] =
         [Self::Election, Self::Vote, Self::StepDown, Self::Heartbeat, Self::CommitBroadcast];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Election => "election",
+            Self::Vote => "vote",
+            Self::StepDown => "step-down",
+            Self::Heartbeat => "heartbeat",
+            Self::CommitBroadcast => "commit broadcast",
+        }
+    }
 }
 
 /// An operation on a timer.

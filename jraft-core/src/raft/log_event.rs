@@ -12,6 +12,7 @@ use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
 
 use super::election::no_leader::rejection_suffix;
+use super::election::trace::ElectionEvent;
 use super::health::PeerHealthSummary;
 use super::health::log_hash_check::HashMismatch;
 use super::reason::{Reason, error_suffix};
@@ -46,6 +47,8 @@ pub(crate) enum LogEvent {
     /// `since_contact` is the time since the last leader contact.
     #[error("stopped following leader")]
     StopFollowing { leader: PeerId, term: Term, since_contact: Duration, reason: Reason },
+    #[error("{0}")]
+    Election(Box<ElectionEvent>),
     #[error("granted vote")]
     VoteGranted { candidate: PeerId, term: Term },
     #[error("rejected vote request from {candidate} for term {term}{}", rejection_suffix(Some(*reason)))]
@@ -183,11 +186,11 @@ pub(crate) enum Field {
     Text(String),
 }
 
-fn text(value: impl fmt::Display) -> Field {
+pub(super) fn text(value: impl fmt::Display) -> Field {
     Field::Text(value.to_string())
 }
 
-const fn millis(duration: &Duration) -> Field {
+pub(super) const fn millis(duration: &Duration) -> Field {
     Field::Number(duration.as_millis() as u64)
 }
 
@@ -196,6 +199,7 @@ impl LogEvent {
     pub(crate) fn fields(&self) -> Vec<(&'static str, Field)> {
         use self::Field::Number;
         match self {
+            Self::Election(event) => event.fields(),
             Self::AdminRequest { by, .. } => vec![("from", text(by))],
             Self::SlowDisk(time) | Self::DiskStalled(time) => vec![("duration_ms", millis(time))],
             Self::SlowCall(method, time) | Self::StuckCall(method, time) => {
@@ -284,6 +288,7 @@ impl LogEvent {
             Self::AdminRequest { .. }
             | Self::Role { .. }
             | Self::StartFollowing { .. }
+            | Self::Election(_)
             | Self::VoteGranted { .. }
             | Self::AwaitingMembership
             | Self::VoterReadmitted(_)

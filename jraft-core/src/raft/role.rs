@@ -93,6 +93,8 @@ impl NodeState {
 
     /// Becomes a follower in `term`. Does nothing unless the role is active, that is, the node has
     /// started and has neither failed nor begun to shut down.
+    ///
+    /// Corresponds to SOFAJRaft's `stepDown`.
     pub(super) fn step_down(&mut self, term: Term, reason: Reason, step: &mut Step) {
         if !self.role.is_active() {
             return;

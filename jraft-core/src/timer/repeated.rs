@@ -60,6 +60,11 @@ impl RepeatedTimer {
         }
     }
 
+    /// Returns whether a call of `on_trigger` is scheduled. During a call, none is.
+    pub fn is_scheduled(&self) -> bool {
+        self.inner.state.lock().pending.is_some()
+    }
+
     /// Stops the timer permanently. The shared [`Timer`] keeps running.
     pub fn destroy(&self) {
         let mut state = self.inner.state.lock();

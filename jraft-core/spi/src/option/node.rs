@@ -42,6 +42,10 @@ options! {
         leader_lease_time_ratio: u32 = 90, 1..=100,
             because "with a lease longer than the election timeout, another leader could be elected \
              during it";
+        /// Logs each step of an election at the level `info`: timers, pre-votes, ballots, and the
+        /// term and vote once they are persisted. Without it, a node logs only its role changes and
+        /// the votes that it grants (not in SOFAJRaft).
+        log_elections: bool = false, Any;
         /// The interval between periodic snapshots; 0 or less disables them (seconds; SOFAJRaft:
         /// 3600).
         snapshot_interval_secs: i64 = 3600, -JAVA_INT_MAX..=JAVA_INT_MAX;

@@ -60,9 +60,10 @@ options! {
         /// A member rejects a read if its applied index is more than this far behind the leader's
         /// commit index; -1 means unlimited (entries; SOFAJRaft: -1).
         max_read_index_lag: i64 = -1, OrMinusOne(0..=JAVA_INT_MAX);
-        /// Makes a candidate whose election times out step down and run a pre-vote before it
-        /// increments its term again. If disabled, a node that can send but not receive deposes
-        /// every new leader (SOFAJRaft: true).
+        /// When an election times out, the candidate becomes a follower and starts again with a
+        /// pre-vote. Set this to `false` to campaign again at once. An isolated candidate then
+        /// raises its term at every timeout, and deposes the leader when it returns (SOFAJRaft:
+        /// true).
         step_down_when_vote_timedout: bool = true, Any;
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot

@@ -1,6 +1,4 @@
 //! Entering and leaving the leader role.
-//!
-//! Corresponds to `NodeImpl#becomeLeader` in SOFAJRaft.
 
 use std::sync::Arc;
 
@@ -20,6 +18,8 @@ impl NodeState {
     ///
     /// Appends the configuration as the first entry of the term. Entries of earlier terms can only
     /// be committed through an entry of the current term (Raft thesis 3.6.2).
+    ///
+    /// Corresponds to SOFAJRaft's `becomeLeader`.
     pub(super) fn become_leader(&mut self, step: &mut Step) {
         assert_eq!(self.role, Role::Candidate, "only a candidate can become leader");
         step.update_timer(TimerKind::Vote, TimerAction::Stop);

@@ -1,6 +1,6 @@
 //! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
 //!
-//! See Raft thesis 3.4 and 9.6. Corresponds to `NodeImpl#preVote` and `electSelf` in SOFAJRaft.
+//! See Raft thesis 3.4 and 9.6. Each handler names its counterpart in SOFAJRaft's `NodeImpl`.
 //!
 //! The handlers report each election timeout and vote result to `election.no_leader`, which uses
 //! this information to diagnose why the group has no leader.
@@ -12,6 +12,7 @@ use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse, V
 use jraft_spi::{ConfigurationEntry, LogId, Term};
 
 use super::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
+use super::trace::ElectionEvent;
 use super::{Candidacy, PreVoteRound};
 use crate::node_status::Role;
 use crate::raft::effect::{Effect, RequestKind, SentRequest, Step, TimerAction, TimerKind};
@@ -24,6 +25,8 @@ use crate::raft::replication::deferred::Deferred;
 
 impl NodeState {
     /// Starts a pre-vote if this follower has had no leader contact for an election timeout.
+    ///
+    /// Corresponds to SOFAJRaft's `handleElectionTimeout`.
     pub(in crate::raft) fn on_election_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Follower {
             return;
@@ -31,6 +34,8 @@ impl NodeState {
         if self.is_leader_alive(step.now) {
             return self.restart_election_timer(step);
         }
+        let since_contact = step.now.since(self.election.last_leader_contact);
+        self.trace_election(ElectionEvent::ElectionTimeout { since_contact }, step);
         if let Some(leader) = self.leader.clone() {
             self.forget_leader(&Reason::LeaderLost(leader), step);
         }
@@ -128,6 +133,8 @@ impl NodeState {
     }
 
     /// Starts a pre-vote, which tests whether an election could be won without changing any term.
+    ///
+    /// Corresponds to SOFAJRaft's `preVote`.
     pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
@@ -136,6 +143,11 @@ impl NodeState {
         let round = self.election.pre_vote_round;
         let mut ballot = self.new_election_ballot();
         let has_won = ballot.grant(self.me());
+        let term = self.term.next();
+        self.trace_election(
+            ElectionEvent::RequestingPreVotes { term, ballot: ballot.clone() },
+            step,
+        );
         self.election.pre_vote = Some(PreVoteRound { ballot, round });
         // The node grants its pre-vote to itself, and rejects other candidates' pre-vote requests
         // until that grant expires.
@@ -143,12 +155,7 @@ impl NodeState {
         if has_won {
             return self.elect_self(Reason::SingleVoter, step);
         }
-        self.send_vote_requests(
-            self.term.next(),
-            self.log.last(),
-            RequestKind::PreVote { round },
-            step,
-        );
+        self.send_vote_requests(term, self.log.last(), RequestKind::PreVote { round }, step);
     }
 
     fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
@@ -170,6 +177,9 @@ impl NodeState {
         }
     }
 
+    /// Counts a pre-vote, and campaigns once a quorum has granted it.
+    ///
+    /// Corresponds to SOFAJRaft's `handlePreVoteResponse`.
     pub(in crate::raft) fn on_pre_vote_response(
         &mut self,
         sent: &SentRequest,
@@ -204,16 +214,26 @@ impl NodeState {
         else {
             return;
         };
+        let voter = sent.peer.clone();
         if !response.granted {
             // This node granted its pre-vote to itself, which makes it reject other candidates.
             // Withdraw that grant, so that it can support one of them.
             self.election.pre_vote_grant.withdraw();
-        } else if has_same_incarnation && pre_vote.ballot.grant(&sent.peer) {
-            self.elect_self(Reason::PreVoteWon, step);
+            let reason = response.rejection;
+            self.trace_election(ElectionEvent::PreVoteRejected { voter, reason }, step);
+        } else if has_same_incarnation {
+            let has_won = pre_vote.ballot.grant(&voter);
+            let ballot = pre_vote.ballot.clone();
+            self.trace_election(ElectionEvent::ReceivedPreVote { voter, ballot }, step);
+            if has_won {
+                self.elect_self(Reason::PreVoteWon, step);
+            }
         }
     }
 
     /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
+    ///
+    /// Corresponds to SOFAJRaft's `electSelf`.
     pub(in crate::raft) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
         if !self.can_campaign(step.now) {
             return;
@@ -269,10 +289,17 @@ impl NodeState {
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
     pub(in crate::raft) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
         if self.role == Role::Candidate && self.term == term {
+            if let Some(candidacy) = &self.election.candidacy {
+                let ballot = candidacy.ballot.clone();
+                self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
+            }
             self.send_vote_requests(term, last_log, RequestKind::Vote, step);
         }
     }
 
+    /// Counts a vote, and becomes the leader once a quorum has granted it.
+    ///
+    /// Corresponds to SOFAJRaft's `handleRequestVoteResponse`.
     pub(in crate::raft) fn on_vote_response(
         &mut self,
         sent: &SentRequest,
@@ -287,10 +314,12 @@ impl NodeState {
             return self.step_down(response.term, reason, step);
         }
         let Some(candidacy) = &mut self.election.candidacy else { return };
+        let voter = sent.peer.clone();
         if !response.granted {
-            candidacy.is_log_stale |= response.rejection == Some(VoteRejection::NewerLog);
-            let result = VoteResult::rejected(response.rejection);
-            return self.election.no_leader.record(&sent.peer, result);
+            let reason = response.rejection;
+            candidacy.is_log_stale |= reason == Some(VoteRejection::NewerLog);
+            self.election.no_leader.record(&voter, VoteResult::rejected(reason));
+            return self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
         }
         if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
             return step.record(LogEvent::DataLoss(sent.peer.clone()));
@@ -298,17 +327,30 @@ impl NodeState {
         candidacy.incarnations.record(&sent.peer, response.incarnation);
         // The voter's report carries the versions that it supports and its clocks.
         candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
-        if candidacy.ballot.grant(&sent.peer) {
+        let has_won = candidacy.ballot.grant(&voter);
+        let ballot = candidacy.ballot.clone();
+        self.trace_election(ElectionEvent::ReceivedVote { voter, ballot }, step);
+        if has_won {
             self.become_leader(step);
         }
     }
 
-    /// Retries an election that reached no quorum in time. A node that has priority 0, or that can
-    /// no longer campaign, does not retry at once: it becomes a follower, whose election timeouts
-    /// decide when it campaigns again.
+    /// Retries an election that reached no quorum in time.
+    ///
+    /// With `step_down_when_vote_timedout`, the candidate becomes a follower and starts again with
+    /// a pre-vote. Without it, the candidate campaigns in the next term at once.
+    ///
+    /// A node that has priority 0, or that can no longer campaign, does not retry at once: it
+    /// becomes a follower, whose election timeouts decide when it campaigns again.
+    ///
+    /// Corresponds to SOFAJRaft's `handleVoteTimeout`.
     pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
+        }
+        if let Some(candidacy) = &self.election.candidacy {
+            let ballot = candidacy.ballot.clone();
+            self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
         }
         let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
         // Further terms would only disrupt the campaign of the voter with the newer log.

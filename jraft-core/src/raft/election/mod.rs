@@ -1,5 +1,8 @@
 //! Leader election, step down and leadership transfer.
 //!
+//! `docs/election.md` follows one election through these modules, and `cargo run --bin
+//! election-demo` shows it on real nodes.
+//!
 //! # Campaigns
 //!
 //! After an election timeout without leader contact, a voter runs a pre-vote. If a quorum grants
@@ -51,6 +54,7 @@ pub(crate) mod priority;
 pub(crate) mod priority_transfer;
 pub(crate) mod step_down;
 pub(crate) mod successor;
+pub(crate) mod trace;
 pub(crate) mod transfer;
 pub(crate) mod vote;
 

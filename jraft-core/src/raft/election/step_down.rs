@@ -1,7 +1,7 @@
 //! Decides when a leader must step down: on quorum loss (Raft thesis 6.2), on a stalled disk, or if
 //! the state machine has halted after an error or is stuck in a call.
 //!
-//! Corresponds to `NodeImpl#handleStepDownTimeout` in SOFAJRaft, which only checks the quorum.
+//! The transition itself, `step_down`, is in the module `role`.
 
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ impl NodeState {
     ///
     /// Steps down if no quorum responded within the leader lease, or if the local disk is stalled
     /// while the quorum makes progress.
+    ///
+    /// Corresponds to SOFAJRaft's `handleStepDownTimeout`, which only checks the quorum.
     pub(in crate::raft) fn on_step_down_tick(&mut self, step: &mut Step) {
         if self.leadership.is_none() {
             return;

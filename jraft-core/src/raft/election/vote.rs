@@ -1,7 +1,7 @@
 //! The voter's side of an election: handles pre-votes, RequestVote and TimeoutNow.
 //!
-//! See Raft thesis 3.4, 3.6.1, 3.10 and 9.6. Corresponds to `NodeImpl#handlePreVoteRequest`,
-//! `handleRequestVoteRequest` and `handleTimeoutNowRequest` in SOFAJRaft.
+//! See Raft thesis 3.4, 3.6.1, 3.10 and 9.6. Each handler names its counterpart in SOFAJRaft's
+//! `NodeImpl`.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
@@ -10,6 +10,7 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogId, PeerId, Term};
 
+use super::trace::ElectionEvent;
 use crate::node_status::Role;
 use crate::raft::effect::{ReplyTo, Step};
 use crate::raft::log_event::LogEvent;
@@ -19,6 +20,8 @@ use crate::raft::replication::deferred::Deferred;
 
 impl NodeState {
     /// Handles a RequestVote, which may be a pre-vote. `request.server` is the candidate.
+    ///
+    /// Corresponds to SOFAJRaft's `handlePreVoteRequest` and `handleRequestVoteRequest`.
     pub(in crate::raft) fn on_request_vote(
         &mut self,
         request: &RequestVoteRequest,
@@ -37,7 +40,7 @@ impl NodeState {
         if request.pre_vote {
             let rejection = self.check_pre_vote(request, step.now);
             match rejection {
-                None => self.grant_pre_vote(&request.server, step.now),
+                None => self.grant_pre_vote(request, step),
                 Some(VoteRejection::NewerLog) => {
                     // The local log is newer, so this node cannot vote for the candidate. Deferring
                     // its own campaign to members with a higher election priority may then be
@@ -115,9 +118,11 @@ impl NodeState {
     }
 
     /// Grants a pre-vote, and abandons this node's own pre-vote round.
-    fn grant_pre_vote(&mut self, candidate: &PeerId, now: MonoTime) {
-        self.election.pre_vote_grant.grant(candidate, now);
+    fn grant_pre_vote(&mut self, request: &RequestVoteRequest, step: &mut Step) {
+        let candidate = request.server.clone();
+        self.election.pre_vote_grant.grant(&candidate, step.now);
         self.election.pre_vote = None;
+        self.trace_election(ElectionEvent::GrantedPreVote { candidate, term: request.term }, step);
     }
 
     /// Returns whether this node recently granted a pre-vote to a candidate other than the
@@ -215,6 +220,8 @@ impl NodeState {
     }
 
     /// Handles a leadership transfer to this node: campaigns immediately, without a pre-vote.
+    ///
+    /// Corresponds to SOFAJRaft's `handleTimeoutNowRequest`.
     pub(in crate::raft) fn on_timeout_now(
         &mut self,
         request: &TimeoutNowRequest,

@@ -14,6 +14,7 @@ use jraft_spi::storage::LogDivergence;
 use jraft_spi::{LogId, LogIndex, PeerId, Term};
 
 use crate::raft::effect::{Effect, ReplyTo, SnapshotWork, Step};
+use crate::raft::election::trace::ElectionEvent;
 use crate::raft::ids::{JobId, WriteId};
 use crate::raft::log_event::LogEvent;
 use crate::raft::node_state::NodeState;
@@ -164,8 +165,14 @@ impl NodeState {
 
     /// Handles the completion of all writes up to `write_id`.
     pub(in crate::raft) fn on_durable(&mut self, write_id: WriteId, step: &mut Step) {
+        let meta_write_id = self.persist.writes.meta_write_id();
+        let was_meta_pending = !self.persist.writes.is_durable(meta_write_id);
         if !self.role.is_active() || !self.persist.writes.mark_durable(write_id) {
             return;
+        }
+        if was_meta_pending && self.persist.writes.is_durable(meta_write_id) {
+            let voted_for = self.voted_for.clone();
+            self.trace_election(ElectionEvent::Persisted { term: self.term, voted_for }, step);
         }
         self.health.disk.on_write_completed();
         let slow_threshold = self.timing().election_timeout / SLOW_WRITE_DIVISOR;
