@@ -3,7 +3,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /jraft
 COPY . .
-RUN cargo build --release --locked --bins -p jraft-example -p jraft-kv -p jraft-admin
+RUN cargo build --release --locked --bins -p jraft-example -p jraft-kv -p jraft-admin \
+    --features jraft-example/tls,jraft-example/on-disk
 
 FROM debian:bookworm-slim
 COPY --from=build /jraft/target/release/counter-server /jraft/target/release/counter-client \

@@ -3,15 +3,20 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use jraft_core::option::PlaintextPolicy;
 use jraft_core::rpc::Identity;
-use jraft_core::{Runtime, RuntimeBuilder, TlsFiles};
+use jraft_core::{Runtime, RuntimeBuilder};
+#[cfg(feature = "tls")]
+use jraft_core::{TlsFiles, option::PlaintextPolicy};
+
+use crate::features::require_tls;
 
 /// TLS arguments shared by servers and clients.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Certificates {
-    /// Enable TLS with this certificate. Certificates and keys must be in PEM format
+    /// Enable TLS with this certificate. Certificates and keys must be in PEM format. Needs the
+    /// Cargo feature `tls`
     #[arg(long, global = true, value_name = "FILE", requires = "key", requires = "ca")]
+    #[arg(value_parser = |path: &str| require_tls().map(|()| PathBuf::from(path)))]
     pub cert: Option<PathBuf>,
     /// Private key of the certificate
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
@@ -58,6 +63,7 @@ impl AccessArgs {
 
 impl Certificates {
     /// Returns the TLS configuration, or `None` if TLS is not enabled.
+    #[cfg(feature = "tls")]
     pub fn tls_files(&self) -> Option<TlsFiles> {
         let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
         let files = files.members(&self.member_names);
@@ -73,11 +79,22 @@ impl Certificates {
     }
 
     /// Returns a runtime builder that uses these certificates and enforces `access`.
+    #[cfg(feature = "tls")]
     pub fn runtime_builder_with_access(&self, access: &AccessArgs) -> RuntimeBuilder {
         let Some(files) = self.tls_files() else { return Runtime::builder() };
         let rule =
             if access.accept_plain { PlaintextPolicy::Accept } else { PlaintextPolicy::Reject };
         let files = files.admins(&access.admins);
         Runtime::builder().tls(files.plain(rule).connect_plain(access.connect_plain))
+    }
+
+    /// Returns a runtime builder without TLS.
+    ///
+    /// # Panics
+    /// Panics if a certificate is set, which the argument parser rejects in this build.
+    #[cfg(not(feature = "tls"))]
+    pub fn runtime_builder_with_access(&self, _access: &AccessArgs) -> RuntimeBuilder {
+        assert!(self.cert.is_none(), "a certificate needs the feature `tls`");
+        Runtime::builder()
     }
 }

@@ -3,7 +3,6 @@
 
 use std::marker::PhantomData;
 
-use clap::ValueEnum;
 use jraft_core::store::Store;
 use jraft_core::{ApplyContext, ApplyError, StoredApp};
 use jraft_db::rows::{self, Rows};
@@ -11,16 +10,6 @@ use jraft_db::rows::{self, Rows};
 use jraft_db::sqlite::{self, Sqlite, rusqlite::OptionalExtension};
 
 use crate::counter::Add;
-
-/// The choice of a store on the command line.
-#[derive(ValueEnum, Clone, Copy, Debug)]
-pub enum StoreKind {
-    /// Ordered rows, in one database for all groups
-    Rows,
-    /// One SQLite database for each group
-    #[cfg(feature = "sqlite")]
-    Sqlite,
-}
 
 /// A table from integers to byte strings, so that one application can run on either store.
 #[allow(clippy::missing_errors_doc, reason = "the errors are those of the database")]

@@ -4,13 +4,14 @@
 //! copy from these modules:
 //!
 //! - [`counter`]: the state machine, its API for remote clients, and a custom request.
-//! - [`ledger`]: the same counter as a state machine on disk, for many groups in one database.
+//! - `ledger`, with the feature `on-disk`: the same counter as a state machine on disk, for many
+//!   groups in one database.
 //! - [`server`]: the server process, with graceful shutdown. It uses [`settings`] for its options
 //!   and [`logging`] for its log.
 //! - [`certificates`]: command-line arguments for TLS.
 //! - [`client`]: a command-line program on top of `jraft_core::client`.
 //!
-//! The demo (`cargo run --release`) uses [`cluster`] and [`load`] to kill servers under load and
+//! The demo (`cargo run`) uses [`cluster`] and [`load`] to kill servers under load and
 //! verify that no write is lost. You can copy them to test your own service. Benchmarks are in
 //! `tests/bench`.
 #![forbid(unsafe_code)]
@@ -19,9 +20,16 @@ pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod counter;
+pub mod features;
+#[cfg(feature = "on-disk")]
 pub mod ledger;
 pub mod load;
 pub mod logging;
 pub mod real_time;
 pub mod server;
 pub mod settings;
+
+/// Compiles the samples of the repository's README as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+pub struct Readme;

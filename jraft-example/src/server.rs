@@ -6,25 +6,26 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
-use futures_util::future::{join_all, select_all, try_join_all};
+use clap::builder::{EnumValueParser, TypedValueParser};
+use clap::{Parser, ValueEnum};
+use futures_util::future::{LocalBoxFuture, join_all, select_all, try_join_all};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::rpc::Access;
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::Application;
 use jraft_core::{
     AppHandle, ApplyError, Configuration, GroupId, NodeOptions, PeerId, RaftError,
-    RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError, Status, StoredHandle,
+    RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError, Status,
 };
-use jraft_db::rows::Rows;
 use slog::Level;
 use tokio::sync::oneshot;
 
 use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{Add, Counter, Stats, group_names};
-use crate::ledger::{Ledger, StoreKind, Table};
+#[cfg(feature = "on-disk")]
+use crate::ledger::{Ledger, Table};
 use crate::settings::{Settings, parse_member, parse_members, write_banner};
-use crate::{logging, real_time};
+use crate::{features, logging, real_time};
 
 /// Run one node of a replicated counter
 #[derive(Parser, Clone, Debug)]
@@ -65,9 +66,10 @@ pub struct ServerArgs {
     #[arg(long, value_name = "SNAPSHOT")]
     pub recover_from: Option<PathBuf>,
     /// Keep the counter in a database, with a row for each addition. All nodes of a group need the
-    /// same store. `sqlite` needs the Cargo feature of that name
+    /// same store. `rows` needs the Cargo feature `on-disk`, and `sqlite` the feature `sqlite`
     #[arg(long, value_name = "STORE", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "rows")]
+    #[arg(value_parser = EnumValueParser::<StoreKind>::new().try_map(StoreKind::require_feature))]
     pub on_disk: Option<StoreKind>,
     /// TLS arguments.
     #[command(flatten)]
@@ -78,6 +80,25 @@ pub struct ServerArgs {
     /// Exit when stdin closes, so that this process does not outlive its parent
     #[arg(long)]
     pub exit_on_eof: bool,
+}
+
+/// The choice of a store on the command line.
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub enum StoreKind {
+    /// Ordered rows, in one database for all groups
+    Rows,
+    /// One SQLite database for each group
+    Sqlite,
+}
+
+impl StoreKind {
+    fn require_feature(self) -> Result<Self, String> {
+        match self {
+            Self::Rows => features::require_on_disk()?,
+            Self::Sqlite => features::require_sqlite()?,
+        }
+        Ok(self)
+    }
 }
 
 const EXAMPLES: &str = "\
@@ -109,6 +130,19 @@ pub const READY: &str = "ready";
 /// # Errors
 /// Returns an error if the options are invalid, or a node fails to start or stops on an error.
 pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
+    run_boxed(args, base).await
+}
+
+/// Returns a boxed future, so that the server is compiled here and not in each program.
+#[inline(never)]
+fn run_boxed(
+    args: ServerArgs,
+    base: NodeOptions,
+) -> LocalBoxFuture<'static, Result<ExitCode, Box<dyn Error>>> {
+    Box::pin(serve(args, base))
+}
+
+async fn serve(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
     let options = args.settings.apply_to(base)?;
     let out = &mut io::stdout();
     write_banner(&options, out)?;
@@ -124,6 +158,7 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).metrics(metrics).build()?;
     // Serve the status port first, so that a long log recovery can be monitored.
     let status_port = match &args.status {
+        #[cfg(feature = "tls")]
         Some(endpoint) if args.certificates.cert.is_some() => {
             Some(runtime.serve_status_with_tls(&endpoint.to_string()).await?)
         }
@@ -139,8 +174,9 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
         .map(|group| builder(&ServerArgs { group, ..args.clone() }, options.clone(), &runtime));
     match args.on_disk {
         None => run_until_exit(builders.map(|it| start(it, &args.access)), &args, signal).await,
+        #[cfg(feature = "on-disk")]
         Some(StoreKind::Rows) => {
-            let starts = builders.map(|it| start_on_disk::<Rows>(it, &args.access));
+            let starts = builders.map(|it| start_on_disk::<jraft_db::rows::Rows>(it, &args.access));
             run_until_exit(starts, &args, signal).await
         }
         #[cfg(feature = "sqlite")]
@@ -149,6 +185,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
                 builders.map(|it| start_on_disk::<jraft_db::sqlite::Sqlite>(it, &args.access));
             run_until_exit(starts, &args, signal).await
         }
+        #[cfg(not(feature = "sqlite"))]
+        Some(store) => Err(format!("this build does not have the store {store:?}").into()),
     }
 }
 
@@ -185,10 +223,11 @@ async fn start(builder: RaftGroupBuilder, access: &AccessArgs) -> Started<AppHan
     serve_clients(builder.start_app(Counter::default()).await?, access, |it| Ok(it.value))
 }
 
+#[cfg(feature = "on-disk")]
 async fn start_on_disk<S: Table>(
     builder: RaftGroupBuilder,
     access: &AccessArgs,
-) -> Started<StoredHandle<Ledger<S>>> {
+) -> Started<jraft_core::StoredHandle<Ledger<S>>> {
     let value = |db: &S::View| Ok(Ledger::<S>::count_and_value(db)?.1);
     serve_clients(builder.start_stored::<Ledger<S>>().await?, access, value)
 }

@@ -1,4 +1,4 @@
-//! Runs the examples as processes, and checks the line limits of the shortest ones.
+//! Runs the examples as processes, and checks that the guide shows their code.
 #![cfg(target_os = "linux")]
 
 use std::path::{Path, PathBuf};
@@ -13,23 +13,16 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 #[test]
-fn kv_example_fits_in_110_lines() {
-    assert!(include_str!("../examples/kv.rs").lines().count() <= 110);
-}
-
-#[test]
-fn bank_example_is_short_and_matches_guide() {
+fn bank_example_matches_guide() {
     let example = include_str!("../examples/bank.rs");
-    assert!(example.lines().count() <= 60);
     let app = &example[example.find("use jraft_core").unwrap()..example.find("#[tokio").unwrap()];
     assert!(include_str!("../../jraft-core/src/guide/on_disk.md").contains(app.trim_end()));
 }
 
 #[test]
-fn client_example_is_short_and_matches_guide() {
+fn client_example_matches_guide() {
     let (_header, source) = include_str!("../examples/client.rs").split_once("\n\n").unwrap();
     assert!(include_str!("../../jraft-core/src/guide/clients.md").contains(source));
-    assert!(source.lines().skip_while(|line| !line.contains("fn main")).count() <= 10);
 }
 
 #[tokio::test]
@@ -45,16 +38,36 @@ async fn client_example_calls_counter_cluster() {
     cluster.stop().await.unwrap();
 }
 
-/// Returns the path of an example binary, and fails if it is stale. `cargo test` does not rebuild
-/// examples when it is given a test name.
+/// Returns the path of an example, and builds it if necessary. `cargo test` builds the examples
+/// itself, except when it is given a filter.
 fn example(name: &str) -> PathBuf {
-    let dir = Path::new(env!("CARGO_BIN_EXE_counter-server")).with_file_name("examples");
-    let program = dir.join(name);
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("examples/{name}.rs"));
-    let modified_time = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
-    let is_up_to_date = modified_time(&program) >= modified_time(&source);
-    assert!(is_up_to_date, "{name} is stale: run `cargo build -p jraft-example --examples` first");
+    let profile_dir = Path::new(env!("CARGO_BIN_EXE_counter-server")).parent().unwrap();
+    let program = profile_dir.join("examples").join(name);
+    if is_up_to_date(&program).unwrap_or(false) {
+        return program;
+    }
+    // Without `-p`, Cargo selects the same features as `cargo test`, and reuses its libraries.
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    cargo.args(["build", "--locked", "--example", name]);
+    cargo.arg("--target-dir").arg(profile_dir.parent().unwrap());
+    cargo.args(profile_dir.ends_with("release").then_some("--release"));
+    let output = cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     program
+}
+
+/// Returns whether `program` is newer than all its sources, which Cargo lists in a file beside it.
+fn is_up_to_date(program: &Path) -> std::io::Result<bool> {
+    let built_at = std::fs::metadata(program)?.modified()?;
+    let rule = std::fs::read_to_string(program.with_extension("d"))?;
+    // The file is a Makefile rule: `PROGRAM: SOURCE SOURCE`, with a backslash before each space
+    // in a path.
+    for source in rule.replace("\\ ", "\0").split_whitespace().skip(1) {
+        if std::fs::metadata(source.replace('\0', " "))?.modified()? > built_at {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// A member process that is driven through stdin and stdout.
@@ -67,9 +80,9 @@ struct ConsoleMember {
 }
 
 impl ConsoleMember {
-    fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
+    fn start(program: &Path, me: &str, peers: &str, data: &Path) -> Self {
         std::fs::create_dir_all(data).unwrap();
-        let mut child = Command::new(example(program))
+        let mut child = Command::new(program)
             .args([me, peers, data.to_str().unwrap()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -160,7 +173,12 @@ async fn counter_survives_loss_of_one_process() {
     let peers = three_addresses();
     let list = peers.join(",");
     let start = |index: usize| {
-        ConsoleMember::start("counter", &peers[index], &list, &dir.path().join(index.to_string()))
+        ConsoleMember::start(
+            Path::new(env!("CARGO_BIN_EXE_counter")),
+            &peers[index],
+            &list,
+            &dir.path().join(index.to_string()),
+        )
     };
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
 
@@ -202,7 +220,7 @@ async fn election_replaces_killed_leader() {
     let (dir, peers) = (tempfile::tempdir().unwrap(), three_addresses());
     let start = |index: usize| {
         let data = dir.path().join(index.to_string());
-        ConsoleMember::start("election", &peers[index], &peers.join(","), &data)
+        ConsoleMember::start(&example("election"), &peers[index], &peers.join(","), &data)
     };
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
     let mut terms = Vec::new();
@@ -222,7 +240,8 @@ async fn bank_survives_restarts_and_loss_of_database() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let (list, data) = (peers.join(","), |index: usize| dir.path().join(index.to_string()));
-    let start = |index: usize| ConsoleMember::start("bank", &peers[index], &list, &data(index));
+    let start =
+        |index: usize| ConsoleMember::start(&example("bank"), &peers[index], &list, &data(index));
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
     assert_eq!(members[0].total("").await, 0);
     // An addition is repeated only if it has failed, so the reply is the reference.
@@ -470,7 +489,12 @@ async fn java_member_forwards_to_leader() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| {
-        ConsoleMember::start("java_member", me, &peers.join(","), &dir.path().join(port_of(me)))
+        ConsoleMember::start(
+            &example("java_member"),
+            me,
+            &peers.join(","),
+            &dir.path().join(port_of(me)),
+        )
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     for (member, (number, total)) in members.iter_mut().zip([(5, 5), (7, 12), (-2, 10)]) {
@@ -496,7 +520,12 @@ async fn outbox_resumes_on_next_leader() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| {
-        ConsoleMember::start("outbox", me, &peers.join(","), &dir.path().join(port_of(me)))
+        ConsoleMember::start(
+            &example("outbox"),
+            me,
+            &peers.join(","),
+            &dir.path().join(port_of(me)),
+        )
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     let email = "email 1: thank you for ordering tea";
@@ -535,7 +564,12 @@ async fn many_groups_are_created_restarted_and_destroyed() {
     let start = async || {
         let peers = addresses.join(",");
         let start = |me: &String| {
-            ConsoleMember::start("many_groups", me, &peers, &dir.path().join(me.replace(':', "_")))
+            ConsoleMember::start(
+                &example("many_groups"),
+                me,
+                &peers,
+                &dir.path().join(me.replace(':', "_")),
+            )
         };
         let mut members = addresses.each_ref().map(start);
         // A member responds once it listens.

@@ -6,7 +6,9 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::support::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, wait_until};
+use crate::support::processes::{
+    self, CLIENT, CLUSTER, ELECTION_DEMO, SERVER, run, stderr, stdout, wait_until,
+};
 use jraft_core::Runtime;
 use jraft_example::cluster::{Cluster, find_leader, reserve_ports};
 use jraft_example::counter::{Add, Stats};
@@ -78,13 +80,48 @@ async fn usage_error_exits_with_2() {
 async fn kill_loop_subcommand_points_to_separate_program() {
     let output = run(CLUSTER, &["kill-loop", "--rounds", "5"]).await;
     assert_eq!(output.status.code(), Some(2));
-    let command = "cargo run --release --bin kill-loop -- --rounds 5\n";
+    let command = "cargo run --release -p jraft-bench --bin kill-loop -- --rounds 5\n";
     assert!(stderr(&output).ends_with(command), "{}", stderr(&output));
+}
+
+/// The demo's unit tests check the effect of the option on virtual time. On real time, a busy
+/// machine can cause further elections, so this checks only what holds regardless.
+#[tokio::test]
+async fn election_demo_prints_log_lines_of_nodes_and_summary() {
+    let output = run(ELECTION_DEMO, &[]).await;
+    let lines = stdout(&output);
+    assert!(output.status.success(), "{lines}{}", stderr(&output));
+    for part in [
+        ": requesting pre-votes term=",
+        ": persisted term and vote term=",
+        "==> isolating the candidate ",
+        "\ntrue                          term ",
+        "\nfalse                         term ",
+    ] {
+        assert!(lines.contains(part), "`{part}` is not in:\n{lines}");
+    }
+}
+
+/// `cargo test --workspace` enables the features, and `cargo test` does not.
+#[tokio::test]
+async fn argument_for_missing_feature_names_that_feature() {
+    let server = ["/proc/x", "counter", "127.0.0.1:1", "-"];
+    for (feature, is_enabled, arguments) in [
+        ("tls", cfg!(feature = "tls"), &["--cert", "c", "--key", "k", "--ca", "a"][..]),
+        ("on-disk", cfg!(feature = "on-disk"), &["--on-disk"]),
+        ("sqlite", cfg!(feature = "sqlite"), &["--on-disk=sqlite"]),
+    ] {
+        let output = run(SERVER, &[&server, arguments].concat()).await;
+        let names_feature =
+            stderr(&output).contains(&format!("--features jraft-example/{feature}"));
+        assert_eq!(names_feature, !is_enabled, "{}", stderr(&output));
+        assert_eq!(output.status.code(), Some(if is_enabled { 1 } else { 2 }), "{feature}");
+    }
 }
 
 #[tokio::test]
 async fn help_has_examples() {
-    for program in [CLIENT, SERVER, CLUSTER] {
+    for program in [CLIENT, SERVER, CLUSTER, ELECTION_DEMO] {
         let output = run(program, &["--help"]).await;
         assert!(output.status.success());
         assert!(stdout(&output).contains("Example"), "{program}");

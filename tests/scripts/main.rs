@@ -1,16 +1,17 @@
-//! Runs the scenario scripts in `tests/sim/scripts`, with one test per file. Each script starts
+//! Runs the scenario scripts in `scenarios`, with one test per file. Each script starts
 //! with a description of its scenario. Some, such as `leader_fail` and `recover_follower`, keep the
 //! name of the SOFAJRaft test that they port.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod script;
+
 use std::fs;
 use std::path::PathBuf;
 
-use jraft_tests::env_setting;
-use jraft_tests::script::{rewrite, run_script};
+use crate::script::{rewrite, run_script};
 
 fn scripts_dir() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/scripts")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
 fn read_script(name: &str) -> String {
@@ -21,7 +22,7 @@ fn read_script(name: &str) -> String {
 #[track_caller]
 fn check_script(name: &str) {
     let text = read_script(name);
-    if env_setting("JRAFT_WRITE_SCRIPTS").is_some() {
+    if std::env::var_os("JRAFT_WRITE_SCRIPTS").is_some() {
         let rewritten = rewrite(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
         fs::write(scripts_dir().join(name).with_extension("txt"), rewritten).unwrap();
     }

@@ -7,7 +7,6 @@ pub mod certificates;
 pub mod cluster;
 pub mod mutants;
 pub mod programs;
-pub mod script;
 pub mod sources;
 pub mod wire;
 pub mod world;

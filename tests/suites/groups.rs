@@ -1,5 +1,4 @@
-//! Tests of whole Raft groups. Some tests run real nodes through the public API, and others run
-//! simulator scripts.
+//! Tests of whole Raft groups, which run real nodes through the public API.
 //!
 //! All of them share one test binary to save link time.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -16,7 +15,6 @@ mod counter_options;
 mod locks;
 mod members;
 mod releases;
-mod scripts;
 mod status_port;
 mod tls;
 mod wire;

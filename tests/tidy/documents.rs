@@ -1,4 +1,4 @@
-//! Checks the README's size, example and quick start, and the links and paths in all documents.
+//! Checks the README's samples and quick start, and the links and paths in all documents.
 //! Also checks that every option has an effect, and that the runbook covers every cause of a leader
 //! change.
 //!
@@ -12,11 +12,7 @@ use jraft_core::admin::Cause;
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
-const EXAMPLE: &str = "jraft-example/examples/counter.rs";
-/// Maximum lines of the complete example, a durable replicated counter.
-const MAX_EXAMPLE_LINES: usize = 35;
-/// Maximum bytes of the README. Details belong in `docs`.
-const MAX_README_BYTES: usize = 9000;
+const EXAMPLE: &str = "jraft-example/src/bin/counter.rs";
 
 pub(super) fn find_file<'a>(files: &'a [Source], path: &str) -> &'a Source {
     files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path} does not exist"))
@@ -41,8 +37,7 @@ fn quick_start_errors(files: &[Source]) -> Vec<String> {
         let runs_tests =
             |block: &Vec<&str>| block.iter().any(|line| line.starts_with("cargo test"));
         let first = code_blocks(&file.text).into_iter().find(runs_tests).unwrap_or_default();
-        let is_valid =
-            matches!(first[..], ["cargo run --release", test] if test.starts_with("cargo test"));
+        let is_valid = matches!(first[..], ["cargo run", "cargo test"]);
         if !is_valid {
             findings.push(format!(
                 "the README quick start must be one run and one test command, found {first:?}"
@@ -52,10 +47,21 @@ fn quick_start_errors(files: &[Source]) -> Vec<String> {
     findings
 }
 
-fn oversized_readme(files: &[Source]) -> Vec<String> {
-    let readme = files.iter().filter(|file| file.path == "README.md");
-    let too_long = readme.filter(|file| file.text.len() > MAX_README_BYTES);
-    too_long.map(|file| format!("README has {} bytes", file.text.len())).collect()
+/// Reports Rust samples in the README that its doctests in `jraft-example` would skip, or that need
+/// hidden lines and therefore do not compile when pasted.
+fn uncompiled_samples(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for file in files.iter().filter(|file| file.path == "README.md") {
+        let fences = file.text.lines().filter(|line| line.starts_with("```")).step_by(2);
+        for (fence, block) in fences.zip(code_blocks(&file.text)) {
+            let is_compiled = matches!(fence, "```rust" | "```rust,no_run");
+            let has_hidden_line = block.iter().any(|line| line.trim_start().starts_with("# "));
+            if fence.starts_with("```rust") && (!is_compiled || has_hidden_line) {
+                findings.push(format!("README.md: not compiled as shown: {fence} {block:?}"));
+            }
+        }
+    }
+    findings
 }
 
 /// Reports relative links whose target file or heading does not exist.
@@ -145,44 +151,33 @@ fn unused_options(files: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn readme_is_short_with_two_command_quick_start() {
-    assert_clean(&oversized_readme(repository()));
-    assert_finds(1, "README.md", &"x".repeat(MAX_README_BYTES + 1), oversized_readme);
+fn readme_has_two_command_quick_start() {
     assert_clean(&quick_start_errors(repository()));
     let readme = |commands: &str| format!("# x\n\n```sh\n{commands}\n```\n");
     let check = quick_start_errors;
-    assert_finds(0, "README.md", &readme("cargo run --release\ncargo test --workspace"), check);
-    assert_finds(1, "README.md", &readme("cargo run --release\ncargo test\nls"), check);
+    assert_finds(0, "README.md", &readme("cargo run\ncargo test"), check);
+    assert_finds(1, "README.md", &readme("cargo run\ncargo test\nls"), check);
     assert_finds(1, "README.md", &readme("cd x\ncargo test"), check);
 }
 
 #[test]
-fn readme_counter_is_short_and_matches_example() {
+fn readme_counter_matches_program() {
     let files = repository();
-    let example = find_file(files, EXAMPLE);
-    let lines: Vec<&str> = example.text.lines().collect();
-    // The README omits the example's first line, which only suppresses this workspace's lints.
-    assert!(lines[0].starts_with("#![allow("), "{}", lines[0]);
-    assert!(lines[1..].len() <= MAX_EXAMPLE_LINES, "{EXAMPLE} has {} lines", lines.len());
+    // The README omits the header, which has the module's documentation and its lint settings.
+    let (_header, program) = find_file(files, EXAMPLE).text.split_once("\n\n").unwrap();
     let readme_blocks = code_blocks(&find_file(files, "README.md").text);
-    assert!(
-        readme_blocks.contains(&lines[1..].to_vec()),
-        "the README example differs from {EXAMPLE}"
-    );
+    let lines: Vec<&str> = program.lines().collect();
+    assert!(readme_blocks.contains(&lines), "the README's counter differs from {EXAMPLE}");
 }
 
 #[test]
-fn readme_options_example_is_doctested() {
+fn every_readme_sample_is_compiled() {
     let files = repository();
-    let examples = code_blocks(&find_file(files, "README.md").text);
-    let example = examples.iter().find(|block| block.concat().contains("RaftOptions")).unwrap();
-    let code = example.iter().map(|line| line.split(" // ").next().unwrap_or_default());
-    let doctest: String =
-        code.map(|line| format!("//! {line}").trim_end().to_owned() + "\n").collect();
-    assert!(
-        find_file(files, "jraft-core/src/lib.rs").text.contains(&doctest),
-        "missing:\n{doctest}"
-    );
+    let doctests = &find_file(files, "jraft-example/src/lib.rs").text;
+    assert!(doctests.contains(r#"#[doc = include_str!("../../README.md")]"#));
+    assert_clean(&uncompiled_samples(files));
+    let samples = "```rust\nf();\n```\n```rust,ignore\nf();\n```\n```rust\n# fn f() {}\n```\n";
+    assert_finds(2, "README.md", samples, uncompiled_samples);
 }
 
 #[test]
@@ -194,6 +189,57 @@ fn links_and_paths_in_documents_exist() {
         [d](#its-here) [e](#there) [f](../README.md#nowhere)";
     assert_finds(3, "tests/x.md", links, broken_links);
     assert_finds(1, "x.md", "`tests/Cargo.toml` and `tests/nothing.rs`", missing_paths);
+}
+
+/// Reports each reference such as ``[`elect_self`][campaign]`` whose file is missing, or does not
+/// define the function or type that the link names.
+fn stale_code_references(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for page in files.iter().filter(|file| file.path.starts_with("docs/election")) {
+        for (offset, _) in page.text.match_indices("][") {
+            let text = page.text[..offset].rsplit('[').next().unwrap_or_default();
+            let label = page.text[offset + 2..].split(']').next().unwrap_or_default();
+            let definition = format!("[{label}]: ");
+            let path = page.text.lines().find_map(|line| line.strip_prefix(&definition));
+            let code =
+                path.and_then(|path| std::fs::read_to_string(root().join("docs").join(path)).ok());
+            let name = text.strip_prefix('`').and_then(|text| text.strip_suffix('`'));
+            if !code.is_some_and(|code| name.is_none_or(|name| defines(&code, name))) {
+                findings.push(format!("{}: {text} is not at [{label}]", page.path));
+            }
+        }
+    }
+    findings
+}
+
+fn defines(code: &str, name: &str) -> bool {
+    let words: Vec<&str> = super::source::words(code).map(|(_, word)| word).collect();
+    words.windows(2).any(|pair| matches!(pair[0], "fn" | "struct" | "trait") && pair[1] == name)
+}
+
+#[test]
+fn election_page_links_to_existing_code() {
+    assert_clean(&stale_code_references(repository()));
+    let page = "[`step_down`][role] [`step_up`][role] [the roles][role] [a file][gone]\n\
+        [role]: ../jraft-core/src/raft/role.rs\n[gone]: nowhere.rs\n";
+    assert_finds(2, "docs/election.md", page, stale_code_references);
+}
+
+/// Checks the table in `node_impl.rs`, which leads from SOFAJRaft's methods to their counterparts.
+#[test]
+fn each_java_method_of_the_election_is_named_at_its_counterpart() {
+    let files = repository();
+    let table = &find_file(files, "jraft-core/src/node/node_impl.rs").text;
+    let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("//! | `")).collect();
+    assert!(rows.len() >= 6, "{rows:?}");
+    for row in rows {
+        let cells: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
+        let [java, rust, path] = cells[..] else { panic!("expected three names in {row}") };
+        let code = &find_file(files, &format!("jraft-core/src/raft/{path}")).text;
+        let (before, _) = code.split_once(&format!("fn {rust}(")).expect(row);
+        let comment = before.rsplit("\n\n").next().unwrap();
+        assert!(comment.contains(&format!("`{java}`")), "{rust} does not name {java}");
+    }
 }
 
 #[test]

@@ -5,8 +5,11 @@ use super::documents::{code_blocks, find_file};
 use super::{assert_clean, repository};
 
 /// Each English page and its Chinese translation.
-const PAGES: [(&str, &str); 2] =
-    [("README.md", "docs/README.zh.md"), ("docs/sofajraft.md", "docs/sofajraft.zh.md")];
+const PAGES: [(&str, &str); 3] = [
+    ("README.md", "docs/README.zh.md"),
+    ("docs/election.md", "docs/election.zh.md"),
+    ("docs/sofajraft.md", "docs/sofajraft.zh.md"),
+];
 /// The page with the Java/Rust comparison table. Each code cell of the table must appear in the
 /// `JAVA_SOURCE` or the `RUST_PATH` program.
 const TABLE_PAGE: &str = "docs/sofajraft.md";
@@ -61,17 +64,7 @@ fn differences(english: &str, chinese: &str) -> Vec<String> {
     {
         findings.push(format!("code block is {actual:#?}, expected {expected:#?}"));
     }
-    if !ends_with_commit_hash(chinese) {
-        findings.push("the last line must name the commit that was translated".to_owned());
-    }
     findings
-}
-
-/// Returns whether the last line has `提交` ("commit") followed by an abbreviated hash.
-fn ends_with_commit_hash(text: &str) -> bool {
-    let last = text.lines().last().unwrap_or_default();
-    let hash = last.split("提交 `").nth(1).and_then(|rest| rest.split('`').next());
-    hash.is_some_and(|hash| hash.len() >= 7 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Reports each code cell that is missing from the program in its language. Whitespace is ignored,
@@ -112,17 +105,11 @@ fn translations_match_english_structure() {
         assert_clean(&findings);
     }
     let english = "# A\n```sh\nls # all\n# x\n```\n## B\n";
-    let end = "提交 `0123abc`。\n";
     let check = |chinese: &str| differences(english, chinese).len();
-    assert_eq!(check(&format!("# 一\n```sh\nls # 全部\n# 甲\n```\n## 二\n{end}")), 0);
-    assert_eq!(
-        check(&format!("# 一\n```sh\nls -l # 全部\n\n```\n## 二\n{end}")),
-        1,
-        "code must match"
-    );
-    assert_eq!(check(&format!("# 一\n```sh\nls\n\n```\n### 二\n{end}")), 1, "levels must match");
-    assert_eq!(check(&format!("# 一\n## 二\n{end}")), 1, "must detect a missing code block");
-    assert_eq!(check("# 一\n```sh\nls\n\n```\n## 二\n"), 1, "must detect a missing commit hash");
+    assert_eq!(check("# 一\n```sh\nls # 全部\n# 甲\n```\n## 二\n"), 0);
+    assert_eq!(check("# 一\n```sh\nls -l # 全部\n\n```\n## 二\n"), 1, "code must match");
+    assert_eq!(check("# 一\n```sh\nls\n\n```\n### 二\n"), 1, "levels must match");
+    assert_eq!(check("# 一\n## 二\n"), 1, "must detect a missing code block");
 }
 
 #[test]

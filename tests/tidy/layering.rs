@@ -232,6 +232,11 @@ fn forbidden_package_references(files: &[Source]) -> Vec<String> {
         for file in files.iter().filter(|file| file.path.starts_with(dir)) {
             let code = match file.path.rsplit('.').next() {
                 Some("rs") => file.code.clone(),
+                // The examples' tests include a file of `jraft-spi`. Their own code is checked.
+                Some("toml") if *dir == "jraft-example/" => {
+                    let dependencies = file.text.split("[dev-dependencies]").next();
+                    without_hash_comments(dependencies.unwrap_or_default()).replace('-', "_")
+                }
                 Some("toml") => without_hash_comments(&file.text).replace('-', "_"),
                 _ => continue,
             };

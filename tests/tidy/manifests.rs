@@ -134,11 +134,30 @@ fn only_simulator_enables_its_hooks() {
 
 /// Returns the output of `cargo tree` for `jraft-core`.
 fn tree(arguments: &[&str]) -> String {
+    tree_of_default_members(&[&["-p", "jraft-core"], arguments].concat())
+}
+
+fn tree_of_default_members(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO"));
-    let command = command.args(["tree", "--offline", "--locked", "-p", "jraft-core"]);
+    let command = command.args(["tree", "--offline", "--locked"]);
     let output = command.args(arguments).current_dir(root()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// `cargo run` resolves the features of all default members, but builds only the demo.
+#[test]
+fn demo_is_built_without_tls_databases_or_simulator_hooks() {
+    let tree = tree_of_default_members(&["-e", "normal", "--prefix", "none", "-f", "{p} [{f}]"]);
+    let features_of = |package: &str| {
+        let line = tree.lines().find(|line| line.starts_with(&format!("{package} "))).unwrap();
+        line.split(['[', ']']).nth(1).unwrap()
+    };
+    assert_eq!(features_of("jraft-example"), "");
+    assert_eq!(features_of("jraft-core"), "bolt,default,http,wal");
+    for package in ["jraft-rpc", "jraft-spi", "jraft-storage"] {
+        assert_eq!(features_of(package), "", "{package}");
+    }
 }
 
 #[test]

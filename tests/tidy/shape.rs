@@ -43,14 +43,9 @@ fn oversized_functions(files: &[Source]) -> Vec<String> {
 }
 
 fn missing_module_docs(files: &[Source]) -> Vec<String> {
-    let undocumented = files.iter().filter(|file| {
-        // The example that the README reproduces is exempt, to keep it short.
-        let is_readme_example = file.path == "jraft-example/examples/counter.rs";
-        file.is_rust()
-            && !is_readme_example
-            && !file.text.starts_with("//! ")
-            && !is_generated(file)
-    });
+    let undocumented = files
+        .iter()
+        .filter(|file| file.is_rust() && !file.text.starts_with("//! ") && !is_generated(file));
     undocumented
         .map(|file| format!("{}: the first line must be a module doc comment", file.path))
         .collect()

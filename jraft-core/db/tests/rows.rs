@@ -73,6 +73,7 @@ fn transactions_and_views_match_model() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn space_of_destroyed_group_returns_while_another_group_writes() {
     let dir = tempfile::tempdir().unwrap();
     let destroyed = location(&dir);

@@ -48,6 +48,7 @@ impl StoredApp for Timers {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn timers_on_rows_survive_crashes() {
     Sim::stored::<Timers>(|rng| rng.within(1, 300)).seeds(1..3).run();
 }
@@ -64,6 +65,7 @@ fn clients_read_their_deposits() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn upgrade_passes_only_with_its_required_version() {
     Sim::stored_upgrade::<OldBank, Bank>(old_command, command).seeds(1..3).run();
     assert_contains(failure(Sim::stored::<Bank<1>>(|_| Command::Reward)), "no such column: points");

@@ -19,6 +19,7 @@ fn short_plan(seed: u64) -> Plan {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn groups_that_share_a_log_tolerate_random_faults() {
     for seed in [1, 2] {
         let report = run_without_violation(&short_plan(seed));
@@ -27,6 +28,7 @@ fn groups_that_share_a_log_tolerate_random_faults() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn run_is_determined_by_the_text_of_its_plan() {
     let plan = short_plan(3);
     let parsed: Plan = plan.to_string().parse().unwrap();

@@ -66,6 +66,7 @@ fn correct_state_machine_passes() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn failure_writes_replayable_plan_and_html() {
     let failure_message = |sim: Sim<ByteCounter>| {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();

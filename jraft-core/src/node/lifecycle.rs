@@ -384,7 +384,7 @@ impl FsmHost for NodeImpl {
         deadline > 0 && self.env.clock.now().as_nanos() >= deadline
     }
 
-    fn sleep(&self, duration: Duration) -> jraft_spi::env::BoxFuture<'static, ()> {
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         self.env.sleep(duration)
     }
 

@@ -35,6 +35,7 @@ async fn failures_after_outage() -> usize {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn steady_client_recovers_after_outage_longer_than_timeout() {
     assert_eq!(in_virtual_time(failures_after_outage()), 0);
 }

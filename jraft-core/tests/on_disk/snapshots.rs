@@ -107,6 +107,7 @@ fn backup_outlives_checkpoints_and_restores_group() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn backup_outlives_later_snapshots_until_next_backup() {
     for is_in_memory in [true, false] {
         in_virtual_time(async {

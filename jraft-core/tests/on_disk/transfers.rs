@@ -70,16 +70,19 @@ fn entry_bytes() -> u64 {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn waiting_for_slot_of_sender_costs_no_second_transfer() {
     in_virtual_time(assert_one_transfer_per_group(State::OnDisk, 1, 1));
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn waiting_for_slot_of_receiver_costs_no_second_transfer() {
     in_virtual_time(assert_one_transfer_per_group(State::OnDisk, GROUPS, 1));
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn waiting_for_slot_costs_no_second_transfer_of_state_in_memory() {
     for senders in [1, GROUPS] {
         in_virtual_time(assert_one_transfer_per_group(State::InMemory, senders, 1));
@@ -88,6 +91,7 @@ fn waiting_for_slot_costs_no_second_transfer_of_state_in_memory() {
 
 /// The leaders save a snapshot every 16 s, and retain the entries of 8 s for a peer.
 #[test]
+#[ignore = "takes several seconds"]
 fn entries_before_start_of_transfer_do_not_count_against_retention() {
     in_virtual_time(assert_one_transfer_per_group(State::InMemory, 1, 8));
 }

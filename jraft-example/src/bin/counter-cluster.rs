@@ -59,7 +59,8 @@ All server processes are stopped on exit.";
 async fn main() -> ExitCode {
     if args().nth(1).is_some_and(|first| first == "kill-loop") {
         let rest: Vec<String> = args().skip(2).collect();
-        let command = format!("cargo run --release --bin kill-loop -- {}", rest.join(" "));
+        let command =
+            format!("cargo run --release -p jraft-bench --bin kill-loop -- {}", rest.join(" "));
         print_error(format_args!("kill-loop is a separate binary; run: {}", command.trim()));
         return ExitCode::from(2);
     }
@@ -68,6 +69,9 @@ async fn main() -> ExitCode {
 
 /// Runs the demo. Returns whether verification succeeded.
 async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
+    if cfg!(debug_assertions) {
+        harness.report("this is a debug build, which is slow; for real speed: cargo run --release");
+    }
     let dir = harness.cluster.dir().display().to_string();
     harness.report(&format!("starting three server processes, data in {dir}"));
     let status_port = harness.cluster.serve_dashboard().await.map_err(io::Error::other)?;
@@ -197,9 +201,10 @@ async fn report_stats(harness: &mut Harness, elapsed: Duration, durations: [Dura
     let [transfer, failover, replacement] = durations.map(format_duration);
     let fsyncs = harness.cluster.fsyncs();
     let writes_per_fsync = acked as f64 / fsyncs.max(1) as f64;
+    let build = if cfg!(debug_assertions) { " (debug build)" } else { "" };
     harness.report(&format!(
         "operations  {} acknowledged, {unknown} unknown, {failed} rejected\n\
-         throughput  {} per second over {}, including the failover\n\
+         throughput  {} per second over {}, including the failover{build}\n\
          latency     p50 {p50}, p99 {p99}, p99.9 {p999}, max {max}\n\
          transfer    writes paused for {transfer}\n\
          failover    {failover} from SIGKILL to the next write, {unknown} outcomes unknown\n\
@@ -239,9 +244,10 @@ fn report_verdict(
 }
 
 const NEXT_STEPS: &str = "\
-try next    cargo run --release --bin kill-loop  to kill leaders repeatedly\n\
-or          cargo run --release -- --data demo   to keep data between runs\n\
-or          README.md                            to write your own service";
+try next    cargo run --bin election-demo  to see an election, step by step\n\
+or          cargo run --release            to measure an optimized build\n\
+or          cargo run -- --data demo       to keep data between runs\n\
+or          README.md                      to write your own service";
 
 /// Delay before the replacement, so that the degraded group is visible on screen.
 const REPLACEMENT_DELAY: Duration = Duration::from_millis(500);

@@ -1,25 +1,38 @@
-#![allow(clippy::print_stdout, missing_docs, reason = "an example that the README lists in full")]
-use jraft_core::{App, AppHandle, RaftGroupService};
-use std::{env::args, error::Error, io::stdin};
+//! `counter`: the program of the README, a replicated counter in one file.
+#![allow(clippy::print_stdout, reason = "the program is used on a terminal")]
 
+use std::error::Error;
+
+use jraft_core::{App, AppHandle, RaftGroupService};
+
+/// The replicated state. Snapshots are saved and loaded with serde.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(i64);
 
 impl App for Counter {
     type Command = i64;
     type Reply = i64;
+
+    /// Runs on every member, for each committed command, in the same order.
     fn apply(&mut self, delta: i64) -> i64 {
-        self.0 += delta;
+        self.0 = self.0.saturating_add(delta);
         self.0
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, me, peers, data] = args().collect::<Vec<_>>().try_into().map_err(|_| "ME PEERS DIR")?;
-    let builder = RaftGroupService::builder("counter", me).initial_conf(peers).data_dir(data);
-    let service = builder.start_app(Counter::default()).await?;
-    for line in stdin().lines() {
+    let args: Vec<String> = std::env::args().collect();
+    let [_, me, members, data_dir] = args.as_slice() else {
+        return Err("usage: counter MY_ADDRESS ALL_ADDRESSES DATA_DIR".into());
+    };
+    let service = RaftGroupService::builder("counter", me.as_str())
+        .initial_conf(members.as_str())
+        .data_dir(data_dir)
+        .start_app(Counter::default())
+        .await?;
+
+    for line in std::io::stdin().lines() {
         match execute(service.handle(), line?.trim()).await {
             Ok(total) => println!("{total}"),
             Err(error) => println!("{error}"),

@@ -14,6 +14,7 @@ use slog::Level;
 use super::process::SERVER_SUBCOMMAND;
 use super::screen::create_screen;
 use super::{Cluster, Harness};
+use crate::features::require_on_disk;
 use crate::logging::{exit_status, print_error, to_stderr};
 use crate::real_time;
 use crate::server::{self, ServerArgs};
@@ -27,7 +28,7 @@ pub struct ClusterArgs {
     data: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
-    /// Keep the counter of each server in a database
+    /// Keep the counter of each server in a database. Needs the Cargo feature `on-disk`
     #[arg(long)]
     on_disk: bool,
     /// Print plain lines instead of a live display, even on a terminal
@@ -64,6 +65,9 @@ async fn run_job<A: AsRef<ClusterArgs>>(
 ) -> Result<ExitCode, Box<dyn Error>> {
     let ClusterArgs { data, settings, on_disk, plain } = args.as_ref();
     // Validate the options before starting any server.
+    if *on_disk {
+        require_on_disk().map_err(|reason| format!("cannot use --on-disk: {reason}"))?;
+    }
     settings.apply_to(options())?;
     // Log only errors, because clients produce many expected warnings while nodes are being killed.
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;

@@ -11,6 +11,7 @@ use tokio::process::{Child, Command};
 pub(crate) const SERVER: &str = env!("CARGO_BIN_EXE_counter-server");
 pub(crate) const CLIENT: &str = env!("CARGO_BIN_EXE_counter-client");
 pub(crate) const CLUSTER: &str = env!("CARGO_BIN_EXE_counter-cluster");
+pub(crate) const ELECTION_DEMO: &str = env!("CARGO_BIN_EXE_election-demo");
 
 /// Runs a binary to completion.
 pub(crate) async fn run(program: &str, arguments: &[&str]) -> Output {

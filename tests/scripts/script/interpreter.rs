@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use jraft_core::Node;
 use jraft_core::status::{NodeStatus, Role};
+use jraft_sim::sim::net::links::NetStats;
+use jraft_sim::sim::plan::{Plan, Workload};
+use jraft_sim::sim::rng::SimRng;
+use jraft_sim::sim::world::HookGuard;
+use jraft_sim::sim::world::World;
 
 use super::words::Words;
-use crate::sim::net::links::NetStats;
-use crate::sim::plan::{Plan, Workload};
-use crate::sim::rng::SimRng;
-use crate::sim::world::HookGuard;
-use crate::sim::world::World;
 
 /// The output of a command. An error ends the script.
 pub(super) type CommandResult = Result<String, String>;

@@ -1,8 +1,9 @@
 //! Script commands that set the speed of disks, tasks and the network.
 
+use jraft_sim::sim::plan::text::parse_flag;
+
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_micros_range};
-use crate::sim::plan::text::parse_flag;
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 

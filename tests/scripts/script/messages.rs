@@ -1,10 +1,11 @@
 //! Script commands that cut links, and that hold, drop and release messages.
 
+use jraft_sim::sim::net::links::{MessageFilter, MessageHeader, MessageKind, RuleAction};
+use jraft_sim::sim::net::message::HeldMessage;
+use jraft_sim::sim::plan::Action;
+
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_kinds};
-use crate::sim::net::links::{MessageFilter, MessageHeader, MessageKind, RuleAction};
-use crate::sim::net::message::HeldMessage;
-use crate::sim::plan::Action;
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 

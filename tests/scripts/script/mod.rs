@@ -2,7 +2,7 @@
 //!
 //! A script is a list of paragraphs. Each has commands and, after a line of dashes, their output. A
 //! script runs with a fixed seed and with all invariant checks enabled. No faults occur other than
-//! those that the script injects. `tests/sim/scripts/README.md` lists the commands.
+//! those that the script injects. `tests/scripts/README.md` lists the commands.
 
 mod inspect;
 mod interpreter;
@@ -30,7 +30,7 @@ const WITHOUT_TIMELINE: bool = false;
 ///
 /// # Errors
 /// Returns the line number, the violation or unexpected output, and the end of the timeline.
-pub fn run_script(text: &str) -> Result<(), String> {
+pub(crate) fn run_script(text: &str) -> Result<(), String> {
     let script = Script::parse(text)?;
     let execute = |with_timeline| -> Result<(), String> {
         let mut interpreter = Interpreter::new(with_timeline);
@@ -45,7 +45,7 @@ pub fn run_script(text: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// Returns an error if the script is invalid, a command fails, or an invariant is violated.
-pub fn rewrite(text: &str) -> Result<String, String> {
+pub(crate) fn rewrite(text: &str) -> Result<String, String> {
     let mut script = Script::parse(text)?;
     let mut interpreter = Interpreter::new(WITH_TIMELINE);
     for paragraph in script.paragraphs_mut() {

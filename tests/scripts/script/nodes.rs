@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use jraft_sim::sim::plan::{Action, CrashMode};
+
 use super::interpreter::{CommandResult, Scenario};
 use super::words::Words;
-use crate::sim::plan::{Action, CrashMode};
 
 /// The time limit for a start or a shutdown.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +38,7 @@ impl Scenario {
         let (node, mode, count) =
             (self.parse_node(words)?, parse_crash_mode(words)?, words.value()?);
         let point = words.rest().join(" ");
-        if !crate::sim::fault::points::all_crash_points().any(|known| known == point) {
+        if !jraft_sim::sim::fault::points::all_crash_points().any(|known| known == point) {
             return Err(format!("unknown crash point {point:?}"));
         }
         self.world.inject(&Action::CrashAt(node, mode, count, point));

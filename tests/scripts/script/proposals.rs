@@ -1,13 +1,14 @@
 //! Script commands for proposals and client load, and the final checks.
 
+use jraft_sim::sim::plan::Plan;
+use jraft_sim::sim::run;
+use jraft_sim::sim::workload::client;
+use jraft_sim::sim::workload::command::Call;
+use jraft_sim::sim::workload::history::OperationState;
+
 use super::interpreter::{CommandResult, Scenario};
 use super::waits::DEFAULT_TIMEOUT;
 use super::words::{Words, parse_micros_range};
-use crate::sim::plan::Plan;
-use crate::sim::run;
-use crate::sim::workload::client;
-use crate::sim::workload::command::Call;
-use crate::sim::workload::history::OperationState;
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use jraft_core::LogIndex;
 use jraft_core::status::Role;
+use jraft_sim::sim::net::links::{MessageFilter, MessageKind, RuleAction};
+use jraft_sim::sim::run::convergence::is_converged;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_duration_range};
-use crate::sim::net::links::{MessageFilter, MessageKind, RuleAction};
-use crate::sim::run::convergence::is_converged;
 
 /// The timeout of a command that does not specify one with a `within` argument.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -58,8 +58,18 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let mutated = mutate(&root(), mutants)?;
     let dir = copy_dir();
     write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let packages =
-        ["-p", "jraft-core", "-p", "jraft-storage", "-p", "jraft-sim", "-p", "jraft-tests"];
+    let packages = [
+        "-p",
+        "jraft-core",
+        "-p",
+        "jraft-storage",
+        "-p",
+        "jraft-sim",
+        "-p",
+        "jraft-scripts",
+        "-p",
+        "jraft-tests",
+    ];
     let targets = ["--lib", "--test", "scripts", "--test", "all"];
     let arguments = [
         &["test", "--no-run", "--message-format=json-render-diagnostics"],
@@ -80,7 +90,7 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     };
     Ok(Programs {
         sim: program("tests/src/bin/sim/main.rs")?,
-        scripts: program("tests/suites/scripts.rs")?,
+        scripts: program("tests/scripts/main.rs")?,
         core: program("jraft-core/src/lib.rs")?,
         integration: program("jraft-core/tests/all.rs")?,
         storage: program("jraft-storage/src/lib.rs")?,

@@ -37,7 +37,7 @@ pub struct Detector {
 pub enum DetectorKind {
     /// A plan of `tests/sim/corpus`.
     Plan,
-    /// A script of `tests/sim/scripts`.
+    /// A script of `tests/scripts/scenarios`.
     Script,
     /// A test of `jraft-core/src/raft/tests`.
     Test,

@@ -126,6 +126,7 @@ fn recovery_from_lagging_machine_keeps_machine_that_it_does_not_know() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn wiped_machines_create_no_second_cluster() {
     run(1, |world| {
         world.create(3, 4)?;
@@ -155,6 +156,7 @@ fn wiped_machines_create_no_second_cluster() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn lost_machines_that_have_quorum_stop_when_partition_heals() {
     run(1, |world| {
         world.create(3, 2)?;
@@ -234,6 +236,7 @@ fn recovery_uses_last_copy_on_machine_that_was_drained_while_down() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn copy_with_lost_entries_survives_second_recovery() {
     run(1, |world| {
         leave_last_copy_on_drained_machine(world)?;

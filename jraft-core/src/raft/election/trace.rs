@@ -29,13 +29,13 @@ pub(crate) enum ElectionEvent {
     GrantedPreVote { candidate: PeerId, term: Term },
     #[error("received pre-vote")]
     ReceivedPreVote { voter: PeerId, ballot: Ballot },
-    #[error("{voter} rejected the pre-vote{}", rejection_suffix(*reason))]
+    #[error("pre-vote rejected by {voter}{}", rejection_suffix(*reason))]
     PreVoteRejected { voter: PeerId, reason: Option<VoteRejection> },
     #[error("requesting votes")]
     RequestingVotes { term: Term, ballot: Ballot },
     #[error("received vote")]
     ReceivedVote { voter: PeerId, ballot: Ballot },
-    #[error("{voter} rejected the vote request{}", rejection_suffix(*reason))]
+    #[error("vote request rejected by {voter}{}", rejection_suffix(*reason))]
     VoteRejected { voter: PeerId, reason: Option<VoteRejection> },
     #[error("persisted term and vote")]
     Persisted { term: Term, voted_for: Option<PeerId> },
