@@ -22,6 +22,7 @@ jobs:
           - clippy
           - doc
           - test
+          - corpus
           - features
           - msrv
           - deny

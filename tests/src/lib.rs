@@ -13,8 +13,6 @@ pub mod world;
 
 use jraft_rpc::io::tls::TlsFiles;
 
-pub use jraft_sim::{checks, sim};
-
 use std::io::Write;
 use std::time::Duration;
 

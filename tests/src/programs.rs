@@ -62,7 +62,7 @@ pub fn simulator() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
         let test = std::env::current_exe().unwrap();
-        let mut arguments = vec!["build", "-p", "jraft-tests", "--bin", "sim"];
+        let mut arguments = vec!["build", "-p", "jraft-sim-cli"];
         if !profile_dir(&test).ends_with("release") {
             arguments.push("--release");
         }

@@ -7,9 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use jraft_sim::sim::fault::points::all_crash_points;
+use jraft_sim::sim::plan::Plan;
 use jraft_tests::programs::{root, simulator};
-use jraft_tests::sim::fault::points::all_crash_points;
-use jraft_tests::sim::plan::Plan;
 use jraft_tests::sources::files;
 use jraft_tests::{env_setting, print_uncaptured};
 use serde_json::Value;

@@ -578,7 +578,8 @@ impl CliService {
     ) -> BoxFuture<'a, Result<CliResponse, Status>> {
         Box::pin(async move {
             let peer = Some(target.clone());
-            // `caller` is left empty, because the receiving transport sets it to this client's address.
+            // `caller` is left empty, because the receiving transport sets it to this client's
+            // address.
             let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
             match self.call(target, RaftRequest::Cli(request), timeout).await? {
                 RaftResponse::Cli(response) => Ok(response),

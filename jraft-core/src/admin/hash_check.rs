@@ -160,9 +160,9 @@ impl CliService {
             };
             let check = checker.collect(&members, index).await;
             if check.has_diverged() {
-                // The leader also broadcasts the divergence, but the operator may stop a member as soon
-                // as this method returns, before that broadcast arrives. So notify the members here
-                // too.
+                // The leader also broadcasts the divergence, but the operator may stop a member as
+                // soon as this method returns, before that broadcast arrives. So notify the members
+                // here too.
                 checker.broadcast_divergence(&members, &check).await;
             }
             Ok(check)

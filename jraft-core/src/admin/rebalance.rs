@@ -76,7 +76,8 @@ impl CliService {
                     Err(error) => errors.push(transfer_error(group, error.status())),
                 }
             }
-            // An unknown outcome takes precedence, because a rejection implies that nothing changed.
+            // An unknown outcome takes precedence, because a rejection implies that nothing
+            // changed.
             match errors.into_iter().min_by_key(Error::is_rejected) {
                 Some(error) => Err(error),
                 None => Ok(leaders),

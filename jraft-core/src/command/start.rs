@@ -29,8 +29,9 @@ impl RaftGroupBuilder {
             let forwarding = ForwardingState::new(app_info);
             let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
             let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
-            // Register the handlers for forwarded commands and for requests that compare the members'
-            // state hashes. Each closure runs at startup, before the node's listener opens.
+            // Register the handlers for forwarded commands and for requests that compare the
+            // members' state hashes. Each closure runs at startup, before the node's listener
+            // opens.
             let state_for_forwarding = Arc::clone(&forwarding);
             let builder = self
                 .app_version(forwarding.app_info.version)

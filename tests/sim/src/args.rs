@@ -4,10 +4,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::plan::groups::plan_with_groups;
-use jraft_tests::sim::plan::on_disk::move_state_to_disk;
-use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
+use jraft_sim::sim::plan::Plan;
+use jraft_sim::sim::plan::groups::plan_with_groups;
+use jraft_sim::sim::plan::on_disk::move_state_to_disk;
+use jraft_sim::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
 
 const LONG_ABOUT: &str = "\
 Runs Raft groups in a deterministic simulation and checks their invariants
@@ -39,7 +39,7 @@ After a violation:
   4. Move the plan to tests/sim/corpus/, where the tests replay it, and describe the bug in
      its first lines.
 
-Examples (`sim` is `cargo run --release -p jraft-tests --bin sim --`):
+Examples (`sim` is `cargo run --release -p jraft-sim-cli --`):
   sim run                              seeds 1 to 100
   sim run --seed 17                    one seed
   sim run --seeds 1..5000 --json       a range; the last line is a JSON object

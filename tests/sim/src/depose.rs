@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 
-use jraft_tests::sim::net::links::NetProfile;
-use jraft_tests::sim::plan::{Action, CrashMode, Plan, Workload};
-use jraft_tests::sim::rng::{KeyedRng, SimRng};
-use jraft_tests::sim::workload::client;
-use jraft_tests::sim::world::HookGuard;
-use jraft_tests::sim::world::World;
+use jraft_sim::sim::net::links::NetProfile;
+use jraft_sim::sim::plan::{Action, CrashMode, Plan, Workload};
+use jraft_sim::sim::rng::{KeyedRng, SimRng};
+use jraft_sim::sim::workload::client;
+use jraft_sim::sim::world::HookGuard;
+use jraft_sim::sim::world::World;
 
 /// A fault that deposes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

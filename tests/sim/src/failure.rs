@@ -5,14 +5,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::plan::shrink::invariant_name;
-use jraft_tests::sim::run::Report;
+use jraft_sim::sim::plan::Plan;
+use jraft_sim::sim::plan::shrink::invariant_name;
+use jraft_sim::sim::run::Report;
 
 use crate::batch::run_plan;
 
 /// The prefix of the suggested commands.
-pub(crate) const COMMAND: &str = "cargo run --release -p jraft-tests --bin sim --";
+pub(crate) const COMMAND: &str = "cargo run --release -p jraft-sim-cli --";
 
 /// Returns the default directory for failing plans. If this executable is `target/release/sim`, the
 /// directory is `target/sim`.

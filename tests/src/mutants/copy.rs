@@ -58,25 +58,11 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let mutated = mutate(&root(), mutants)?;
     let dir = copy_dir();
     write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let packages = [
-        "-p",
-        "jraft-core",
-        "-p",
-        "jraft-storage",
-        "-p",
-        "jraft-sim",
-        "-p",
-        "jraft-scripts",
-        "-p",
-        "jraft-tests",
-    ];
-    let targets = ["--lib", "--test", "scripts", "--test", "all"];
-    let arguments = [
-        &["test", "--no-run", "--message-format=json-render-diagnostics"],
-        &packages[..],
-        &targets,
-    ];
-    let output = cargo_in(&dir, &dir.join("target"), &arguments.concat());
+    let packages = ["jraft-core", "jraft-scripts", "jraft-sim", "jraft-sim-cli", "jraft-storage"];
+    let mut arguments = vec!["build", "--message-format=json-render-diagnostics"];
+    arguments.extend(packages.into_iter().flat_map(|package| ["-p", package]));
+    arguments.extend(["--tests", "--bin", "sim"]);
+    let output = cargo_in(&dir, &dir.join("target"), &arguments);
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         return Err(format!(
@@ -84,24 +70,27 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
         ));
     }
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let program = |source: &str| {
-        let program = stdout.lines().find_map(|line| executable(line, source));
+    let find = |source: &str, is_test: bool| {
+        let program = stdout.lines().find_map(|line| executable(line, source, is_test));
         program.ok_or_else(|| format!("Cargo did not build {source}"))
     };
+    let tests = |source| find(source, true);
     Ok(Programs {
-        sim: program("tests/src/bin/sim/main.rs")?,
-        scripts: program("tests/scripts/main.rs")?,
-        core: program("jraft-core/src/lib.rs")?,
-        integration: program("jraft-core/tests/all.rs")?,
-        storage: program("jraft-storage/src/lib.rs")?,
-        sim_tests: program("jraft-core/sim/src/lib.rs")?,
+        sim: find("tests/sim/src/main.rs", /* is_test */ false)?,
+        scripts: tests("tests/scripts/main.rs")?,
+        core: tests("jraft-core/src/lib.rs")?,
+        integration: tests("jraft-core/tests/all.rs")?,
+        storage: tests("jraft-storage/src/lib.rs")?,
+        sim_tests: tests("jraft-core/sim/src/lib.rs")?,
     })
 }
 
-/// Returns the executable in a Cargo JSON message, if its root file is `source`.
-fn executable(line: &str, source: &str) -> Option<PathBuf> {
+/// Returns the executable in a Cargo JSON message, if its root file is `source`. A program and its
+/// unit tests have the same root file.
+fn executable(line: &str, source: &str, is_test: bool) -> Option<PathBuf> {
     let message: Value = serde_json::from_str(line).ok()?;
-    let is_match = Path::new(message["target"]["src_path"].as_str()?).ends_with(source);
+    let is_match = Path::new(message["target"]["src_path"].as_str()?).ends_with(source)
+        && message["profile"]["test"] == is_test;
     message["executable"].as_str().filter(|_| is_match).map(PathBuf::from)
 }
 

@@ -128,8 +128,8 @@ impl Directories {
                 engine.release().await;
                 return groups;
             }
-            // Starting groups wait until the directory is closed again, even if the caller has dropped
-            // this future. The first of them then opens it with its own options.
+            // Starting groups wait until the directory is closed again, even if the caller has
+            // dropped this future. The first of them then opens it with its own options.
             let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
             run_blocking(env, "list groups", move || {
                 let _latest = latest;
