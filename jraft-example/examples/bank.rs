@@ -1,4 +1,4 @@
-//! A bank on replicated SQLite. Start it like the `counter` example, in a new directory. Then type
+//! A bank on replicated SQLite. Start it like the README's counter, in a new directory. Then type
 //! `ann 5` to deposit, `ann -2` to withdraw, or an empty line for the sum of all balances.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 

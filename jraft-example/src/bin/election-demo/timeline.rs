@@ -58,7 +58,8 @@ impl Timeline {
 
     /// Returns an error if a line could not be written. A reader such as `head` may stop early.
     pub(crate) fn check_written(&self) -> io::Result<()> {
-        match self.state.lock().first_error.take() {
+        let first_error = self.state.lock().first_error.take();
+        match first_error {
             Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
                 Err(io::Error::new(error.kind(), format!("failed to write output: {error}")))
             }
