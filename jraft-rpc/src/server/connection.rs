@@ -329,7 +329,15 @@ impl Connection {
     /// Counts and logs a bad request or frame.
     pub(super) fn report_bad_request(&self, kind: BadRequest, message: &str, detail: &str) {
         self.context.metrics.record_bad_request(kind);
-        self.warn(message, detail);
+        if !matches!(kind, BadRequest::NoProcessor) {
+            return self.warn(message, detail);
+        }
+        // This is normal while a group starts or moves, and the client receives an error.
+        let Context { env, log_limit, .. } = &*self.context;
+        if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
+            slog::info!(env.log, "{}", message;
+                "from" => &self.client_addr, "detail" => detail, "suppressed" => suppressed);
+        }
     }
 
     /// Logs a warning about the client, subject to the port's rate limit.
