@@ -1,5 +1,5 @@
-//! Notable events, as structured values. The flight recorder receives all of them, and most are
-//! also logged.
+//! Notable events, as structured values. The flight recorder keeps all of them except the steps of
+//! an election, and most are also logged.
 //!
 //! They are formatted outside the node lock, as a message (`Display`) and its fields.
 

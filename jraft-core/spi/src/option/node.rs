@@ -44,7 +44,8 @@ options! {
              during it";
         /// Logs each step of an election at the level `info`: timers, pre-votes, ballots, and the
         /// term and vote once they are persisted. Without it, a node logs only its role changes and
-        /// the votes that it grants (not in SOFAJRaft).
+        /// the votes that it grants. With it, each group that has no leader logs a few lines per
+        /// election timeout (not in SOFAJRaft).
         log_elections: bool = false, Any;
         /// The interval between periodic snapshots; 0 or less disables them (seconds; SOFAJRaft:
         /// 3600).

@@ -67,6 +67,10 @@ pub(in crate::node) struct Recorder {
 
 impl Recorder {
     pub(in crate::node) fn add(&self, time: MonoTime, event: LogEvent) {
+        // A node without a leader repeats these steps, and would evict the cause of the outage.
+        if matches!(event, LogEvent::Election(_)) {
+            return;
+        }
         let mut events = self.events.lock();
         if is_repeated(&events, time, &event) {
             return;
@@ -242,6 +246,7 @@ mod tests {
     use jraft_spi::message::VoteRejection;
 
     use super::*;
+    use crate::raft::election::trace::ElectionEvent;
 
     fn at_secs(seconds: u64) -> MonoTime {
         MonoTime::from_nanos(seconds * 1_000_000_000)
@@ -257,6 +262,18 @@ mod tests {
         let events = recorder.newest_events(usize::MAX);
         assert_eq!((events.len(), events[0].0), (MAX_EVENTS, at_secs(89)));
         assert_eq!(recorder.newest_events(3).len(), 3);
+    }
+
+    #[test]
+    fn steps_of_elections_evict_no_event() {
+        let recorder = Recorder::default();
+        recorder.add(at_secs(0), LogEvent::DiskSpaceAvailable);
+        for _ in 0..MAX_EVENTS {
+            let timeout = ElectionEvent::ElectionTimeout { since_contact: Duration::from_secs(1) };
+            recorder.add(at_secs(1), LogEvent::Election(Box::new(timeout)));
+        }
+        let events = recorder.newest_events(1);
+        assert!(matches!(events[0].1, LogEvent::DiskSpaceAvailable), "{events:?}");
     }
 
     #[test]
