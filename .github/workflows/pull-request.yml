@@ -23,6 +23,7 @@ jobs:
           - doc
           - test
           - corpus
+          - quick-start
           - features
           - msrv
           - deny

@@ -32,6 +32,7 @@ async fn demo_kills_leader_and_loses_no_write() {
     let lines = stdout(&output);
     assert!(output.status.success(), "{lines}{}", stderr(&output));
     for part in [
+        "option election_timeout_ms = 300, instead of 1000",
         " elected leader ",
         "leadership transferred from ",
         "killing the leader 127.0.0.1:",

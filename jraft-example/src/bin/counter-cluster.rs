@@ -57,14 +57,29 @@ All server processes are stopped on exit.";
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    if args().nth(1).is_some_and(|first| first == "kill-loop") {
+    if let Some(name) = args().nth(1)
+        && let Some(command) = command_for_other_program(&name)
+    {
         let rest: Vec<String> = args().skip(2).collect();
-        let command =
-            format!("cargo run --release -p jraft-bench --bin kill-loop -- {}", rest.join(" "));
-        print_error(format_args!("kill-loop is a separate binary; run: {}", command.trim()));
+        let command = if rest.is_empty() {
+            command.to_owned()
+        } else {
+            format!("{command} -- {}", rest.join(" "))
+        };
+        print_error(format_args!("{name} is a separate binary; run: {command}"));
         return ExitCode::from(2);
     }
     cluster::run(run_demo).await
+}
+
+/// Returns the command that the user meant by `cargo run NAME`.
+fn command_for_other_program(name: &str) -> Option<&'static str> {
+    match name {
+        "counter" => Some("cargo run --bin counter"),
+        "election" | "election-demo" => Some("cargo run --bin election-demo"),
+        "kill-loop" => Some("cargo run --release -p jraft-bench --bin kill-loop"),
+        _ => None,
+    }
 }
 
 /// Runs the demo. Returns whether verification succeeded.
@@ -246,7 +261,7 @@ fn report_verdict(
 const NEXT_STEPS: &str = "\
 try next    cargo run --bin election-demo  to see an election, step by step\n\
 or          cargo run --release            to measure an optimized build\n\
-or          cargo run -- --data demo       to keep data between runs\n\
+or          cargo run -- --data data/demo  to keep data between runs\n\
 or          README.md                      to write your own service";
 
 /// Delay before the replacement, so that the degraded group is visible on screen.

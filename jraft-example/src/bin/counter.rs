@@ -1,5 +1,5 @@
 //! `counter`: the program of the README, a replicated counter in one file.
-#![allow(clippy::print_stdout, reason = "the program is used on a terminal")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program is used on a terminal")]
 
 use std::error::Error;
 
@@ -32,6 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .start_app(Counter::default())
         .await?;
 
+    eprintln!("type a number to add it, or `get`");
     for line in std::io::stdin().lines() {
         match execute(service.handle(), line?.trim()).await {
             Ok(total) => println!("{total}"),

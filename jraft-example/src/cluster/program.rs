@@ -68,7 +68,7 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     if *on_disk {
         require_on_disk().map_err(|reason| format!("cannot use --on-disk: {reason}"))?;
     }
-    settings.apply_to(options())?;
+    let effective_options = settings.apply_to(options())?;
     // Log only errors, because clients produce many expected warnings while nodes are being killed.
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
     let signal = real_time::shutdown_signal()?;
@@ -77,6 +77,12 @@ async fn run_job<A: AsRef<ClusterArgs>>(
         cluster.add_server_argument("--on-disk")?;
     }
     let mut harness = Harness::new(cluster, create_screen(*plain));
+    for (row, base) in effective_options.rows().into_iter().zip(options().rows()) {
+        if row.value != base.value {
+            harness
+                .report(&format!("option {} = {}, instead of {}", row.name, row.value, base.value));
+        }
+    }
     let result = tokio::select! {
         passed = job(args, &mut harness) => Some(passed),
         _ = signal => None,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::{AppHandle, Node, NodeOptions, PeerId, RaftGroupService};
@@ -15,13 +16,12 @@ use crate::network::Network;
 use crate::scenario::{NewRuntime, Result};
 use crate::timeline::Timeline;
 
-/// Shorter than the default of one second, to keep the demo short.
-pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 /// The port in the address of every node. No socket is opened.
 pub(crate) const PORT: u16 = 8081;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Limits each wait to two minutes, not counting the time for which the process is suspended.
+const MAX_POLLS: u32 = 6000;
 
 pub(crate) struct Group {
     pub(crate) network: Arc<Network>,
@@ -34,13 +34,8 @@ impl Group {
     pub(crate) async fn start(
         timeline: &Arc<Timeline>,
         new_runtime: NewRuntime<'_>,
-        step_down_when_vote_timedout: bool,
+        options: &NodeOptions,
     ) -> Result<Self> {
-        let mut options = NodeOptions::default();
-        options.raft.step_down_when_vote_timedout = step_down_when_vote_timedout;
-        options.log_elections = true;
-        options.election_timeout_ms = ELECTION_TIMEOUT.as_millis().try_into()?;
-        options.raft.max_election_delay_ms = options.election_timeout_ms / 3;
         // By default, each node would preallocate 64 MiB.
         let mut runtime_options = RuntimeOptions::default();
         runtime_options.wal_segment_bytes = 64 << 10;
@@ -65,7 +60,8 @@ impl Group {
                 .logger(timeline.logger(name));
             starts.push(builder.start_app(Counter::default()));
         }
-        let services = futures_util::future::try_join_all(starts).await?;
+        // Await every start, so that none is still creating files after an error.
+        let services = join_all(starts).await.into_iter().collect::<std::result::Result<_, _>>()?;
         Ok(Self { network, services, _data: data })
     }
 
@@ -120,18 +116,14 @@ pub(crate) fn name(id: &PeerId) -> &str {
 }
 
 async fn wait_for<T>(description: &str, mut find: impl FnMut() -> Option<T>) -> Result<T> {
-    let deadline = real_time::now() + WAIT_TIMEOUT;
-    loop {
+    for _ in 0..MAX_POLLS {
         let found = find();
         // Nodes log on their own threads. This pause lets them print what led to the result.
         real_time::sleep(POLL_INTERVAL).await;
         if let Some(found) = found {
             return Ok(found);
         }
-        if real_time::now() > deadline {
-            return Err(
-                format!("timed out after {WAIT_TIMEOUT:?} waiting for {description}").into()
-            );
-        }
     }
+    let advice = "on a busy machine, raise --election-timeout-ms";
+    Err(format!("timed out waiting for {description}; {advice}").into())
 }

@@ -2,11 +2,14 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::time::Duration;
 
-use jraft_core::{RuntimeBuilder, Term};
+use futures_util::future::{LocalBoxFuture, Shared};
+use jraft_core::status::NodeStatus;
+use jraft_core::{NodeOptions, RuntimeBuilder, Term};
 use jraft_example::real_time;
 
-use crate::group::{ELECTION_TIMEOUT, Group, name};
+use crate::group::{Group, name};
 use crate::timeline::Timeline;
 
 pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -17,133 +20,161 @@ pub(crate) type NewRuntime<'a> = &'a dyn Fn() -> RuntimeBuilder;
 /// How long a candidate stays isolated after the others have a leader, in election timeouts.
 const ISOLATED_TIMEOUTS: u32 = 3;
 
+pub(crate) struct Demo<'a> {
+    pub(crate) timeline: Arc<Timeline>,
+    pub(crate) election_timeout: Duration,
+    pub(crate) new_runtime: NewRuntime<'a>,
+    /// Resolves when the user interrupts the demo.
+    pub(crate) interrupt: Shared<LocalBoxFuture<'static, ()>>,
+}
+
 /// The terms that the nodes reported while a candidate was isolated and returned.
 #[derive(Debug)]
 pub(crate) struct Isolation {
-    pub(crate) step_down_when_vote_timedout: bool,
     pub(crate) candidate_term_at_start: Term,
     pub(crate) candidate_term_at_return: Term,
     pub(crate) leader_term_before_return: Term,
     pub(crate) leader_term_after_return: Term,
 }
 
-/// Runs all parts. Returns the results with `step_down_when_vote_timedout` enabled and disabled.
-pub(crate) async fn run(
-    timeline: &Arc<Timeline>,
-    new_runtime: NewRuntime<'_>,
-) -> Result<[Isolation; 2]> {
-    timeline.print(&format!(
-        "Three nodes, a, b and c, run with an election timeout of {} ms. The lines with a name are\n\
-         from that node's log. `ballot=1/2` means that 1 of the 2 necessary votes is counted.",
-        ELECTION_TIMEOUT.as_millis()
-    ));
+impl Demo<'_> {
+    /// Runs all parts. Returns the results with the option enabled and disabled.
+    pub(crate) async fn run(&self) -> Result<[Isolation; 2]> {
+        let timeline = &self.timeline;
+        timeline.print(&format!(
+            "Three nodes, a, b and c, run with an election timeout of {} ms. The lines with a name are\n\
+             from that node's log. `ballot=1/2` means that 1 of the 2 necessary votes is counted.",
+            self.election_timeout.as_millis()
+        ));
 
-    timeline.print("\nPart 1: three nodes elect a leader, lose it, and elect another\n");
-    replace_leader(timeline, new_runtime).await?;
+        timeline.print("\nPart 1: three nodes elect a leader, lose it, and elect another\n");
+        timeline.start();
+        timeline
+            .announce("starting a, b and c. The first election of a group needs all three votes");
+        let mut options = self.options()?;
+        self.with_group(&options, Self::replace_leader).await?;
 
-    timeline.print("\nPart 2: an isolated candidate, with step_down_when_vote_timedout = true\n");
-    let enabled = isolate_candidate(timeline, new_runtime, true).await?;
+        timeline
+            .print("\nPart 2: an isolated candidate, with step_down_when_vote_timedout = true\n");
+        options.raft.step_down_when_vote_timedout = true;
+        let enabled = self.with_group(&options, Self::isolate_candidate).await?;
 
-    timeline.print("\nPart 3: an isolated candidate, with step_down_when_vote_timedout = false\n");
-    let disabled = isolate_candidate(timeline, new_runtime, false).await?;
+        timeline
+            .print("\nPart 3: an isolated candidate, with step_down_when_vote_timedout = false\n");
+        options.raft.step_down_when_vote_timedout = false;
+        let disabled = self.with_group(&options, Self::isolate_candidate).await?;
 
-    let results = [enabled, disabled];
-    print_summary(timeline, &results);
-    Ok(results)
-}
-
-async fn replace_leader(timeline: &Arc<Timeline>, new_runtime: NewRuntime<'_>) -> Result<()> {
-    timeline.start();
-    timeline.announce("starting a, b and c. The first election of a group needs all three votes");
-    let group = Group::start(timeline, new_runtime, /* step down */ true).await?;
-    let first = group.wait_for_leader().await?;
-
-    timeline.announce(&format!("isolating the leader {}", name(&first.id)));
-    group.network.isolate(&first.id);
-    group.wait_for_leader().await?;
-    group.wait_until_not_leader(&first.id).await?;
-
-    timeline.announce(&format!("reconnecting {}", name(&first.id)));
-    group.network.reconnect(&first.id);
-    let second = group.wait_for_leader().await?;
-    timeline.announce(&format!("{} is the leader in term {}", name(&second.id), second.term));
-    timeline.stop();
-    group.shutdown().await
-}
-
-async fn isolate_candidate(
-    timeline: &Arc<Timeline>,
-    new_runtime: NewRuntime<'_>,
-    step_down_when_vote_timedout: bool,
-) -> Result<Isolation> {
-    let group = Group::start(timeline, new_runtime, step_down_when_vote_timedout).await?;
-    let first = group.wait_for_leader().await?;
-
-    // A node becomes a candidate only if a quorum has lost the leader and grants its pre-vote.
-    timeline.start();
-    let first_name = name(&first.id);
-    timeline.announce(&format!(
-        "isolating {first_name}, the leader of a new group in term {}",
-        first.term
-    ));
-    group.network.isolate_next_candidate(group.nodes_except(&first.id));
-    group.network.isolate(&first.id);
-    let candidate = group.wait_for_isolated_candidate().await?;
-
-    // While the old leader is still in its term, the third node would just follow it again.
-    group.wait_until_not_leader(&first.id).await?;
-    timeline.announce(&format!("reconnecting {first_name}, so that two nodes can elect a leader"));
-    group.network.reconnect(&first.id);
-    group.wait_for_leader().await?;
-    real_time::sleep(ELECTION_TIMEOUT * ISOLATED_TIMEOUTS).await;
-
-    let leader_before = group.wait_for_leader().await?;
-    let candidate_term_at_return = group.status(&candidate.id).term;
-    timeline.announce(&format!(
-        "reconnecting {} in term {candidate_term_at_return}; {} is the leader in term {}",
-        name(&candidate.id),
-        name(&leader_before.id),
-        leader_before.term
-    ));
-    group.network.reconnect(&candidate.id);
-    let leader_after = group.wait_for_leader().await?;
-    timeline.announce(&format!(
-        "{} is the leader in term {}",
-        name(&leader_after.id),
-        leader_after.term
-    ));
-    timeline.stop();
-    group.shutdown().await?;
-
-    Ok(Isolation {
-        step_down_when_vote_timedout,
-        candidate_term_at_start: candidate.term,
-        candidate_term_at_return,
-        leader_term_before_return: leader_before.term,
-        leader_term_after_return: leader_after.term,
-    })
-}
-
-fn print_summary(timeline: &Timeline, results: &[Isolation]) {
-    timeline.print("\nSummary\n");
-    timeline.print(
-        "step_down_when_vote_timedout  isolated candidate  leader, when the candidate returns",
-    );
-    for result in results {
-        let option = result.step_down_when_vote_timedout;
-        let candidate = format!(
-            "term {} -> {}",
-            result.candidate_term_at_start, result.candidate_term_at_return
+        timeline.print("\nSummary\n");
+        timeline.print(
+            "step_down_when_vote_timedout  isolated candidate  leader, when the candidate returns",
         );
-        let before = result.leader_term_before_return;
-        let after = result.leader_term_after_return;
+        timeline.print(&format!("true                          {}", enabled.summary()));
+        timeline.print(&format!("false                         {}", disabled.summary()));
+        timeline.print(
+            "\ndocs/election.md explains these lines, and links to the code that logs them.",
+        );
+        Ok([enabled, disabled])
+    }
+
+    fn options(&self) -> Result<NodeOptions> {
+        let mut options = NodeOptions::default();
+        options.log_elections = true;
+        options.election_timeout_ms = self.election_timeout.as_millis().try_into()?;
+        options.raft.max_election_delay_ms = options.election_timeout_ms / 3;
+        Ok(options)
+    }
+
+    /// Runs `part` on a new group. Shuts the group down even after an error or an interrupt,
+    /// because a running node would create files in the directory that is being removed.
+    async fn with_group<T>(
+        &self,
+        options: &NodeOptions,
+        part: impl AsyncFnOnce(&Self, &Group) -> Result<T>,
+    ) -> Result<T> {
+        let group = Group::start(&self.timeline, self.new_runtime, options).await?;
+        let result = tokio::select! {
+            result = part(self, &group) => result,
+            () = self.interrupt.clone() => Err("interrupted".into()),
+        };
+        self.timeline.stop();
+        group.shutdown().await?;
+        result
+    }
+
+    async fn replace_leader(&self, group: &Group) -> Result<()> {
+        let first = group.wait_for_leader().await?;
+
+        self.timeline.announce(&format!("isolating the leader {}", name(&first.id)));
+        group.network.isolate(&first.id);
+        group.wait_for_leader().await?;
+        group.wait_until_not_leader(&first.id).await?;
+
+        self.timeline.announce(&format!("reconnecting {}", name(&first.id)));
+        group.network.reconnect(&first.id);
+        let second = group.wait_for_leader().await?;
+        self.timeline.announce(&describe_leader(&second));
+        Ok(())
+    }
+
+    async fn isolate_candidate(&self, group: &Group) -> Result<Isolation> {
+        let timeline = &self.timeline;
+        let first = group.wait_for_leader().await?;
+        let first_name = name(&first.id);
+
+        // A node becomes a candidate only if a quorum has lost the leader and grants its pre-vote.
+        timeline.start();
+        timeline.announce(&format!("in a new group, {}; isolating it", describe_leader(&first)));
+        group.network.isolate_next_candidate(group.nodes_except(&first.id));
+        group.network.isolate(&first.id);
+        let candidate = group.wait_for_isolated_candidate().await?;
+
+        // While the old leader is still in its term, the third node would just follow it again.
+        group.wait_until_not_leader(&first.id).await?;
+        timeline
+            .announce(&format!("reconnecting {first_name}, so that two nodes can elect a leader"));
+        group.network.reconnect(&first.id);
+        group.wait_for_leader().await?;
+        real_time::sleep(self.election_timeout * ISOLATED_TIMEOUTS).await;
+
+        let leader_before = group.wait_for_leader().await?;
+        let candidate_term_at_return = group.status(&candidate.id).term;
+        timeline.announce(&format!(
+            "reconnecting {} in term {candidate_term_at_return}; {}",
+            name(&candidate.id),
+            describe_leader(&leader_before)
+        ));
+        group.network.reconnect(&candidate.id);
+        let leader_after = group.wait_for_leader().await?;
+        timeline.announce(&describe_leader(&leader_after));
+
+        Ok(Isolation {
+            candidate_term_at_start: candidate.term,
+            candidate_term_at_return,
+            leader_term_before_return: leader_before.term,
+            leader_term_after_return: leader_after.term,
+        })
+    }
+}
+
+impl Isolation {
+    /// Returns the columns for the candidate and the leader.
+    pub(crate) fn summary(&self) -> String {
+        let start = self.candidate_term_at_start;
+        let candidate = format!("term {start} -> {}", self.candidate_term_at_return);
+        let before = self.leader_term_before_return;
+        let after = self.leader_term_after_return;
         let leader = if after == before {
             format!("stays the leader in term {before}")
-        } else {
+        } else if self.candidate_term_at_return > before {
             format!("steps down; new election, term {before} -> {after}")
+        } else {
+            // Only a higher term makes the leader step down, and the candidate had none.
+            "unknown, because a delay caused another election; raise --election-timeout-ms".into()
         };
-        timeline.print(&format!("{option:<30}{candidate:<20}{leader}"));
+        format!("{candidate:<20}{leader}")
     }
-    timeline
-        .print("\ndocs/election.md explains these lines, and links to the code that logs them.");
+}
+
+fn describe_leader(leader: &NodeStatus) -> String {
+    format!("{} is the leader in term {}", name(&leader.id), leader.term)
 }

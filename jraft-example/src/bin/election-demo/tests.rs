@@ -5,12 +5,13 @@ mod tokio_env;
 
 use std::cell::Cell;
 use std::io::{Read, Seek};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use jraft_core::Runtime;
+use futures_util::FutureExt;
+use jraft_core::{Runtime, Term};
 use slog::{Discard, Logger, o};
 
-use crate::scenario::{self, Isolation};
+use crate::scenario::{Demo, Isolation};
 use crate::timeline::Timeline;
 
 /// Returns the results of the parts 2 and 3, and the output of each part.
@@ -23,8 +24,13 @@ async fn run_demo(seed: u64) -> ([Isolation; 2], Vec<String>) {
         Runtime::builder().env(tokio_env::tokio_env(seed, SystemTime::UNIX_EPOCH, log))
     };
     let mut file = tempfile::tempfile().unwrap();
-    let timeline = Timeline::new(file.try_clone().unwrap());
-    let results = scenario::run(&timeline, &new_runtime).await.unwrap();
+    let demo = Demo {
+        timeline: Timeline::new(file.try_clone().unwrap()),
+        election_timeout: Duration::from_millis(300),
+        new_runtime: &new_runtime,
+        interrupt: std::future::pending().boxed_local().shared(),
+    };
+    let results = demo.run().await.unwrap();
     let mut output = String::new();
     file.rewind().unwrap();
     file.read_to_string(&mut output).unwrap();
@@ -52,6 +58,9 @@ async fn isolated_candidate_deposes_leader_only_without_step_down_when_vote_time
         assert!(disabled.leader_term_after_return > disabled.candidate_term_at_return, "{context}");
         let (_, after_return) = parts[2].rsplit_once("==> reconnecting").unwrap();
         assert!(after_return.contains("role changed from leader"), "{context}");
+
+        assert!(enabled.summary().contains("stays the leader"), "{context}");
+        assert!(disabled.summary().contains("steps down"), "{context}");
     }
 }
 
@@ -79,4 +88,15 @@ async fn new_leader_logs_each_step_of_its_election_in_order() {
     ] {
         assert!(lines.any(|line| line.starts_with(step)), "`{step}` is missing in:\n{}", parts[0]);
     }
+}
+
+#[test]
+fn summary_does_not_blame_candidate_without_higher_term() {
+    let isolation = Isolation {
+        candidate_term_at_start: Term(2),
+        candidate_term_at_return: Term(2),
+        leader_term_before_return: Term(2),
+        leader_term_after_return: Term(3),
+    };
+    assert!(isolation.summary().contains("unknown"), "{}", isolation.summary());
 }
