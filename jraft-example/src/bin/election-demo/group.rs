@@ -1,23 +1,26 @@
 //! Three nodes of the counter, each with its own runtime and data directory.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{AppHandle, Node, NodeOptions, PeerId, RaftGroupService};
+use jraft_core::{AppHandle, Node, NodeOptions, PeerId, RaftGroupService, RuntimeBuilder};
 use jraft_example::counter::Counter;
 use jraft_example::real_time;
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
 
 use crate::network::Network;
-use crate::scenario::{NewRuntime, Result};
-use crate::timeline::Timeline;
+use crate::timeline::{PORT, Timeline};
 
-/// The port in the address of every node. No socket is opened.
-pub(crate) const PORT: u16 = 8081;
+pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// Returns the builder of one node's runtime. The tests use it to run the nodes on virtual time.
+pub(crate) type NewRuntime<'a> = &'a dyn Fn() -> RuntimeBuilder;
+
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Limits each wait to two minutes, not counting the time for which the process is suspended.
@@ -108,11 +111,6 @@ impl Group {
     fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.services.iter().map(RaftGroupService::node)
     }
-}
-
-/// Returns the short name of a node, such as `a`.
-pub(crate) fn name(id: &PeerId) -> &str {
-    id.endpoint().host()
 }
 
 async fn wait_for<T>(description: &str, mut find: impl FnMut() -> Option<T>) -> Result<T> {

@@ -51,7 +51,7 @@ async fn main() -> ExitCode {
     exit_status(run(Arguments::parse()).await)
 }
 
-async fn run(arguments: Arguments) -> scenario::Result<ExitCode> {
+async fn run(arguments: Arguments) -> group::Result<ExitCode> {
     let demo = Demo {
         timeline: Timeline::new(io::stdout()),
         election_timeout: Duration::from_millis(arguments.election_timeout_ms),

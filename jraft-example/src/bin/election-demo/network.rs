@@ -20,8 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, 
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use crate::group::name;
-use crate::timeline::Timeline;
+use crate::timeline::{Timeline, name};
 
 /// The delay of each message. It separates a request from its response in the timeline.
 const LATENCY: Duration = Duration::from_millis(5);

@@ -1,21 +1,15 @@
 //! The three parts of the demo. They only isolate and reconnect nodes, and wait for the result.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, Shared};
 use jraft_core::status::NodeStatus;
-use jraft_core::{NodeOptions, RuntimeBuilder, Term};
+use jraft_core::{NodeOptions, Term};
 use jraft_example::real_time;
 
-use crate::group::{Group, name};
-use crate::timeline::Timeline;
-
-pub(crate) type Result<T> = std::result::Result<T, Box<dyn Error>>;
-
-/// Returns the builder of one node's runtime. The tests use it to run the nodes on virtual time.
-pub(crate) type NewRuntime<'a> = &'a dyn Fn() -> RuntimeBuilder;
+use crate::group::{Group, NewRuntime, Result};
+use crate::timeline::{Timeline, name};
 
 /// How long a candidate stays isolated after the others have a leader, in election timeouts.
 const ISOLATED_TIMEOUTS: u32 = 3;

@@ -5,12 +5,13 @@ use std::io::{self, Write};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use jraft_core::PeerId;
 use jraft_example::real_time::{self, Instant};
 use parking_lot::Mutex;
 use slog::{Drain, KV, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
 
-use crate::group::PORT;
-
+/// The port in the address of every node. No socket is opened, so the output omits it.
+pub(crate) const PORT: u16 = 8081;
 /// The module that logs the events of the Raft protocol, as opposed to those of files and sockets.
 const RAFT_MODULE: &str = "jraft_core::node::driver";
 
@@ -82,6 +83,11 @@ impl State {
             self.first_error.get_or_insert(error);
         }
     }
+}
+
+/// Returns the short name of a node, such as `a`.
+pub(crate) fn name(id: &PeerId) -> &str {
+    id.endpoint().host()
 }
 
 struct NodeDrain {
