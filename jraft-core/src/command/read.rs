@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::node_status::NodeStatus;
 use jraft_spi::LogIndex;
-use jraft_spi::env::{BoxFuture, MonoTime};
+use jraft_spi::env::MonoTime;
 
 use super::backoff::Backoff;
 use super::handle::RawHandle;
@@ -39,18 +39,14 @@ impl RawHandle {
     pub(crate) async fn read_index_until(&self, deadline: MonoTime) -> Result<LogIndex, Rejection> {
         match try_read_index(self.node()).await {
             ControlFlow::Break(result) => result,
-            ControlFlow::Continue(_) => self.retry_on_event_loop(deadline).await,
+            ControlFlow::Continue(_) => {
+                let node = self.node().clone();
+                self.node()
+                    .inner()
+                    .run_on_event_loop(async move { retry_read_index(&node, deadline).await })
+                    .await
+            }
         }
-    }
-
-    #[inline(never)]
-    fn retry_on_event_loop(
-        &self,
-        deadline: MonoTime,
-    ) -> BoxFuture<'_, Result<LogIndex, Rejection>> {
-        let node = self.node().clone();
-        let retries = async move { retry_read_index(&node, deadline).await };
-        Box::pin(self.node().inner().run_on_event_loop(retries))
     }
 }
 
