@@ -426,6 +426,9 @@ fn hang(cluster: &mut TestCluster, index: usize) -> TcpListener {
 #[test]
 #[ignore = "builds jraft-admin"]
 fn commands_tolerate_and_report_hung_members() {
+    // Build the tool first. During a build, the peers would fill the backlog of a hung member, and
+    // connecting to it would then time out.
+    program("jraft-admin");
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
     let first = hang(&mut cluster, 0);
