@@ -11,6 +11,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, RaftError, Status};
 use parking_lot::Mutex;
+use slog::Level;
 use tokio::sync::Notify;
 
 use super::context::Context;
@@ -329,23 +330,25 @@ impl Connection {
     /// Counts and logs a bad request or frame.
     pub(super) fn report_bad_request(&self, kind: BadRequest, message: &str, detail: &str) {
         self.context.metrics.record_bad_request(kind);
-        if !matches!(kind, BadRequest::NoProcessor) {
-            return self.warn(message, detail);
-        }
-        // This is normal while a group starts or moves, and the client receives an error.
-        let Context { env, log_limit, .. } = &*self.context;
-        if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
-            slog::info!(env.log, "{}", message;
-                "from" => &self.client_addr, "detail" => detail, "suppressed" => suppressed);
-        }
+        // A missing processor is normal while a group starts or moves, and the client receives an
+        // error.
+        let level = if kind == BadRequest::NoProcessor { Level::Info } else { Level::Warning };
+        self.log(level, message, detail);
     }
 
     /// Logs a warning about the client, subject to the port's rate limit.
     pub(super) fn warn(&self, message: &str, detail: &str) {
+        self.log(Level::Warning, message, detail);
+    }
+
+    fn log(&self, level: Level, message: &str, detail: &str) {
         let Context { env, log_limit, .. } = &*self.context;
-        if let Some(suppressed) = log_limit.try_acquire(env.clock.now()) {
-            slog::warn!(env.log, "{}", message;
-                "from" => &self.client_addr, "detail" => detail, "suppressed" => suppressed);
+        let Some(suppressed) = log_limit.try_acquire(env.clock.now()) else { return };
+        let fields =
+            slog::kv!("from" => &self.client_addr, "detail" => detail, "suppressed" => suppressed);
+        match level {
+            Level::Info => slog::info!(env.log, "{}", message; fields),
+            _ => slog::warn!(env.log, "{}", message; fields),
         }
     }
 }
