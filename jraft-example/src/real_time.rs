@@ -44,6 +44,9 @@ pub fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
+/// The exit code after an interrupt. By shell convention, it is 128 plus the number of SIGINT.
+pub const INTERRUPTED: u8 = 130;
+
 /// Returns a future that resolves with the signal's name on Ctrl-C, SIGTERM or SIGHUP.
 ///
 /// The handlers are installed by this call, not on the first poll, so an early signal does not kill

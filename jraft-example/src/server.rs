@@ -173,16 +173,20 @@ async fn serve(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn 
         .into_iter()
         .map(|group| builder(&ServerArgs { group, ..args.clone() }, options.clone(), &runtime));
     match args.on_disk {
-        None => run_until_exit(builders.map(|it| start(it, &args.access)), &args, signal).await,
+        None => {
+            run_until_exit(builders.map(|builder| start(builder, &args.access)), &args, signal)
+                .await
+        }
         #[cfg(feature = "on-disk")]
         Some(StoreKind::Rows) => {
-            let starts = builders.map(|it| start_on_disk::<jraft_db::rows::Rows>(it, &args.access));
+            let starts = builders
+                .map(|builder| start_on_disk::<jraft_db::rows::Rows>(builder, &args.access));
             run_until_exit(starts, &args, signal).await
         }
         #[cfg(feature = "sqlite")]
         Some(StoreKind::Sqlite) => {
-            let starts =
-                builders.map(|it| start_on_disk::<jraft_db::sqlite::Sqlite>(it, &args.access));
+            let starts = builders
+                .map(|builder| start_on_disk::<jraft_db::sqlite::Sqlite>(builder, &args.access));
             run_until_exit(starts, &args, signal).await
         }
         #[cfg(not(feature = "sqlite"))]

@@ -135,12 +135,10 @@ impl MachineArgs {
                 .runtime(&runtime);
             let builder =
                 self.dev.into_iter().fold(builder, ClusterBuilder::create_for_development);
-            Ok((
-                builder,
-                status.map(|it| {
-                    it.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])
-                }),
-            ))
+            let status = status.map(|port| {
+                port.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])
+            });
+            Ok((builder, status))
         })
     }
 

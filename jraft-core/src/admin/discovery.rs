@@ -175,7 +175,7 @@ impl CliService {
                 let page = self.query(REPORTS_RPC, endpoint, &request, timeout).await;
                 let page: Page = page.map_err(|error| explain_listing_error(endpoint, error))?;
                 let is_selected =
-                    |report: &NodeReport| group.is_none_or(|it| report.status.group == *it);
+                    |report: &NodeReport| group.is_none_or(|group| report.status.group == *group);
                 all.nodes.extend(page.nodes.into_iter().filter(|(report, _)| is_selected(report)));
                 if !page.has_more {
                     return Ok(Page { hidden: page.hidden, ..all });

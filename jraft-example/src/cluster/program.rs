@@ -90,7 +90,7 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     harness.close_display();
     let stopped = harness.cluster.stop().await;
     match result {
-        None => Ok(ExitCode::from(INTERRUPTED)),
+        None => Ok(ExitCode::from(real_time::INTERRUPTED)),
         Some(Ok(true)) => Ok(stopped.map(|()| ExitCode::SUCCESS)?),
         // The checks failed, or the job returned an error.
         Some(failure) => {
@@ -101,6 +101,3 @@ async fn run_job<A: AsRef<ClusterArgs>>(
         }
     }
 }
-
-/// The exit code after an interrupt. By shell convention, it is 128 plus the number of SIGINT.
-const INTERRUPTED: u8 = 130;

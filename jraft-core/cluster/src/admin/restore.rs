@@ -54,7 +54,7 @@ impl Admin {
                 |error| Error::Incomplete(format!("{error}. Run the restore again to continue it"));
             let (files, versions): (Vec<_>, Vec<_>) =
                 loaded.map_err(incomplete)?.into_iter().unzip();
-            let latest = versions.into_iter().max_by_key(|it| it.changes);
+            let latest = versions.into_iter().max_by_key(|version| version.changes);
             self.wait_until_created(latest.unwrap_or(placement.version)).await?;
             Ok(BackupInfo::new(&files))
         })

@@ -113,9 +113,9 @@ impl Admin {
         Box::pin(async move {
             let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
             self.wait(version, "replicas moved", self.timeout, |Survey { placement, .. }| {
-                let hosts = placement.groups().flat_map(|(_, it)| it.hosts());
+                let hosts = placement.groups().flat_map(|(_, assignment)| assignment.hosts());
                 // A machine that has joined again is not draining.
-                hosts.filter(|it| machines.contains(it) && !placement.is_active(it)).count()
+                hosts.filter(|host| machines.contains(host) && !placement.is_active(host)).count()
             })
             .await
         })

@@ -245,7 +245,9 @@ impl ClusterBuilder {
             );
             let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
             let (data, membership) = DataDir::open(root, &me).await?;
-            membership.iter().try_for_each(|it| directory.update(Arc::clone(&it.placement)))?;
+            if let Some(membership) = &membership {
+                directory.update(Arc::clone(&membership.placement))?;
+            }
             let report = Report {
                 name,
                 address: me.clone(),

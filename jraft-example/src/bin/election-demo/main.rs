@@ -60,12 +60,9 @@ async fn run(arguments: Arguments) -> group::Result<ExitCode> {
     };
     let result = demo.run().await;
     if demo.interrupt.peek().is_some() {
-        return Ok(ExitCode::from(INTERRUPTED));
+        return Ok(ExitCode::from(real_time::INTERRUPTED));
     }
     result?;
     demo.timeline.check_written()?;
     Ok(ExitCode::SUCCESS)
 }
-
-/// The exit code after an interrupt. By shell convention, it is 128 plus the number of SIGINT.
-const INTERRUPTED: u8 = 130;
