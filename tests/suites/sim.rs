@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use jraft_sim::sim::fault::points::all_crash_points;
-use jraft_sim::sim::plan::Plan;
+use jraft_sim::fault::points::all_crash_points;
+use jraft_sim::plan::Plan;
 use jraft_tests::programs::{root, simulator};
 use jraft_tests::sources::files;
 use jraft_tests::{env_setting, print_uncaptured};
@@ -435,7 +435,7 @@ fn crash_points_match_source() {
 
 #[test]
 fn plans_can_lower_every_threshold() {
-    let listed = jraft_sim::sim::plan::options::THRESHOLDS.map(|(name, _)| name.to_owned());
+    let listed = jraft_sim::plan::options::THRESHOLDS.map(|(name, _)| name.to_owned());
     let named = string_suffixes_in_source("threshold(\"");
     assert!(named.len() >= 20, "{named:?}");
     assert_eq!(named.iter().find(|name| !listed.contains(name)), None);

@@ -12,13 +12,11 @@ use jraft_core::sim::{
 use jraft_core::task::Application;
 use jraft_core::{App, AppHandle, GroupTime, StateMachine};
 
-use crate::sim::app::checker::{
-    AppHash, AppSpec, AppUnderTest, ClientFn, CommandGenerator, hash_bytes,
-};
-use crate::sim::rng::SimRng;
-use crate::sim::storage::file::SimFile;
-use crate::sim::workload::command::{COMMAND_BYTES, Call, Command};
+use crate::app::checker::{AppHash, AppSpec, AppUnderTest, ClientFn, CommandGenerator, hash_bytes};
+use crate::file::SimFile;
+use crate::rng::SimRng;
 use crate::value::Value;
+use crate::workload::command::{COMMAND_BYTES, Call, Command};
 
 /// A named predicate that must hold in every state.
 pub(crate) type Invariant<S> = (&'static str, Box<dyn Fn(&S) -> bool + Send + Sync>);

@@ -10,9 +10,9 @@ use std::thread;
 use jraft_core::PeerId;
 
 use crate::page::{Page, format_millis};
+use crate::plan::Plan;
 use crate::rows::{self, Row, headlines};
-use crate::sim::plan::Plan;
-use crate::sim::timeline::Timeline;
+use crate::timeline::Timeline;
 
 /// An invariant violation and the run that produced it.
 pub(crate) struct Failure {

@@ -111,25 +111,62 @@
 //! the host, such as its name, files or CPU count, this goes undetected, because all simulated
 //! members share one host.
 
+// The API for applications.
 mod adapters;
-#[doc(hidden)]
-pub mod checks;
 mod cluster;
 mod failure;
+mod file;
 mod old_commands;
 mod page;
+mod rng;
 mod rows;
 mod settings;
-#[doc(hidden)]
-pub mod sim;
 mod simulation;
 mod stored;
+
+// The simulator itself. It runs whole groups of the real library on one thread, with virtual time,
+// network and disks, all derived from one seed. `tests/sim/SIMULATOR.md` is its guide. These
+// modules are public for jraft's own test programs, and are not a stable API.
+//
+// Start with `plan`, which describes a run, and `run`, which executes it in a `world`.
+//
+// - `executor`, `net` and `storage` are the simulated environment.
+// - `workload` has the clients and the state machine, and `app` runs an application's instead.
+// - `fault` injects the faults, and `checks` verifies the invariants.
+// - `group` has the members, the checks and the client history of one group.
+// - `timeline` presents the events of a run for people to read.
+#[doc(hidden)]
+pub mod app;
+#[doc(hidden)]
+pub mod checks;
+#[doc(hidden)]
+pub mod executor;
+#[doc(hidden)]
+pub mod fault;
+#[doc(hidden)]
+pub mod group;
+#[doc(hidden)]
+pub mod net;
+#[doc(hidden)]
+pub mod plan;
+#[doc(hidden)]
+pub mod run;
+#[doc(hidden)]
+pub mod storage;
+#[doc(hidden)]
+pub mod timeline;
 #[doc(hidden)]
 pub mod value;
+#[doc(hidden)]
+pub mod workload;
+#[doc(hidden)]
+pub mod world;
 
 pub use cluster::ClusterSim;
+pub use file::SimFile;
 pub use old_commands::check_old_commands;
+pub use rng::SimRng;
+#[doc(hidden)]
+pub use rng::{Digest, KeyedRng};
 pub use settings::Plan;
-pub use sim::rng::SimRng;
-pub use sim::storage::file::SimFile;
 pub use simulation::Sim;

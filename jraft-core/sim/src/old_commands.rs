@@ -9,7 +9,7 @@ use jraft_core::{App, ApplyContext, GroupTime, LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::sim::rng::SimRng;
+use crate::rng::SimRng;
 use crate::value::Value;
 
 /// Number of commands in a recording.

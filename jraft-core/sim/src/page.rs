@@ -4,8 +4,8 @@ use std::fmt::{Display, Write as _};
 
 use jraft_core::PeerId;
 
+use crate::plan::Plan;
 use crate::rows::{MemberState, Row, RowKind, headlines};
-use crate::sim::plan::Plan;
 
 /// Maximum number of rows in the table; the most recent ones are kept. Detail rows (messages and
 /// log output) are counted separately, against a limit of the same size.
@@ -170,9 +170,9 @@ mod tests {
     use jraft_core::{LogIndex, Term};
 
     use super::*;
+    use crate::plan::{Action, CrashMode};
     use crate::rows::build_rows;
-    use crate::sim::plan::{Action, CrashMode};
-    use crate::sim::timeline::columns::{Line, LineKind};
+    use crate::timeline::columns::{Line, LineKind};
 
     fn render(lines: &[(Option<usize>, LineKind, &str)]) -> String {
         let peer_ids = ["a:1", "b:1"].map(|name| name.parse().unwrap());

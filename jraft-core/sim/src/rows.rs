@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jraft_core::status::Role;
 use jraft_core::{LogIndex, Term};
 
-use crate::sim::plan::{Action, CrashMode};
-use crate::sim::timeline::columns::{Line, LineKind};
+use crate::plan::{Action, CrashMode};
+use crate::timeline::columns::{Line, LineKind};
 
 /// The category of a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

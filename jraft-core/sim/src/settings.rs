@@ -6,7 +6,7 @@ use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
-use crate::sim::plan;
+use crate::plan;
 
 /// A complete description of one simulated run: members, network, and faults with their times.
 ///

@@ -10,16 +10,16 @@ use jraft_core::store::Store;
 use jraft_core::{App, AppHandle, StateMachine, StoredApp, StoredHandle};
 
 use crate::adapters::{Clients, Invariant, app_spec, machine_spec, previous_app_spec};
+use crate::app::checker::AppSpec;
+use crate::app::stats::AppStats;
 use crate::failure::{Failure, test_name};
+use crate::file::SimFile;
+use crate::plan;
+use crate::plan::app::{app_plan, custom_client_plan, on_disk_plan, upgrade_plan};
+use crate::plan::shrink::{Violation, shrink};
+use crate::rng::SimRng;
+use crate::run::{Report, run_app};
 use crate::settings::{self, Plan};
-use crate::sim::app::checker::AppSpec;
-use crate::sim::app::stats::AppStats;
-use crate::sim::plan;
-use crate::sim::plan::app::{app_plan, custom_client_plan, on_disk_plan, upgrade_plan};
-use crate::sim::plan::shrink::{Violation, shrink};
-use crate::sim::rng::SimRng;
-use crate::sim::run::{Report, run_app};
-use crate::sim::storage::file::SimFile;
 use crate::stored::stored_spec;
 
 /// Runs the state machine `S` in simulated groups and panics if an invariant is violated.

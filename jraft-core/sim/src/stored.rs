@@ -14,8 +14,8 @@ use jraft_tripwire::exempt;
 use tempfile::TempDir;
 
 use crate::adapters::{AppClientFn, Clients, Invariant, check_invariants, client_fn, typed_spec};
-use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, ClientFn, hash_bytes};
-use crate::sim::storage::file::SimFile;
+use crate::app::checker::{AppHash, AppSpec, AppUnderTest, ClientFn, hash_bytes};
+use crate::file::SimFile;
 
 /// Builds the simulator's description of a `StoredApp`.
 pub(crate) fn stored_spec<A: StoredApp>(

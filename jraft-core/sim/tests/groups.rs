@@ -1,9 +1,9 @@
 //! Simulations with several groups per node. `tests/suites/sim.rs` runs more seeds.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-use jraft_sim::sim::plan::Plan;
-use jraft_sim::sim::plan::groups::plan_with_groups;
-use jraft_sim::sim::run::{Report, run};
+use jraft_sim::plan::Plan;
+use jraft_sim::plan::groups::plan_with_groups;
+use jraft_sim::run::{Report, run};
 
 fn run_without_violation(plan: &Plan) -> Report {
     let report = run(plan, /* with_timeline */ false).unwrap();

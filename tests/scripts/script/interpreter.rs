@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use jraft_core::Node;
 use jraft_core::status::{NodeStatus, Role};
-use jraft_sim::sim::net::links::NetStats;
-use jraft_sim::sim::plan::{Plan, Workload};
-use jraft_sim::sim::rng::SimRng;
-use jraft_sim::sim::world::HookGuard;
-use jraft_sim::sim::world::World;
+use jraft_sim::SimRng;
+use jraft_sim::net::links::NetStats;
+use jraft_sim::plan::{Plan, Workload};
+use jraft_sim::world::HookGuard;
+use jraft_sim::world::World;
 
 use super::words::Words;
 

@@ -1,6 +1,6 @@
 //! Script commands that set the speed of disks, tasks and the network.
 
-use jraft_sim::sim::plan::text::parse_flag;
+use jraft_sim::plan::text::parse_flag;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_micros_range};

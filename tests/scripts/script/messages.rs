@@ -1,8 +1,8 @@
 //! Script commands that cut links, and that hold, drop and release messages.
 
-use jraft_sim::sim::net::links::{MessageFilter, MessageHeader, MessageKind, RuleAction};
-use jraft_sim::sim::net::message::HeldMessage;
-use jraft_sim::sim::plan::Action;
+use jraft_sim::net::links::{MessageFilter, MessageHeader, MessageKind, RuleAction};
+use jraft_sim::net::message::HeldMessage;
+use jraft_sim::plan::Action;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_kinds};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_sim::sim::plan::{Action, CrashMode};
+use jraft_sim::plan::{Action, CrashMode};
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::Words;
@@ -38,7 +38,7 @@ impl Scenario {
         let (node, mode, count) =
             (self.parse_node(words)?, parse_crash_mode(words)?, words.value()?);
         let point = words.rest().join(" ");
-        if !jraft_sim::sim::fault::points::all_crash_points().any(|known| known == point) {
+        if !jraft_sim::fault::points::all_crash_points().any(|known| known == point) {
             return Err(format!("unknown crash point {point:?}"));
         }
         self.world.inject(&Action::CrashAt(node, mode, count, point));

@@ -1,10 +1,10 @@
 //! Script commands for proposals and client load, and the final checks.
 
-use jraft_sim::sim::plan::Plan;
-use jraft_sim::sim::run;
-use jraft_sim::sim::workload::client;
-use jraft_sim::sim::workload::command::Call;
-use jraft_sim::sim::workload::history::OperationState;
+use jraft_sim::plan::Plan;
+use jraft_sim::run;
+use jraft_sim::workload::client;
+use jraft_sim::workload::command::Call;
+use jraft_sim::workload::history::OperationState;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::waits::DEFAULT_TIMEOUT;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use jraft_core::LogIndex;
 use jraft_core::status::Role;
-use jraft_sim::sim::net::links::{MessageFilter, MessageKind, RuleAction};
-use jraft_sim::sim::run::convergence::is_converged;
+use jraft_sim::net::links::{MessageFilter, MessageKind, RuleAction};
+use jraft_sim::run::convergence::is_converged;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_duration_range};

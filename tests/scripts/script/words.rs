@@ -4,7 +4,7 @@ use std::iter::Peekable;
 use std::str::{FromStr, SplitWhitespace};
 use std::time::Duration;
 
-use jraft_sim::sim::net::links::MessageKind;
+use jraft_sim::net::links::MessageKind;
 
 /// A cursor over the words of a command.
 pub(super) struct Words<'a>(Peekable<SplitWhitespace<'a>>);

@@ -4,10 +4,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use jraft_sim::sim::plan::Plan;
-use jraft_sim::sim::plan::groups::plan_with_groups;
-use jraft_sim::sim::plan::on_disk::move_state_to_disk;
-use jraft_sim::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
+use jraft_sim::plan::Plan;
+use jraft_sim::plan::groups::plan_with_groups;
+use jraft_sim::plan::on_disk::move_state_to_disk;
+use jraft_sim::plan::swarm::{generate_plan, plan_with_membership_changes};
 
 const LONG_ABOUT: &str = "\
 Runs Raft groups in a deterministic simulation and checks their invariants

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use jraft_sim::sim::plan::Plan;
-use jraft_sim::sim::run::{Report, run};
+use jraft_sim::plan::Plan;
+use jraft_sim::run::{Report, run};
 
 use crate::args::PlanVariant;
 use crate::progress::Progress;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 
-use jraft_sim::sim::net::links::NetProfile;
-use jraft_sim::sim::plan::{Action, CrashMode, Plan, Workload};
-use jraft_sim::sim::rng::{KeyedRng, SimRng};
-use jraft_sim::sim::workload::client;
-use jraft_sim::sim::world::HookGuard;
-use jraft_sim::sim::world::World;
+use jraft_sim::net::links::NetProfile;
+use jraft_sim::plan::{Action, CrashMode, Plan, Workload};
+use jraft_sim::workload::client;
+use jraft_sim::world::HookGuard;
+use jraft_sim::world::World;
+use jraft_sim::{KeyedRng, SimRng};
 
 /// A fault that deposes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,9 +5,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use jraft_sim::sim::plan::Plan;
-use jraft_sim::sim::plan::shrink::invariant_name;
-use jraft_sim::sim::run::Report;
+use jraft_sim::plan::Plan;
+use jraft_sim::plan::shrink::invariant_name;
+use jraft_sim::run::Report;
 
 use crate::batch::run_plan;
 

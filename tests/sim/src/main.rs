@@ -30,8 +30,8 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use clap::Parser;
-use jraft_sim::sim::plan::Plan;
-use jraft_sim::sim::plan::shrink::{Violation, invariant_name, shrink};
+use jraft_sim::plan::Plan;
+use jraft_sim::plan::shrink::{Violation, invariant_name, shrink};
 
 use args::{Arguments, Command, CommonArgs, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
 use batch::{Batch, RunError, RunResult, Until, run_plan};

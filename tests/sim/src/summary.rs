@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use jraft_sim::Digest;
 use jraft_sim::checks::coverage::Coverage;
-use jraft_sim::sim::fault::armed::FaultCounts;
-use jraft_sim::sim::fault::points::all_crash_points;
-use jraft_sim::sim::rng::Digest;
-use jraft_sim::sim::run::Report;
-use jraft_sim::sim::workload::history::OperationCounts;
+use jraft_sim::fault::armed::FaultCounts;
+use jraft_sim::fault::points::all_crash_points;
+use jraft_sim::run::Report;
+use jraft_sim::workload::history::OperationCounts;
 use serde_json::{Value, json};
 
 use crate::batch::RunResult;

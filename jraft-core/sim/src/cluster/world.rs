@@ -18,12 +18,12 @@ use tokio::sync::RwLock;
 use super::observer::Observer;
 use crate::SimRng;
 use crate::checks::time_rate::START_WALL_NANOS;
-use crate::sim::executor::env::process_env;
-use crate::sim::executor::scheduler::Policy;
-use crate::sim::executor::{Executor, panics};
-use crate::sim::net::links::{Links, NetProfile};
-use crate::sim::net::message::MessageNet;
-use crate::sim::timeline::Timeline;
+use crate::executor::env::process_env;
+use crate::executor::scheduler::Policy;
+use crate::executor::{Executor, panics};
+use crate::net::links::{Links, NetProfile};
+use crate::net::message::MessageNet;
+use crate::timeline::Timeline;
 
 /// The number of addresses for machines. It is also the index of the operator's host.
 pub(super) const MACHINES: usize = 10;

@@ -1,0 +1,229 @@
+//! Faults that are scheduled ("armed") on a node, and fire when the node reaches a trigger: crashes
+//! at a named point in the code or at a disk operation, and failures of the disk or the state
+//! machine.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use jraft_storage::sim_disk::{Hook, HookAction, HookPhase, Op};
+use parking_lot::Mutex;
+
+use crate::plan::CrashMode;
+
+/// The armed faults of one node.
+#[derive(Debug, Default)]
+pub struct ArmedFaults {
+    /// The armed crash points, as name, number of hits until the crash, and crash mode.
+    pub crash_points: Vec<(String, u64, CrashMode)>,
+    /// The number of disk operations until a crash, and the crash mode.
+    pub crash_at_op: Option<(u64, CrashMode)>,
+    /// If set, the next fsync fails. With `true`, the unsynced data is also lost.
+    pub fail_sync: Option<bool>,
+    /// Whether the next sync of the database fails.
+    pub fail_database_sync: bool,
+    /// Whether the next write fails.
+    pub fail_write: bool,
+    /// The number of disk operations until one fails, whatever its kind, or 0 if none is armed.
+    pub ops_until_failure: u64,
+    /// Whether a sector of the log was corrupted while the node was running. The node finds it only
+    /// when it reads that sector, so it may fail or lose data at any later time.
+    pub has_latent_corruption: bool,
+    /// The number of disk reads until one fails, or 0 if no read error is armed.
+    pub reads_until_failure: u64,
+    /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
+    /// error.
+    pub fail_state_machine: Option<bool>,
+    /// Counts the read errors, and the faults of the state machine and its database.
+    pub injected: FaultCounts,
+    /// Whether a disk fault has fired since the node last started.
+    has_disk_fault: bool,
+    /// Whether a state machine fault has fired since the node last started.
+    has_state_machine_fault: bool,
+    /// Whether the disk has ever been nearly full, which is a valid reason for a node to fail to
+    /// start. A node that is already running does not fail; it waits for space.
+    was_disk_full: bool,
+}
+
+impl ArmedFaults {
+    /// Records a hit of crash point `name`, and returns the crash mode if the node must crash.
+    pub fn on_crash_point(&mut self, name: &str) -> Option<CrashMode> {
+        let position = self.crash_points.iter_mut().position(|(point, remaining, _)| {
+            *remaining -= u64::from(point == name);
+            *remaining == 0
+        })?;
+        Some(self.crash_points.remove(position).2)
+    }
+
+    /// Returns whether a disk fault has fired since the node last started.
+    pub const fn has_disk_fault(&self) -> bool {
+        self.has_disk_fault
+    }
+
+    /// Returns whether an injected fault may have halted the state machine.
+    pub const fn may_have_halted_state_machine(&self) -> bool {
+        self.has_state_machine_fault || self.has_disk_fault || self.has_latent_corruption
+    }
+
+    /// Returns whether an injected fault may prevent the node from starting.
+    pub const fn may_fail_to_start(&self) -> bool {
+        self.has_disk_fault || self.was_disk_full
+    }
+
+    /// Forgets the faults that fired before the restart.
+    pub const fn reset_for_restart(&mut self) {
+        self.has_disk_fault = false;
+        self.has_state_machine_fault = false;
+    }
+
+    /// Records that the disk is nearly full.
+    pub const fn mark_disk_full(&mut self) {
+        self.was_disk_full = true;
+    }
+
+    /// Cancels all pending faults, but keeps the record of those that have fired.
+    pub fn disarm(&mut self) {
+        let injected = std::mem::take(&mut self.injected);
+        let Self {
+            has_latent_corruption,
+            has_disk_fault,
+            has_state_machine_fault,
+            was_disk_full,
+            ..
+        } = *self;
+        *self = Self {
+            has_latent_corruption,
+            has_disk_fault,
+            has_state_machine_fault,
+            was_disk_full,
+            injected,
+            ..Self::default()
+        };
+    }
+
+    /// Records a disk read, and returns whether it must fail.
+    pub fn on_read(&mut self) -> bool {
+        let must_fail = self.reads_until_failure == 1;
+        self.reads_until_failure = self.reads_until_failure.saturating_sub(1);
+        if must_fail {
+            self.has_disk_fault = true;
+            self.injected.increment("read error");
+        }
+        must_fail
+    }
+
+    /// Returns whether this sync of the database must fail.
+    pub fn on_database_sync(&mut self) -> bool {
+        let must_fail = std::mem::take(&mut self.fail_database_sync);
+        if must_fail {
+            self.has_disk_fault = true;
+            self.injected.increment("database sync error");
+        }
+        must_fail
+    }
+
+    /// Returns `Some` if the state machine must fail on this batch, with `true` for a panic.
+    pub fn on_apply(&mut self) -> Option<bool> {
+        let is_panic = self.fail_state_machine.take()?;
+        self.has_state_machine_fault = true;
+        self.injected.increment(if is_panic {
+            "state machine panic"
+        } else {
+            "state machine error"
+        });
+        Some(is_panic)
+    }
+
+    fn on_op(&mut self, op: &Op) -> Injection {
+        if let Some((remaining, mode)) = &mut self.crash_at_op {
+            *remaining = remaining.saturating_sub(1);
+            if *remaining == 0 {
+                let mode = *mode;
+                self.crash_at_op = None;
+                return Injection::Crash(mode);
+            }
+        }
+        let must_fail = self.ops_until_failure == 1;
+        self.ops_until_failure = self.ops_until_failure.saturating_sub(1);
+        let injection = match op {
+            _ if must_fail => {
+                Injection::Failure("file operation error", HookAction::Fail(ErrorKind::Other))
+            }
+            Op::Sync(_) => match self.fail_sync.take() {
+                Some(true) => Injection::Failure(
+                    "fsync error with data loss",
+                    HookAction::FailAndDropPages(ErrorKind::Other),
+                ),
+                Some(false) => {
+                    Injection::Failure("fsync error", HookAction::Fail(ErrorKind::Other))
+                }
+                None => Injection::None,
+            },
+            Op::Write(..) if std::mem::take(&mut self.fail_write) => {
+                Injection::Failure("write error", HookAction::Fail(ErrorKind::StorageFull))
+            }
+            _ => Injection::None,
+        };
+        self.has_disk_fault |= matches!(injection, Injection::Failure(..));
+        injection
+    }
+}
+
+/// The fault to inject into a disk operation.
+enum Injection {
+    None,
+    /// An I/O error, with its name in [`FaultCounts`].
+    Failure(&'static str, HookAction),
+    Crash(CrashMode),
+}
+
+/// The number of injected faults, by kind.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FaultCounts(pub BTreeMap<&'static str, u64>);
+
+impl FaultCounts {
+    /// Counts one fault.
+    pub fn increment(&mut self, kind: &'static str) {
+        *self.0.entry(kind).or_default() += 1;
+    }
+
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Self) {
+        for (kind, count) in &other.0 {
+            *self.0.entry(kind).or_default() += count;
+        }
+    }
+}
+
+/// Receives the faults that a disk hook injects.
+pub trait FaultListener: Send + Sync {
+    /// Crashes the node in the middle of a disk operation.
+    fn on_crash(&self, mode: CrashMode);
+
+    /// Reports that an error was injected into a disk operation.
+    fn on_fault(&self, kind: &'static str);
+}
+
+/// Creates the hook that injects the armed faults into a node's disk.
+pub fn disk_hook(
+    armed_faults: Arc<Mutex<ArmedFaults>>,
+    listener: impl FaultListener + 'static,
+) -> Hook {
+    Arc::new(move |op, when| {
+        if when == HookPhase::After {
+            return HookAction::Proceed;
+        }
+        let injection = armed_faults.lock().on_op(op);
+        match injection {
+            Injection::None => HookAction::Proceed,
+            Injection::Failure(kind, action) => {
+                listener.on_fault(kind);
+                action
+            }
+            Injection::Crash(mode) => {
+                listener.on_crash(mode);
+                HookAction::Proceed
+            }
+        }
+    })
+}

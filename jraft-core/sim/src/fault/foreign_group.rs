@@ -1,0 +1,116 @@
+//! Sends requests from a foreign group: a group with the same name but another cluster ID, whose
+//! configuration lists a node of the simulated group by mistake.
+
+use std::sync::{Arc, Weak};
+
+use jraft_core::members::ConfigurationEntry;
+use jraft_core::storage::LogEntry;
+use jraft_core::{GroupId, LogId, LogIndex, PeerId, Status, Term};
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
+    TimeoutNowRequest,
+};
+
+use super::corruption::has_cluster_id;
+use crate::executor::ProcessId;
+use crate::world::World;
+
+/// A term that no simulated group reaches.
+const FOREIGN_TERM: Term = Term(1 << 50);
+
+impl World {
+    /// Sends a node every kind of request that a leader or candidate of the foreign group would
+    /// send. The node must reject them (`cluster_id`). Nodes that run SOFAJRaft, or that have not
+    /// persisted a cluster ID yet, are skipped.
+    pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
+        let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
+        let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
+        if self.plan().sofajraft.contains(&node) {
+            return;
+        }
+        for group in self.groups.iter().filter(|group| has_cluster_id(group, node)) {
+            // A member that is being destroyed may receive the requests without its data.
+            if group.members[node].removal.lock().is_some() {
+                continue;
+            }
+            self.fault_counts.lock().increment("foreign group");
+            for request in foreign_requests(&group.id, &self.peers()[node]) {
+                let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
+                self.executor.spawn(Some(pid), "foreign group", Box::pin(task));
+            }
+        }
+    }
+}
+
+async fn expect_rejection(
+    world: Arc<World>,
+    pid: ProcessId,
+    response: impl Future<Output = Result<RaftResponse, Status>>,
+) {
+    if let Ok(response) = response.await {
+        world.executor.fail(format!(
+            "cluster_id: node {} accepted a request from a foreign group: {response:?}",
+            pid.node
+        ));
+    }
+}
+
+/// Builds the requests of the foreign group, whose log is more up to date than that of any
+/// simulated node.
+fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
+    // In a request, `server` is the sender and `peer` is the receiver.
+    let Ok(server) = "z:1".parse::<PeerId>() else { return Vec::new() };
+    let (peer, mut cluster_id) = (receiver.clone(), ConfigurationEntry::default().cluster_id);
+    // The simulated group's ID is random, so a fixed ID is practically certain to differ from it.
+    cluster_id.current = 1;
+    let last_log = LogId::new(LogIndex(1 << 40), FOREIGN_TERM);
+    let vote_request = |pre_vote| {
+        let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
+        let (term, needs_all_votes) = (FOREIGN_TERM, false);
+        RaftRequest::RequestVote(RequestVoteRequest {
+            group,
+            server,
+            peer,
+            term,
+            cluster_id,
+            last_log,
+            pre_vote,
+            needs_all_votes,
+            initial_conf: None,
+        })
+    };
+    let append = |kind, entries| {
+        let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
+        let (term, prev, committed, lease) = (FOREIGN_TERM, last_log, last_log.index, None);
+        let entries = EntryBatch::new(entries);
+        RaftRequest::AppendEntries(AppendEntriesRequest {
+            group,
+            server,
+            peer,
+            term,
+            cluster_id,
+            prev,
+            committed,
+            kind,
+            entries,
+            lease,
+            is_peer_unhealthy: false,
+            versions: Default::default(),
+            group_time_us: None,
+            start_method: Default::default(),
+        })
+    };
+    let entry = LogEntry::no_op(LogId::new(last_log.index.next(), FOREIGN_TERM));
+    let votes = [vote_request(/* pre_vote */ true), vote_request(/* pre_vote */ false)];
+    let heartbeat = append(AppendKind::Heartbeat, vec![]);
+    let entries = append(AppendKind::Entries, vec![entry]);
+    let timeout_now = TimeoutNowRequest {
+        group: group.clone(),
+        server,
+        peer,
+        term: FOREIGN_TERM,
+        cluster_id,
+        cause: Default::default(),
+    };
+    votes.into_iter().chain([heartbeat, entries, RaftRequest::TimeoutNow(timeout_now)]).collect()
+}

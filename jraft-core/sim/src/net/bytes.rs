@@ -1,0 +1,415 @@
+//! The byte-level transport: simulated TCP connections under the real codec and connection manager.
+//!
+//! Each write sends one chunk of bytes. Chunks have the same random delays as messages in the
+//! message-level transport, but arrive in order. Random loss of a chunk resets the connection,
+//! whereas a partitioned (cut) link drops chunks silently. When a process exits, its connections
+//! are closed. After a power failure, the peers notice nothing until the host is up again and
+//! resets the connections.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use jraft_core::PeerId;
+use jraft_core::env::BoxFuture;
+use jraft_core::members::Endpoint;
+use jraft_rpc::io::{Accept, Accepted, Net, Stream};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::bandwidth::Bandwidth;
+use super::links::{Links, NetProfile};
+use super::message::MessageNet;
+use crate::executor::{Executor, ProcessId};
+use crate::rng::KeyedRng;
+
+/// The byte-level network of a simulation.
+pub struct ByteNet {
+    executor: Arc<Executor>,
+    links: Arc<Mutex<Links>>,
+    bandwidth: Vec<Bandwidth>,
+    peers: Vec<PeerId>,
+    ports: Mutex<Vec<Option<Port>>>,
+    connection_count: Mutex<u64>,
+}
+
+/// The retransmission interval towards a host that is powered off.
+const RETRANSMIT_NANOS: u64 = 200_000_000;
+
+/// A listening port: the process that owns it, and its accept queue.
+type Port = (ProcessId, Arc<Backlog>);
+
+/// Connections waiting to be accepted.
+#[derive(Default)]
+struct Backlog(Mutex<BacklogState>);
+
+#[derive(Default)]
+struct BacklogState {
+    streams: VecDeque<ByteStream>,
+    /// Wakes the task that waits in `accept`.
+    acceptor: Option<Waker>,
+}
+
+impl ByteNet {
+    /// Creates a network that shares the links and bandwidth limits of `message_net`.
+    pub fn new(
+        executor: &Arc<Executor>,
+        peers: Vec<PeerId>,
+        message_net: &MessageNet,
+    ) -> Arc<Self> {
+        let ports = Mutex::new(peers.iter().map(|_| None).collect());
+        let (executor, connection_count) = (Arc::clone(executor), Mutex::new(0));
+        let (links, bandwidth) = (Arc::clone(&message_net.links), message_net.bandwidth.clone());
+        Arc::new(Self { executor, links, bandwidth, peers, ports, connection_count })
+    }
+
+    /// Returns the network interface of process `pid`.
+    pub fn for_process(self: &Arc<Self>, pid: ProcessId) -> Arc<dyn Net> {
+        Arc::new(ProcessNet { net: Arc::clone(self), pid })
+    }
+
+    fn is_powered_off(&self, pid: ProcessId) -> bool {
+        self.links.lock().is_powered_off(pid, &self.executor)
+    }
+
+    /// Opens a connection. Returns `None` if the attempt gets no response at all.
+    fn connect(self: &Arc<Self>, from: ProcessId, to: &Endpoint) -> Option<io::Result<ByteStream>> {
+        let connection_refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
+        let Some(node) = self.peers.iter().position(|peer| peer.endpoint() == to) else {
+            return connection_refused();
+        };
+        if self.links.lock().is_cut(from.node, node) || self.links.lock().is_cut(node, from.node) {
+            return None;
+        }
+        let port = self.ports.lock()[node].clone();
+        if port.as_ref().is_some_and(|(pid, _)| self.is_powered_off(*pid)) {
+            return None;
+        }
+        let Some((server, backlog)) = port.filter(|(pid, _)| self.executor.is_alive(*pid)) else {
+            return connection_refused();
+        };
+        let mut connection_count = self.connection_count.lock();
+        *connection_count += 1;
+        let connection_number = *connection_count;
+        drop(connection_count);
+        let (forward, backward) =
+            (Pipe::new(connection_number * 2), Pipe::new(connection_number * 2 + 1));
+        let stream = |from: ProcessId, to: ProcessId, outbound: &Arc<Pipe>, inbound: &Arc<Pipe>| {
+            let (net, outbound, inbound) =
+                (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));
+            ByteStream(ConnectionEnd { net, from, to, outbound, inbound })
+        };
+        let mut backlog = backlog.0.lock();
+        backlog.streams.push_back(stream(server, from, &backward, &forward));
+        let waker = backlog.acceptor.take();
+        drop(backlog);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        Some(Ok(stream(from, server, &forward, &backward)))
+    }
+}
+
+/// One direction of a connection.
+struct Pipe {
+    /// Identifies the pipe in the bandwidth limiter and in the key for its random numbers.
+    number: u64,
+    state: Mutex<PipeState>,
+}
+
+#[derive(Default)]
+struct PipeState {
+    received: VecDeque<u8>,
+    /// Bytes sent but not yet read. Writers get backpressure at [`PIPE_BYTES`].
+    in_flight: usize,
+    chunk_count: u64,
+    /// The scheduled arrival time of the latest chunk, in nanoseconds.
+    last_arrival: u64,
+    is_closed: bool,
+    /// The meaning depends on the state of the pipe:
+    /// - Closed: the reader gets a reset instead of the end of the stream.
+    /// - Open: a chunk was not delivered, and the next chunk to arrive resets the pipe. If the
+    ///   receiving host is powered off, the flag also shows that a retransmission is scheduled.
+    is_reset: bool,
+    reader: Option<Waker>,
+    writer: Option<Waker>,
+}
+
+/// The capacity of a pipe.
+const PIPE_BYTES: usize = 64 << 10;
+
+impl Pipe {
+    fn new(number: u64) -> Arc<Self> {
+        Arc::new(Self { number, state: Mutex::default() })
+    }
+
+    fn receive(&self, chunk: &[u8]) {
+        let mut state = self.state.lock();
+        state.received.extend(chunk);
+        let reader = state.reader.take();
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
+    }
+
+    /// Closes the pipe. The reader gets a clean end of stream, unless `is_reset` is set.
+    fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        let wakers = [state.reader.take(), state.writer.take()];
+        drop(state);
+        wakers.into_iter().flatten().for_each(Waker::wake);
+    }
+
+    /// Closes the pipe with a connection reset.
+    fn reset(&self) {
+        self.state.lock().is_reset = true;
+        self.close();
+    }
+}
+
+/// One end of a connection.
+#[derive(Clone)]
+struct ConnectionEnd {
+    net: Arc<ByteNet>,
+    from: ProcessId,
+    to: ProcessId,
+    outbound: Arc<Pipe>,
+    inbound: Arc<Pipe>,
+}
+
+/// The stream that a node holds. Dropping it closes the connection.
+struct ByteStream(ConnectionEnd);
+
+impl ConnectionEnd {
+    /// Sends a prefix of `bytes` as one chunk, and returns the length of that prefix.
+    ///
+    /// Every random choice is a hash of `key`, which identifies the chunk. The arbitrary constants
+    /// in `KeyedRng::new` and `key.with(..)` make the choices independent of each other.
+    fn send(&self, bytes: &[u8]) -> usize {
+        let executor = &self.net.executor;
+        let mut state = self.outbound.state.lock();
+        state.chunk_count += 1;
+        let key =
+            KeyedRng::new(executor.seed, 0xb17e).with(self.outbound.number).with(state.chunk_count);
+        // Half of the chunks are limited to 1, 7 or 100 bytes, to exercise partial reads.
+        let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
+        let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
+        let mut links = self.net.links.lock();
+        links.stats.sent += 1;
+        let NetProfile { delay: (min_micros, max_micros), tail: tail_latency, loss, .. } =
+            links.profile;
+        let (late_chance, max_extra_delay) = tail_latency;
+        if key.with(1).chance(loss / 4) {
+            links.stats.lost += 1;
+            drop((links, state));
+            self.reset();
+            return count;
+        }
+        let is_late = key.with(2).chance(late_chance);
+        links.stats.late += u64::from(is_late);
+        drop(links);
+        let extra_delay = if is_late { key.with(3).within(0, max_extra_delay) } else { 0 };
+        let delay_nanos = (key.with(4).within(min_micros, max_micros) + extra_delay) * 1000;
+        state.in_flight += count;
+        drop(state);
+        // The digest is a hash of the whole run, used to check that the run is deterministic.
+        executor.add_to_digest(key.number() ^ count as u64);
+        let (end, chunk) = (self.clone(), bytes[..count].to_vec());
+        let limiter = &self.net.bandwidth[self.from.node].uplink;
+        let propagate = move || end.propagate(delay_nanos, chunk);
+        limiter.transmit(self.outbound.number, count as u64, propagate);
+        count
+    }
+
+    /// Schedules the arrival of a chunk that has left the sender's bandwidth limiter. The chunk
+    /// arrives after `delay` nanoseconds, but not before any earlier chunk.
+    fn propagate(self, delay: u64, chunk: Vec<u8>) {
+        let executor = Arc::clone(&self.net.executor);
+        let mut state = self.outbound.state.lock();
+        state.last_arrival = state.last_arrival.max(executor.now() + delay);
+        let (last_arrival, mut links) = (state.last_arrival, self.net.links.lock());
+        links.last_arrival = links.last_arrival.max(last_arrival);
+        drop((links, state));
+        executor.schedule_after(last_arrival - executor.now(), move || self.deliver(&chunk));
+    }
+
+    fn deliver(self, chunk: &[u8]) {
+        let mut links = self.net.links.lock();
+        if links.is_cut(self.from.node, self.to.node) {
+            links.stats.cut += 1;
+            drop(links);
+            // The stream now has a gap. The first chunk that arrives after the link heals will
+            // reset the pipe.
+            self.outbound.state.lock().is_reset = true;
+            return;
+        }
+        drop(links);
+        if !self.net.executor.is_alive(self.to) {
+            return self.on_peer_dead();
+        }
+        let has_gap = self.outbound.state.lock().is_reset;
+        if has_gap { self.outbound.reset() } else { self.outbound.receive(chunk) }
+    }
+
+    /// Handles a chunk for a dead process. If its host is running, the connection is reset. If the
+    /// host is powered off, the sender retransmits.
+    fn on_peer_dead(self) {
+        if self.net.is_powered_off(self.to) {
+            let is_retrying = std::mem::replace(&mut self.outbound.state.lock().is_reset, true);
+            if !is_retrying {
+                let executor = Arc::clone(&self.net.executor);
+                executor.schedule_after(RETRANSMIT_NANOS, move || self.retransmit());
+            }
+            return;
+        }
+        self.reset();
+    }
+
+    /// Retransmits to a host that was powered off. An empty chunk is enough: the receiving process
+    /// is dead, so the chunk can only cause a reset or another retransmission.
+    fn retransmit(self) {
+        if self.net.executor.is_alive(self.from) {
+            self.outbound.state.lock().is_reset = false;
+            self.deliver(&[]);
+        }
+    }
+
+    fn reset(&self) {
+        self.outbound.reset();
+        self.inbound.reset();
+    }
+}
+
+impl AsyncRead for ByteStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut state = self.0.inbound.state.lock();
+        if state.received.is_empty() {
+            if state.is_reset && state.is_closed {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+            }
+            if state.is_closed {
+                return Poll::Ready(Ok(()));
+            }
+            state.reader = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        let count = state.received.len().min(buffer.remaining());
+        let bytes: Vec<u8> = state.received.drain(..count).collect();
+        buffer.put_slice(&bytes);
+        state.in_flight -= count;
+        let writer = state.writer.take();
+        drop(state);
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ByteStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let mut state = self.0.outbound.state.lock();
+        if state.is_closed || !self.0.net.executor.is_alive(self.0.from) {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        if state.in_flight >= PIPE_BYTES {
+            state.writer = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        drop(state);
+        Poll::Ready(Ok(self.0.send(bytes)))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for ByteStream {
+    /// Sends the end of the stream after all chunks in flight, unless the link is cut.
+    fn drop(&mut self) {
+        // A host that has lost power cannot notify its peer.
+        if self.0.net.links.lock().powered_off.contains(&self.0.from) {
+            return;
+        }
+        let end = self.0.clone();
+        let limiter = &self.0.net.bandwidth[end.from.node].uplink;
+        let fin_bytes = 1;
+        limiter.transmit(end.outbound.number, fin_bytes, move || {
+            let executor = Arc::clone(&end.net.executor);
+            let delay =
+                end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
+            executor.schedule_after(delay, move || {
+                if !end.net.links.lock().is_cut(end.from.node, end.to.node) {
+                    end.outbound.close();
+                    end.inbound.reset();
+                }
+            });
+        });
+    }
+}
+
+struct ProcessNet {
+    net: Arc<ByteNet>,
+    pid: ProcessId,
+}
+
+impl Net for ProcessNet {
+    fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
+        let (net, pid, to) = (Arc::clone(&self.net), self.pid, to.clone());
+        Box::pin(async move {
+            let (_, max_delay) = net.links.lock().profile.delay;
+            net.executor.sleep(Some(pid.node), std::time::Duration::from_micros(max_delay)).await;
+            match net.connect(pid, &to) {
+                Some(stream) => stream.map(|stream| Box::new(stream) as Box<dyn Stream>),
+                None => std::future::pending().await,
+            }
+        })
+    }
+
+    fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+        let backlog = Arc::<Backlog>::default();
+        self.net.ports.lock()[self.pid.node] = Some((self.pid, Arc::clone(&backlog)));
+        let port = endpoint.port();
+        Box::pin(async move { Ok(Box::new(Listener { backlog, port }) as Box<dyn Accept>) })
+    }
+}
+
+struct Listener {
+    backlog: Arc<Backlog>,
+    port: i32,
+}
+
+impl Accept for Listener {
+    fn port(&self) -> i32 {
+        self.port
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
+        Box::pin(std::future::poll_fn(|context| {
+            let mut backlog = self.backlog.0.lock();
+            if let Some(stream) = backlog.streams.pop_front() {
+                let from = "a simulated node".to_owned();
+                return Poll::Ready(Ok(Accepted { stream: Box::new(stream), from }));
+            }
+            backlog.acceptor = Some(context.waker().clone());
+            Poll::Pending
+        }))
+    }
+}

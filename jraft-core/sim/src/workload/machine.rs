@@ -1,0 +1,361 @@
+//! The state machine of simulated members, which optionally runs the application under test.
+
+mod on_disk;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use jraft_core::sim::ForwardingStateMachine;
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::storage::LogEntry;
+use jraft_core::{
+    ApplyContext, ApplyError, Entries, Entry, GroupTime, LogId, LogIndex, Position, StateMachine,
+    SyncState,
+};
+use parking_lot::Mutex;
+
+use super::command::{COMMAND_BYTES, Call, Command, Output};
+use super::state::MachineState;
+use crate::app::checker::{
+    AppChecker, AppUnderTest, ClientFn, RequiredVersionFn, Step, hash_bytes,
+};
+use crate::checks::Observation;
+use crate::checks::disk_log::Fingerprint;
+use crate::executor::ProcessId;
+use crate::executor::panics::INJECTED_PANIC;
+use crate::fault::armed::ArmedFaults;
+use crate::group::SimGroup;
+use crate::plan::Callback;
+use crate::storage::database::Connection;
+use crate::timeline::columns::LineKind;
+
+/// The state machine of one process.
+pub struct SimStateMachine {
+    group: Arc<SimGroup>,
+    pid: ProcessId,
+    machine_state: MachineState,
+    /// This process's instance of the application under test.
+    app: Option<Box<dyn AppUnderTest>>,
+    /// Present if the state is on disk.
+    database: Option<Connection<MachineState>>,
+    /// The argument of the last `on_time`, until a transaction has stored its changes.
+    unstored_time: Option<ApplyContext>,
+    /// The argument of the last `on_time` or `on_version`, which an empty batch refers to.
+    last_update: Option<ApplyContext>,
+    /// Whether a sync of the database has failed in this process.
+    has_sync_failed: Arc<AtomicBool>,
+    /// The index of the last loaded snapshot.
+    loaded_snapshot_index: Option<LogIndex>,
+    /// Shared with the closures of this state machine, and dropped with the last of them.
+    writer: Arc<()>,
+    /// The faults scheduled for this node, which include failures of `on_apply`.
+    armed_faults: Arc<Mutex<ArmedFaults>>,
+}
+
+impl SimStateMachine {
+    /// Creates an empty state machine.
+    pub fn new(
+        group: Arc<SimGroup>,
+        pid: ProcessId,
+        app: Option<Box<dyn AppUnderTest>>,
+        database: Option<Connection<MachineState>>,
+        armed_faults: Arc<Mutex<ArmedFaults>>,
+    ) -> Self {
+        Self {
+            group,
+            pid,
+            machine_state: MachineState::default(),
+            app,
+            database,
+            unstored_time: None,
+            last_update: None,
+            has_sync_failed: Arc::default(),
+            loaded_snapshot_index: None,
+            writer: Arc::default(),
+            armed_faults,
+        }
+    }
+
+    /// Returns the version of this process's application, and the function that determines which
+    /// version a command requires.
+    pub fn versions(&self) -> (u32, RequiredVersionFn) {
+        match self.group.app_checker.get().map(|checker| checker.spec_of(self.pid.node)) {
+            Some(spec) => (spec.version, spec.required_version),
+            None => (1, |_| Ok(1)),
+        }
+    }
+
+    /// Shows the state to readers and checks.
+    fn publish(&self, state: &MachineState) {
+        if self.group.executor.is_alive(self.pid) {
+            self.group.members[self.pid.node].machine_state.lock().clone_from(state);
+        }
+    }
+
+    /// Returns a function that blocks while `callback` is stalled. It counts as a writer of the
+    /// state until it is called or dropped, so it suits the closures that outlive a callback.
+    fn stall_point(&self, callback: Callback) -> impl FnOnce() + Send + use<> {
+        let (group, pid, writer) = (Arc::clone(&self.group), self.pid, Arc::clone(&self.writer));
+        move || {
+            group.block_if_stalled(pid, callback);
+            drop(writer);
+        }
+    }
+
+    /// Adds a line to the timeline.
+    fn record_event(&self, kind: LineKind, text: impl FnOnce() -> String) {
+        self.group.timeline.record_event(
+            self.group.executor.now(),
+            Some(self.pid.node),
+            kind,
+            text,
+        );
+    }
+
+    /// Describes this member for a violation message.
+    fn describe(&self) -> String {
+        let node = self.pid.node;
+        match self.loaded_snapshot_index {
+            Some(last) => format!("node {node}, which loaded a snapshot at index {last}"),
+            None => format!("node {node}, which loaded no snapshot"),
+        }
+    }
+
+    /// Returns the application's client code, if it has any.
+    pub fn client_fn(&self) -> Option<ClientFn> {
+        self.app.as_ref().and_then(|app| app.client_fn())
+    }
+
+    /// Passes `step`, a command or a time update, to the application under test. Returns its reply,
+    /// or `None` if there is no application.
+    fn step_app(&mut self, step: &Step) -> Result<Option<Bytes>, ApplyError> {
+        let (Some(app), Some(app_checker)) = (&mut self.app, self.group.app_checker.get()) else {
+            return Ok(None);
+        };
+        // A crashed process runs until its current poll returns. It must not advance the checker's
+        // reference instance of the application, against which all other instances are compared.
+        if !self.group.executor.is_alive(self.pid) {
+            return Err(ApplyError::new("the process is dead"));
+        }
+        let (app_reply, app_state) = app_checker.step(&mut **app, step).map_err(|error| {
+            self.record_event(LineKind::Violation, || {
+                format!("violation {}", app_checker.describe(step))
+            });
+            self.group.fail(format!("{error} ({})", self.describe()));
+            ApplyError::new(error)
+        })?;
+        if let Step::Command(context, command, _) = step {
+            let display = app_checker.spec().display;
+            self.record_event(LineKind::Applied(context.id.index), || {
+                format!(
+                    "entry {}: {} → {}",
+                    context.id.index,
+                    display(command),
+                    display(&app_reply)
+                )
+            });
+            self.machine_state.app_state.last_index = app_state.last_index;
+        }
+        self.machine_state.app_state.hash = app_state.hash;
+        Ok(Some(app_reply))
+    }
+
+    /// Encodes the reply to the command with the sequence number `number`. Appends `app_reply` only
+    /// if the test runs the application's own client code. A test that uses a command generator
+    /// does not receive `app_reply`.
+    fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
+        let has_own_clients =
+            |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
+        match app_reply.filter(|_| self.group.app_checker.get().is_some_and(has_own_clients)) {
+            Some(app_reply) => [output.encode(number), app_reply].concat().into(),
+            None => output.encode(number),
+        }
+    }
+
+    /// Records that a forwarded client request was applied.
+    fn record_applied(&self, request: u64, id: LogId, output: Output) {
+        if let Some(requests) = &self.group.request_tracker
+            && self.group.executor.is_alive(self.pid)
+            && let Err(error) =
+                requests.record_apply(request, id, output, self.group.executor.now())
+        {
+            self.group.fail(format!("{error} (node {})", self.pid.node));
+        }
+    }
+
+    /// Advances the alarm to the new group time, and reports that time to the invariant checks.
+    /// `request` is the number of the entry's command, if the time is delivered with one.
+    fn advance_time(&mut self, at: LogId, time: GroupTime, request: Option<u64>) {
+        self.machine_state.alarm.advance_time(time);
+        if self.group.executor.is_alive(self.pid) {
+            let requests = self.group.request_tracker.as_ref();
+            let sent_at = requests.and_then(|requests| requests.sent_at(request?));
+            let node = self.pid.node;
+            self.group.observe(&Observation::TimeDelivered { node, at, time, sent_at });
+        }
+    }
+
+    fn apply_entry(&mut self, entry: Entry<'_>, position: Position) -> Result<(), ApplyError> {
+        let fingerprint =
+            Fingerprint::from_entry(&LogEntry::data(entry.id(), entry.data().clone()));
+        let command = Command::decode(entry.data())
+            .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
+        let (context, mut app_reply) = (entry.apply_context(), None);
+        if command.call == Call::App {
+            let app_command = entry.data().slice(COMMAND_BYTES..);
+            app_reply = self.step_app(&Step::Command(context, app_command, position))?;
+        } else if self.database.is_some() {
+            self.step_app(&Step::EmptyBatch(context, position))?;
+        }
+        let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
+        let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
+        self.machine_state.commands_hash =
+            self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
+        if self.group.executor.is_alive(self.pid) {
+            let (node, state_hash) = (self.pid.node, self.machine_state.hash());
+            self.group.observe(&Observation::Applies { node, fingerprint, state_hash });
+        }
+        let forwards_proposals = self.group.request_tracker.is_some();
+        if !forwards_proposals {
+            entry.reply((command.number, output));
+            return Ok(());
+        }
+        self.record_applied(command.number, entry.id(), output);
+        self.advance_time(entry.id(), context.time, Some(command.number));
+        if matches!(command.call, Call::Add(1..)) {
+            self.machine_state.alarm.set(context.time);
+        }
+        let reply = match Command::is_remote(entry.data()) {
+            true => output.encode_remote(command.number),
+            false => self.reply(command.number, output, app_reply),
+        };
+        self.database.iter().for_each(|it| it.store_reply(entry.id().index, reply.clone()));
+        entry.reply(reply);
+        Ok(())
+    }
+}
+
+impl StateMachine for SimStateMachine {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        self.group.register_writer(self.pid, &self.writer);
+        self.publish(&self.machine_state);
+        self.group.block_if_stalled(self.pid, Callback::Open);
+        self.open_database()
+    }
+
+    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+        self.sync_database(checkpoint)
+    }
+
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        // `Some(true)` injects a panic, and `Some(false)` an error.
+        let injected_fault = self.armed_faults.lock().on_apply();
+        match injected_fault {
+            Some(true) => panic!("{INJECTED_PANIC}"),
+            Some(false) => return Err(ApplyError::new("injected error")),
+            None => {}
+        }
+        let has_app_database = self.app.is_some() && self.database.is_some();
+        let is_on_disk = self.database.is_some();
+        let position = |entries: &mut Entries<'_>| {
+            if is_on_disk { entries.position() } else { Position::NONE }
+        };
+        if let Some(context) = self.last_update.filter(|_| entries.len() == 0) {
+            self.step_app(&Step::EmptyBatch(context, position(entries)))?;
+        }
+        while let Some(entry) = entries.next() {
+            self.apply_entry(entry, position(entries))?;
+            // The application commits a transaction for each entry.
+            if has_app_database && entries.len() > 0 {
+                self.commit(entries.position());
+            }
+        }
+        self.group.block_if_stalled(self.pid, Callback::Apply);
+        self.commit(position(entries));
+        Ok(())
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        self.check_time_is_stored("on_snapshot_save");
+        self.group.block_if_stalled(self.pid, Callback::Capture);
+        let (machine_state, stall) = (self.machine_state.clone(), self.stall_point(Callback::Save));
+        let app_snapshot = match &mut self.app {
+            Some(app) => Some(app.machine().on_snapshot_save()?),
+            None => None,
+        };
+        Some(SaveSnapshot::new(move |files| {
+            stall();
+            machine_state.save(files)?;
+            app_snapshot.map_or(Ok(()), |snapshot| snapshot.run(files))
+        }))
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        if let Some(database) = &self.database {
+            database.clear();
+            self.publish(&MachineState::default());
+        }
+        self.group.block_if_stalled(self.pid, Callback::Load);
+        self.machine_state = MachineState::load(|name| snapshot.read(name))?;
+        self.loaded_snapshot_index = Some(snapshot.last().index);
+        if let Some((app, app_checker)) = self.app.as_mut().zip(self.group.app_checker.get()) {
+            app.machine().on_snapshot_load(snapshot)?;
+            let last = snapshot.last().index;
+            let check_result = app_checker.check_snapshot(&mut **app, last);
+            self.record_event(LineKind::SnapshotLoaded(last), || {
+                format!("loads the snapshot up to entry {last}")
+            });
+            if let Err(error) = check_result {
+                self.record_event(LineKind::Violation, || {
+                    format!("violation after loading the snapshot at index {last}")
+                });
+                self.group.fail(format!("{error} ({})", self.describe()));
+            }
+        }
+        if self.group.executor.is_alive(self.pid) {
+            let (node, last, state_hash) =
+                (self.pid.node, snapshot.last(), self.machine_state.hash());
+            self.group.observe(&Observation::LoadsSnapshot { node, last, state_hash });
+            if let Some(requests) = &self.group.request_tracker {
+                requests.record_snapshot_load(node, self.group.executor.now());
+            }
+        }
+        self.commit(snapshot.position());
+        Ok(())
+    }
+}
+
+impl ForwardingStateMachine for SimStateMachine {
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.check_time_is_stored("on_time");
+        if let Some(requests) = &self.group.request_tracker {
+            requests.record_group_time(context.time);
+        }
+        self.advance_time(context.id, context.time, /* request */ None);
+        // Ignore the error: `step_app` has already reported any violation to the executor.
+        let _ = self.step_app(&Step::Time(*context));
+        if self.database.is_some() {
+            self.machine_state.time_updates += 1;
+            (self.unstored_time, self.last_update) = (Some(*context), Some(*context));
+        } else {
+            self.publish(&self.machine_state);
+        }
+    }
+
+    fn on_version(&mut self, context: &ApplyContext) {
+        self.last_update = Some(*context);
+        self.app.iter_mut().for_each(|app| app.machine().on_version(context));
+    }
+
+    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
+        self.find_reply(index)
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        if let Some(app) = &self.app {
+            return app.wake_at();
+        }
+        self.machine_state.alarm.is_set().then_some(GroupTime(self.machine_state.alarm.deadline))
+    }
+}
