@@ -178,7 +178,7 @@ pub mod rpc {
     pub use crate::service::UserClient;
     #[cfg(feature = "bolt")]
     #[doc(inline)]
-    pub use jraft_rpc::io::{Accept, Accepted, Net, Stream};
+    pub use jraft_rpc::{Accept, Accepted, Net, Stream};
     #[doc(inline)]
     pub use jraft_spi::identity::{Access, Identity};
     #[doc(inline)]

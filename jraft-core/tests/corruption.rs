@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jraft_core::status::Role;
-use jraft_rpc::io::PipeNet;
+use jraft_rpc::internal::PipeNet;
 
 use crate::recovery::builder;
 use crate::support::cluster::Typed;

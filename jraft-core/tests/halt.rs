@@ -301,7 +301,7 @@ fn wiped_member_skips_entry_that_halted_it() {
 fn wiped_member_skips_halting_entry_after_leader_change() {
     in_virtual_time(async {
         let dirs = tempfile::tempdir().unwrap();
-        let net = jraft_rpc::io::PipeNet::new();
+        let net = jraft_rpc::internal::PipeNet::new();
         let builder = |i: usize| {
             let dir = dirs.path().join(i.to_string());
             crate::recovery::builder(&net, PEERS[i], &PEERS.join(","), &dir)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jraft_core::{App, AppHandle, ApplyContext, LogId, RaftGroupService};
-use jraft_rpc::io::PipeNet;
+use jraft_rpc::internal::PipeNet;
 use jraft_spi::snapshot::{SnapshotTable, TABLE_NAME};
 
 use crate::recovery::named_builder;

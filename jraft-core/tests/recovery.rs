@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService};
-use jraft_rpc::io::PipeNet;
+use jraft_rpc::internal::PipeNet;
 
 use crate::support::counter::Counter;
 use crate::support::{PEERS, in_virtual_time, runtime_builder, runtime_options};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, Node, RaftGroupBuilder, StartError, StateMachine};
-use jraft_rpc::io::PipeNet;
+use jraft_rpc::internal::PipeNet;
 
 use crate::recovery::named_builder;
 use crate::support::counter::Counter;

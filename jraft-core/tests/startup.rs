@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError};
 
 #[cfg(feature = "bolt")]
-use {crate::recovery::builder, crate::support::sleep_ms, jraft_rpc::io::PipeNet};
+use {crate::recovery::builder, crate::support::sleep_ms, jraft_rpc::internal::PipeNet};
 
 use crate::support::counter::Counter;
 use crate::support::ports::ReservedPort;

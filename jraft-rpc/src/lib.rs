@@ -26,15 +26,26 @@ mod client;
 #[doc(hidden)]
 pub mod convert;
 mod factory;
-#[doc(hidden)]
-pub mod io;
+mod io;
 mod log_limit;
 mod observed_addrs;
 mod out_queue;
 mod server;
 mod stream_io;
 
+#[cfg(feature = "tls")]
+pub use io::tls::{PlaintextPolicy, TlsFiles};
+pub use io::{Accept, Accepted, Net, Stream};
+
+/// What the other jraft crates and their tests need. Not a stable API.
 #[doc(hidden)]
-pub use factory::BoltRpcFactory;
-#[doc(hidden)]
-pub use observed_addrs::ObservedAddrs;
+pub mod internal {
+    pub use crate::factory::BoltRpcFactory;
+    #[cfg(feature = "tls")]
+    pub use crate::io::tls::{TlsError, TlsNet};
+    pub use crate::io::{
+        Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
+        TcpNet,
+    };
+    pub use crate::observed_addrs::ObservedAddrs;
+}

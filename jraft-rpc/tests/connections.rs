@@ -13,9 +13,7 @@ use jraft_spi::rpc::*;
 use tokio::time::Instant;
 
 /// Opens both connections. Returns the listener, the bulk connection and the urgent one.
-async fn connect(
-    fixture: &ClientFixture,
-) -> (Box<dyn jraft_rpc::io::Accept>, MockServer, MockServer) {
+async fn connect(fixture: &ClientFixture) -> (Box<dyn jraft_rpc::Accept>, MockServer, MockServer) {
     let mut listener = fixture.listen().await;
     let mut connections = Vec::new();
     for kind in [CallKind::Entries, CallKind::Ping] {

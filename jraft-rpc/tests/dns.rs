@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use jraft_rpc::BoltRpcFactory;
-use jraft_rpc::io::{Accept, Net, PipeNet, Stream};
+use jraft_rpc::internal::{BoltRpcFactory, PipeNet};
+use jraft_rpc::{Accept, Net, Stream};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::RaftRequest;
 use jraft_spi::rpc::RaftRpcFactory;

@@ -9,7 +9,8 @@ use crate::support::mock_server::TestNow;
 use crate::support::*;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, RequestFrame};
 use jraft_rpc::convert::{encode_request, encode_user_request};
-use jraft_rpc::io::{Accept, Accepted, Net, PipeNet, Stream};
+use jraft_rpc::internal::PipeNet;
+use jraft_rpc::{Accept, Accepted, Net, Stream};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::message::*;
@@ -109,7 +110,8 @@ fn stalled_processors_do_not_block_other_requests_of_connection() {
             let names: Vec<_> = (0..names).map(|group| format!("test.Stalled/{group}")).collect();
             let mut processors = echo_processors().0.clone();
             processors.extend(names.iter().map(|name| (name.clone(), Arc::clone(&stalled) as _)));
-            let factory = jraft_rpc::BoltRpcFactory::new(env(), Arc::new(PipeNet::new()), options);
+            let factory =
+                jraft_rpc::internal::BoltRpcFactory::new(env(), Arc::new(PipeNet::new()), options);
             let (node, processors) = (Arc::<FakeNode>::default(), Arc::new(Processors(processors)));
             let listener = factory.listen(&"a:1".parse().unwrap(), node, processors).await.unwrap();
             let client = factory.client();
@@ -139,7 +141,8 @@ fn frame_paused_by_backpressure_does_not_time_out() {
         let (deferred_processor, net, node) =
             (Arc::<DeferredProcessor>::default(), PipeNet::new(), Arc::<FakeNode>::default());
         let dyn_net: Arc<dyn Net> = Arc::new(net.clone());
-        let factory = jraft_rpc::BoltRpcFactory::new(env(), dyn_net, RuntimeOptions::default());
+        let factory =
+            jraft_rpc::internal::BoltRpcFactory::new(env(), dyn_net, RuntimeOptions::default());
         let processor = Arc::clone(&deferred_processor) as Arc<dyn UserProcessor>;
         let processors = Arc::new(Processors([("test.Later".to_owned(), processor)].into()));
         let listener = factory.listen(&"a:1".parse().unwrap(), node, processors).await.unwrap();

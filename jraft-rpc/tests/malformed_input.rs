@@ -11,9 +11,10 @@ use std::sync::atomic::Ordering;
 
 use crate::support::*;
 use bytes::Bytes;
+use jraft_rpc::Net;
 use jraft_rpc::bolt::{Class, Frame, RequestFrame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::{decode_request, encode_request};
-use jraft_rpc::io::{Net, PipeNet, TcpNet};
+use jraft_rpc::internal::{PipeNet, TcpNet};
 use jraft_spi::RuntimeOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
@@ -421,7 +422,8 @@ fn logs_foreign_protocols_with_rate_limit() {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let endpoint = "a:1".parse().unwrap();
         let options = RuntimeOptions::default();
-        let factory = jraft_rpc::BoltRpcFactory::new(env_with_log(log), Arc::clone(&net), options);
+        let factory =
+            jraft_rpc::internal::BoltRpcFactory::new(env_with_log(log), Arc::clone(&net), options);
         let node: Arc<FakeNode> = Arc::default();
         let _listener = factory.listen(&endpoint, node, echo_processors()).await.unwrap();
         for _ in 0..100 {

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::support::*;
+use jraft_rpc::Net;
 use jraft_rpc::bolt::{Class, Frame};
 use jraft_rpc::convert::{encode_request, encode_user_request};
-use jraft_rpc::io::{Net, PipeNet};
+use jraft_rpc::internal::PipeNet;
 use jraft_spi::RuntimeOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Frame, RequestFrame};
-use jraft_rpc::io::PipeNet;
+use jraft_rpc::internal::PipeNet;
 use jraft_spi::RuntimeOptions;
 use jraft_spi::rpc::*;
 

@@ -17,9 +17,9 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_spi::storage::{LogEngine, LogStorage, ReadLimit, SyncCallback};
+use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 use jraft_storage::{DataDirEngine, Disk, DiskFile, RealDisk, WalOptions};
 
 const SEGMENT_BYTES: u64 = 64 << 20;

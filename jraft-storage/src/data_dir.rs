@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
-use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::env::Env;
 use jraft_spi::storage::{LogEngine, LogUsage, OpenedLog, StorageError, SyncCallback};
+use jraft_spi::{GroupId, LogIndex};
 use parking_lot::Mutex;
 use slog::Logger;
 

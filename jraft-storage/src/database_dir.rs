@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use jraft_spi::entity::GroupId;
+use jraft_spi::GroupId;
 
 use crate::disk::{RealDisk, create_dir_durable};
 

@@ -18,7 +18,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
+//! use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 //! use jraft_spi::storage::LogEngine;
 //! use jraft_storage::{DataDirEngine, RealDisk, WalOptions};
 //!

@@ -8,11 +8,11 @@ use std::task::{Context, Waker};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_spi::storage::{
     LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, SyncCallback,
 };
+use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 use parking_lot::Mutex;
 
 pub(crate) use crate::sim_disk::{Crash, Op, SimDisk};

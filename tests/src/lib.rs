@@ -11,7 +11,7 @@ pub mod sources;
 pub mod wire;
 pub mod world;
 
-use jraft_rpc::io::tls::TlsFiles;
+use jraft_rpc::TlsFiles;
 
 use std::io::Write;
 use std::time::Duration;

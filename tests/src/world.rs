@@ -14,7 +14,8 @@ use std::time::{Duration, SystemTime};
 use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SeededRng};
 use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_example::real_time;
-use jraft_rpc::io::{Net, PipeNet, TcpNet};
+use jraft_rpc::Net;
+use jraft_rpc::internal::{PipeNet, TcpNet};
 use tokio::sync::oneshot;
 
 use crate::env_setting;

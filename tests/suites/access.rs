@@ -17,10 +17,9 @@ use jraft_core::task::Task;
 use jraft_core::{
     App, AppHandle, Error, RaftError, RaftGroupService, Rejection, Runtime, Status, TlsFiles,
 };
-use jraft_rpc::BoltRpcFactory;
+use jraft_rpc::Net;
 use jraft_rpc::bolt::Class;
-use jraft_rpc::io::tls::TlsNet;
-use jraft_rpc::io::{Net, PipeNet};
+use jraft_rpc::internal::{BoltRpcFactory, PipeNet, TlsNet};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,

@@ -12,21 +12,18 @@
 
 #![warn(missing_debug_implementations)]
 
-#[doc(hidden)]
-pub mod cause;
-#[doc(hidden)]
-pub mod conf;
-#[doc(hidden)]
-pub mod entity;
+// A hidden module is for the other jraft crates only. Do not re-export a public type from one:
+// rustdoc would omit its fields and methods, and `.ci/run public-api` would not see them change.
+mod cause;
+mod conf;
+mod entity;
 pub mod env;
-#[doc(hidden)]
-pub mod error;
+mod error;
 pub mod identity;
 #[doc(hidden)]
 pub mod message;
 pub mod metrics;
-#[doc(hidden)]
-pub mod option;
+mod option;
 #[doc(hidden)]
 pub mod pb;
 pub mod rpc;
@@ -37,22 +34,17 @@ pub mod snapshot;
 pub mod stats;
 pub mod storage;
 
-#[doc(inline)]
 pub use cause::Cause;
-#[doc(inline)]
 pub use conf::{
     ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationError,
 };
-#[doc(hidden)]
-pub use entity::PeerMap;
-#[doc(inline)]
 pub use entity::{
     Ballot, Endpoint, EntryPeers, EntryType, GroupId, LogEntry, LogId, LogIndex, NodeId,
     ParseError, PeerId, Term,
 };
-#[doc(inline)]
+#[doc(hidden)]
+pub use entity::{PeerMap, crc64};
 pub use error::{RaftError, Status};
-#[doc(inline)]
 pub use option::{
     ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions, ReadOnlyOption,
     RuntimeOptions,

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::vectors::{hex, rows, unquote};
-use jraft_spi::entity::crc64;
-use jraft_spi::{Ballot, Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
+use jraft_spi::{Ballot, Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term, crc64};
 
 // SOFAJRaft: CrcUtilTest
 #[test]

@@ -6,7 +6,7 @@ use jraft_core::RuntimeBuilder;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::option::RuntimeOptions;
 use jraft_core::{App, AppHandle, Error, RaftGroupBuilder};
-use jraft_rpc::BoltRpcFactory;
+use jraft_rpc::internal::BoltRpcFactory;
 use serde::{Deserialize, Serialize};
 
 use crate::support::cluster::{Cluster, Machine, Started};

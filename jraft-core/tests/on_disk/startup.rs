@@ -99,7 +99,7 @@ fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
 
         let (runtime, net) =
             (crate::support::runtime(), std::sync::Arc::new(cluster.pipes.clone()));
-        let rpc = jraft_rpc::BoltRpcFactory::new(runtime.env(), net, Default::default());
+        let rpc = jraft_rpc::internal::BoltRpcFactory::new(runtime.env(), net, Default::default());
         let client = Client::with_rpc_client(&runtime, rpc.client(), PEERS[B]).unwrap();
         let retry = async |client: Client| {
             client.group::<EightBytes>("sum").unwrap().propose_once(id, command).await

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupBuilder, RaftGroupService, Runtime, StateMachine};
-use jraft_rpc::io::PipeNet;
+use jraft_rpc::internal::PipeNet;
 use jraft_storage::sim_disk::SimDisk;
 
 use crate::support::{TEST_TIMEOUT, runtime, sleep_ms};

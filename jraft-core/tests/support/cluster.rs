@@ -121,7 +121,7 @@ pub(crate) struct Cluster<M: Machine> {
     /// Members of other groups, which are kept so that they keep running.
     pub(crate) others: Vec<RaftGroupService<M::Handle>>,
     #[cfg(feature = "bolt")]
-    pub(crate) pipes: jraft_rpc::io::PipeNet,
+    pub(crate) pipes: jraft_rpc::internal::PipeNet,
     /// Creates the runtime for one start of the member at an address.
     new_runtime: Option<Box<NewRuntime>>,
     running: BTreeMap<usize, RaftGroupService<M::Handle>>,
@@ -146,7 +146,7 @@ impl<M: Machine> Cluster<M> {
             hosts: std::array::from_fn(|_| Host::default()),
             others: Vec::new(),
             #[cfg(feature = "bolt")]
-            pipes: jraft_rpc::io::PipeNet::new(),
+            pipes: jraft_rpc::internal::PipeNet::new(),
             new_runtime: None,
             running: BTreeMap::new(),
             directories: None,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Class, Frame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::encode_response;
-use jraft_rpc::io::{Accept, Net, PipeNet, Stream};
+use jraft_rpc::internal::{BoltRpcFactory, PipeNet};
+use jraft_rpc::{Accept, Net, Stream};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;

@@ -18,11 +18,11 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use jraft_rpc::BoltRpcFactory;
-use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, FrameError, ResponseFrame};
 #[cfg(feature = "tls")]
-use jraft_rpc::io::tls::TlsFiles;
-use jraft_rpc::io::{Accept, Net, Stream};
+use jraft_rpc::TlsFiles;
+use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, FrameError, ResponseFrame};
+use jraft_rpc::internal::BoltRpcFactory;
+use jraft_rpc::{Accept, Net, Stream};
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Access;
 use jraft_spi::message::*;

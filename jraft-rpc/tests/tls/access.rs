@@ -1,7 +1,7 @@
 //! Authorization of requests by certificate.
 
 use super::*;
-use jraft_rpc::io::tls::PlaintextPolicy;
+use jraft_rpc::PlaintextPolicy;
 use jraft_spi::RaftError;
 
 /// Returns three lists of requests: those that only members may send, those that only admins may

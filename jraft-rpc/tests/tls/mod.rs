@@ -15,9 +15,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::support::certificates::Authority;
 use crate::support::*;
-use jraft_rpc::BoltRpcFactory;
-use jraft_rpc::io::tls::{TlsFiles, TlsNet};
-use jraft_rpc::io::{Net, PipeNet};
+use jraft_rpc::internal::{BoltRpcFactory, PipeNet, TlsNet};
+use jraft_rpc::{Net, TlsFiles};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;

@@ -1,7 +1,7 @@
 //! Connections on which only one side uses TLS.
 
 use super::*;
-use jraft_rpc::io::tls::PlaintextPolicy;
+use jraft_rpc::PlaintextPolicy;
 
 #[test]
 fn both_sides_report_tls_mismatch() {

@@ -3,10 +3,9 @@
 
 use std::io::Write;
 
-use jraft_spi::conf::{Configuration, ConfigurationEntry};
-use jraft_spi::entity::{LogEntry, LogId, Term};
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotStorage, SnapshotTable};
 use jraft_spi::storage::DATA_LOSS_REMEDY;
+use jraft_spi::{Configuration, ConfigurationEntry, LogEntry, LogId, Term};
 
 use super::*;
 use crate::testing::{

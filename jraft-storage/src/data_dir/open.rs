@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use jraft_spi::entity::GroupId;
+use jraft_spi::GroupId;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use parking_lot::Mutex;

@@ -3,12 +3,11 @@
 
 use std::path::Path;
 
-use jraft_spi::conf::{ClusterId, Configuration, ConfigurationEntry};
-use jraft_spi::entity::{GroupId, LogId, LogIndex};
 use jraft_spi::snapshot::{
     FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
+use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, GroupId, LogId, LogIndex};
 use slog::Logger;
 
 use super::DataDir;

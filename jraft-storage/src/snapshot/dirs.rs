@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::storage::StorageError;
+use jraft_spi::{GroupId, LogIndex};
 use slog::{Logger, warn};
 
 use super::root::SnapshotRoot;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use jraft_spi::entity::GroupId;
+use jraft_spi::GroupId;
 use jraft_spi::snapshot::{
     SnapshotDraft, SnapshotFile, SnapshotTable, TABLE_NAME, check_names, sha256,
 };

@@ -27,11 +27,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
-use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_spi::storage::StorageError;
+use jraft_spi::{GroupId, LogIndex};
 use slog::{Logger, warn};
 
 use crate::disk::{Context, Disk, parent_dir};

@@ -5,13 +5,12 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use jraft_spi::conf::ConfigurationEntry;
-use jraft_spi::entity::{GroupId, LogEntry, LogIndex, Term};
 use jraft_spi::env::Env;
 use jraft_spi::storage::{
     LogReader, LogStorage, LogUsage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered,
     StorageError, SyncCallback,
 };
+use jraft_spi::{ConfigurationEntry, GroupId, LogEntry, LogIndex, Term};
 use parking_lot::Mutex;
 use slog::{Logger, error};
 

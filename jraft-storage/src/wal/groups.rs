@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jraft_spi::entity::{GroupId, LogIndex};
+use jraft_spi::{GroupId, LogIndex};
 
 use super::index::{GroupIndex, LiveBytes};
 use super::names::Names;

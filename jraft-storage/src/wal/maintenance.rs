@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use jraft_spi::entity::{LogEntry, LogIndex};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
+use jraft_spi::{LogEntry, LogIndex};
 use slog::{Logger, error, warn};
 
 use super::reader::GroupReader;

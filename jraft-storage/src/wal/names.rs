@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::entity::GroupId;
+use jraft_spi::GroupId;
 use jraft_spi::storage::StorageError;
 
 use super::record::{Fields, MALFORMED, RecordError, push_bytes, to_u32};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
+use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 
 use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader};
 use super::index::{Location, MARK_DISTANCE};

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
 use jraft_spi::storage::StorageError;
+use jraft_spi::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
 
 use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::entity::GroupId;
+use jraft_spi::GroupId;
 use jraft_spi::storage::StorageError;
 
 use super::format::{ALIGN, DATA_START, Position};

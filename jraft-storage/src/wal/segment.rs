@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
 use super::file_cache::FileCache;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use jraft_spi::entity::LogEntry;
+use jraft_spi::LogEntry;
 use jraft_spi::sim::threshold;
 use jraft_spi::storage::StorageError;
 use parking_lot::{Mutex, MutexGuard};

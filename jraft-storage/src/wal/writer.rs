@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::entity::{GroupId, LogEntry};
 use jraft_spi::storage::StorageError;
+use jraft_spi::{GroupId, LogEntry};
 use slog::{Logger, debug, warn};
 
 use super::end::{EndFile, EndRecord};

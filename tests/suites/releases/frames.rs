@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures_util::{SinkExt, StreamExt};
+use jraft_rpc::Stream;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, RequestFrame, ResponseFrame};
-use jraft_rpc::io::Stream;
 use jraft_tests::wire::codec;
 use jraft_tests::world::World;
 use parking_lot::Mutex;

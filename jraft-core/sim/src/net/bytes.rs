@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker};
 use jraft_core::PeerId;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
-use jraft_rpc::io::{Accept, Accepted, Net, Stream};
+use jraft_rpc::{Accept, Accepted, Net, Stream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use jraft_core::client::Api;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::UserMessage;
-use jraft_rpc::io::Net;
+use jraft_rpc::Net;
 use tokio::io::AsyncWriteExt;
 
 use super::command::Call;

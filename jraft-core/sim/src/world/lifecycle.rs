@@ -10,7 +10,7 @@ use jraft_core::storage::SharedLogEngine;
 use jraft_core::{
     Configuration, Node, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, StartError,
 };
-use jraft_rpc::BoltRpcFactory;
+use jraft_rpc::internal::BoltRpcFactory;
 use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::WalOptions;
 use jraft_storage::sim_disk::Crash;

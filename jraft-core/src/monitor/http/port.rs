@@ -8,9 +8,8 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use jraft_rpc::io::{
-    Accept, Accepted, Acceptor, Authenticated, Net, PendingConnections, PendingSlot, Stream, TcpNet,
-};
+use jraft_rpc::internal::{Acceptor, Authenticated, PendingConnections, PendingSlot, TcpNet};
+use jraft_rpc::{Accept, Accepted, Net, Stream};
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::RpcError;

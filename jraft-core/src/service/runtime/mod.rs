@@ -201,7 +201,7 @@ impl RuntimeBuilder {
     /// Carries the traffic of all nodes and clients over `net` instead of TCP. TLS, if it is
     /// configured, runs on top of it. [The guide](crate::guide::extending) has an example.
     #[cfg(feature = "bolt")]
-    pub fn transport(mut self, net: Arc<dyn jraft_rpc::io::Net>) -> Self {
+    pub fn transport(mut self, net: Arc<dyn jraft_rpc::Net>) -> Self {
         self.net.transport = Some(Transport::Streams(net));
         self
     }

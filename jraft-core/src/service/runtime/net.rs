@@ -4,7 +4,9 @@
 use std::sync::{Arc, Weak};
 
 #[cfg(feature = "bolt")]
-use jraft_rpc::io::{Net, TcpNet};
+use jraft_rpc::Net;
+#[cfg(feature = "bolt")]
+use jraft_rpc::internal::TcpNet;
 use jraft_spi::env::Env;
 use jraft_spi::identity::Identity;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
@@ -31,7 +33,7 @@ pub(in crate::service) struct NetSettings {
     /// `None` selects TCP.
     pub(in crate::service) transport: Option<Transport>,
     #[cfg(feature = "tls")]
-    pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsFiles>,
+    pub(in crate::service) tls: Option<jraft_rpc::TlsFiles>,
 }
 
 impl NetSettings {
@@ -51,7 +53,7 @@ impl NetSettings {
         let tls = match (self.tls, &transport) {
             (None, _) => None,
             (Some(files), Transport::Streams(net)) => {
-                let tls = jraft_rpc::io::tls::TlsNet::new(&loops[0], Arc::clone(net), files);
+                let tls = jraft_rpc::internal::TlsNet::new(&loops[0], Arc::clone(net), files);
                 Some(tls.map_err(|error| StartError::Tls(error.to_string()))?)
             }
             (Some(_), _) => {
@@ -69,7 +71,7 @@ impl NetSettings {
             #[cfg(feature = "tls")]
             member_hosts: Mutex::default(),
             #[cfg(feature = "bolt")]
-            observed_addrs: jraft_rpc::ObservedAddrs::default(),
+            observed_addrs: jraft_rpc::internal::ObservedAddrs::default(),
             member_clients: Mutex::default(),
         })
     }
@@ -83,14 +85,14 @@ pub(in crate::service) struct SharedNet {
     #[cfg(feature = "bolt")]
     loops: Vec<Env>,
     #[cfg(feature = "tls")]
-    pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
+    pub(in crate::service) tls: Option<jraft_rpc::internal::TlsNet>,
     /// The hosts for which the TLS settings were checked, so that many groups warn only once.
     #[cfg(feature = "tls")]
     member_hosts: Mutex<std::collections::BTreeSet<String>>,
     /// The source addresses of recent vote requests, used to reach members whose DNS records are
     /// stale.
     #[cfg(feature = "bolt")]
-    observed_addrs: jraft_rpc::ObservedAddrs,
+    observed_addrs: jraft_rpc::internal::ObservedAddrs,
     /// The clients of the nodes. Each closes its connections when its last node is dropped.
     member_clients: Mutex<Vec<(ClientKey, Weak<dyn RaftClientService>)>>,
 }
@@ -108,7 +110,11 @@ impl SharedNet {
                 let net = Arc::clone(net);
                 #[cfg(feature = "tls")]
                 let net = self.tls.clone().map_or(net, |tls| Arc::new(tls));
-                let bolt = jraft_rpc::BoltRpcFactory::new(env.clone(), net, self.options.clone());
+                let bolt = jraft_rpc::internal::BoltRpcFactory::new(
+                    env.clone(),
+                    net,
+                    self.options.clone(),
+                );
                 Arc::new(bolt.with_observed_addrs(&self.observed_addrs).with_loops(&self.loops))
             }
             Transport::Memory(network) => network.factory(env),

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 #[cfg(feature = "http")]
-use jraft_rpc::io::Net;
-use jraft_rpc::io::tls::TlsNet;
-pub use jraft_rpc::io::tls::{PlaintextPolicy, TlsFiles};
+use jraft_rpc::Net;
+use jraft_rpc::internal::TlsNet;
+pub use jraft_rpc::{PlaintextPolicy, TlsFiles};
 
 use super::{Runtime, RuntimeBuilder};
 use crate::service::error::StartError;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// certificate needs no restart.
 ///
 /// ```
-/// use jraft_rpc::io::tls::TlsFiles;
+/// use jraft_rpc::TlsFiles;
 ///
 /// let tls = TlsFiles::new("node.pem", "node.key", "ca.pem")
 ///     .members(["spiffe://prod/orders/*"])

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::scope;
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 use jraft_spi::storage::ReadLimit;
 
 use super::*;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit};
+use jraft_spi::{GroupId, LogIndex};
 
 use super::model::configuration;
 use crate::testing::{

@@ -305,7 +305,7 @@ fn read_never_returns_corrupt_entry() {
         for (index, expected) in (1..).zip(&written) {
             let mut out = Vec::new();
             let limit = jraft_spi::storage::ReadLimit { entries: 1, bytes: 0 };
-            match log.reader.read(jraft_spi::entity::LogIndex(index), limit, &mut out) {
+            match log.reader.read(jraft_spi::LogIndex(index), limit, &mut out) {
                 Ok(()) => assert_eq!(out, std::slice::from_ref(expected)),
                 Err(error) => assert!(is_corrupt(&error), "{error}"),
             }

@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 
 use super::super::engine::validate_options;
 use super::model::Crash;
@@ -176,7 +176,7 @@ fn rejects_segment_size_out_of_range() {
 fn node_option_and_wal_accept_same_segment_sizes() {
     let (min, max) = (8192, 1_u64 << 31);
     for bytes in [4096, min - 1, min, 64 << 20, max, max + 1, 1 << 40] {
-        let mut options = jraft_spi::option::NodeOptions::default();
+        let mut options = jraft_spi::NodeOptions::default();
         let option_result = options.set("runtime.wal_segment_bytes", &bytes.to_string());
         let wal_result =
             validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 use parking_lot::Mutex;
 
 use super::*;

@@ -7,7 +7,7 @@
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 use jraft_spi::storage::OpenedLog;
 
 use super::model::{Call, Crash, Runner};

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{OpenedLog, ReadLimit, SyncCallback};
 

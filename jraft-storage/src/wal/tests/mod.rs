@@ -19,7 +19,7 @@ mod worker;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::entity::LogEntry;
+use jraft_spi::LogEntry;
 use jraft_spi::storage::{LogEngine, Recovered, StorageError};
 
 use super::WalOptions;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use jraft_spi::entity::{EntryPeers, GroupId, LogId, LogIndex, Term};
 use jraft_spi::storage::OpenedLog;
+use jraft_spi::{EntryPeers, GroupId, LogId, LogIndex, Term};
 
 use super::*;
 pub(super) use crate::testing::Crash;

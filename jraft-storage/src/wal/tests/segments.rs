@@ -7,7 +7,7 @@
 //! The helpers are `entries(indexes, term)`, `sized_entry(index, term, bytes)`,
 //! `read(reader, first_index, count)` and `open_at(disk, directory, segment_bytes)`.
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 use jraft_spi::storage::SyncCallback;
 
 use super::super::format::get_u64;

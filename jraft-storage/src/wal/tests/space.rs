@@ -1,8 +1,8 @@
 //! Tests that groups that never compact do not keep segments in use, and that old entries are
 //! verified.
 
-use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::storage::{OpenedLog, ReadLimit};
+use jraft_spi::{GroupId, LogIndex};
 
 use super::super::pool::MAX_SET_ASIDE;
 use super::model::Crash;

@@ -4,7 +4,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::LogIndex;
 
 use super::model::Crash;
 use super::*;
