@@ -170,11 +170,11 @@ fn std_fs_uses(files: &[Source]) -> Vec<String> {
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
 const LAYERS: [&str; 14] = [
+    "monitor",
+    "admin",
     "client",
     "app",
     "command",
-    "monitor",
-    "admin",
     "service",
     "node",
     "worker",

@@ -15,10 +15,9 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Rejection};
 use crate::service::admin::codec::{decode, encode};
+use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
 use crate::service::{Runtime, UserClient};
 
-/// Timeout for a request that a node can serve immediately.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default timeout for a membership change or a snapshot. It is long, because a new voter may
 /// have to download a large snapshot. Failures are detected much earlier: the leader aborts the
 /// change if a new voter is unresponsive, and the request fails if the connection to the leader is
@@ -596,16 +595,6 @@ impl CliService {
     ) -> Result<RaftResponse, Status> {
         let response = self.client.call(target.endpoint(), request, timeout).await;
         response.map_err(rpc_status)
-    }
-}
-
-/// Converts an RPC error to a status. An error returned by the remote node keeps its status. A
-/// transport error becomes `EHOSTDOWN` if the request was not sent, and otherwise `ETIMEDOUT`.
-pub(super) fn rpc_status(error: RpcError) -> Status {
-    match error {
-        RpcError::Remote(status) => status,
-        _ if error.is_not_sent() => Status::new(RaftError::EHOSTDOWN, error.to_string()),
-        _ => Status::new(RaftError::ETIMEDOUT, error.to_string()),
     }
 }
 

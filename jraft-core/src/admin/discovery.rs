@@ -8,11 +8,12 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
-use super::cli_service::{CliService, Members, REQUEST_TIMEOUT};
+use super::cli_service::{CliService, Members};
 use super::inventory::{Inventory, Listing, SOFAJRAFT};
 use crate::error::Rejection;
 use crate::node_status::{NodeStatus, Role};
 use crate::report::{Check, NodeReport};
+use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
 
 /// Limits on the pages of one process and on the requests of one discovery, so that a faulty

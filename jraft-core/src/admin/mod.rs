@@ -20,11 +20,8 @@ mod tests;
 pub use jraft_spi::Cause;
 
 pub use self::cli_service::{CliService, GroupResults};
-pub use self::hash_check::{HashCheck, StateHash};
-pub(crate) use self::hash_check::{
-    HashCheckRequest, HashChecker, HashProgress, StateHashes, hash_check_rpc_name,
-};
 pub use self::route_table::RouteTable;
+pub use crate::command::hash_check::checker::{HashCheck, StateHash};
 pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
 
 /// What `jraft-admin` shares with the status page. Not a stable API.

@@ -8,10 +8,11 @@ use futures_util::stream::{self, StreamExt};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
-use super::cli_service::{CliService, GroupResults, Members, REQUEST_TIMEOUT};
+use super::cli_service::{CliService, GroupResults, Members};
 use super::inventory::{Group, Inventory};
 use crate::error::{Error, Rejection};
 use crate::report::NodeReport;
+use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_transfers};
 
 /// The maximum number of groups whose leader is looked up at a time.

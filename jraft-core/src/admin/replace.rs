@@ -8,9 +8,10 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::message::CliCommand;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
-use super::cli_service::{CliService, GroupResults, Members, REQUEST_TIMEOUT};
+use super::cli_service::{CliService, GroupResults, Members};
 use super::inventory::{Group, Inventory};
 use crate::error::{Error, Rejection};
+use crate::service::admin::REQUEST_TIMEOUT;
 
 /// The maximum number of membership changes in flight.
 const CONCURRENT_CHANGES: usize = 16;

@@ -23,7 +23,7 @@ use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
 use super::result::{CommandResult, take_reply};
 use super::versions::spawn_version_recorder;
-use crate::admin::StateHash;
+use crate::command::hash_check::checker::StateHash;
 use crate::node_status::LeaderChange;
 use crate::raft::peer_reports::versions::PROTOCOL_VERSION;
 use crate::state_machine::{

@@ -18,7 +18,7 @@ use super::forward::tracker::Tracker;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::requirements::Requirements;
 use super::time::LeaderClock;
-use crate::admin::StateHash;
+use crate::command::hash_check::checker::StateHash;
 use crate::node::Node;
 use crate::state_machine::{GroupTime, SaveSnapshot};
 use crate::sync::Mutex;

@@ -5,7 +5,7 @@ use jraft_spi::{LogEntry, LogIndex};
 
 use super::hash_check::local_hashes::compute_hash;
 use super::result::take_reply;
-use crate::admin::StateHash;
+use crate::command::hash_check::checker::StateHash;
 use crate::state_machine::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Position,
     Positions, Slot, StateMachine,

@@ -7,7 +7,7 @@ use jraft_spi::LogIndex;
 use jraft_spi::snapshot::{SnapshotDraft, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
-use crate::admin::{StateHash, StateHashes};
+use crate::command::hash_check::checker::{StateHash, StateHashes};
 use crate::state_machine::{SaveSnapshot, SnapshotWriter};
 use crate::sync::Mutex;
 

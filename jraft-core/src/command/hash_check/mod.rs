@@ -4,5 +4,6 @@
 //! applies that entry, so all hashes refer to the same index. The leader then collects and compares
 //! the hashes, and reports any divergence to all members.
 
+pub(crate) mod checker;
 pub(crate) mod local_hashes;
 pub(crate) mod processor;

@@ -8,8 +8,10 @@ use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
 use jraft_spi::{LogIndex, Status, Term};
 
-use crate::admin::{HashCheckRequest, HashChecker, HashProgress, hash_check_rpc_name};
 use crate::command::envelope;
+use crate::command::hash_check::checker::{
+    HashCheckRequest, HashChecker, HashProgress, hash_check_rpc_name,
+};
 use crate::command::member::Member;
 use crate::command::versions::timestamp;
 use crate::completion::Outcome;
