@@ -100,7 +100,6 @@ pub mod admin;
 mod app;
 pub mod client;
 mod command;
-mod completion;
 mod error;
 mod explain;
 #[cfg(any(doc, doctest))]
@@ -108,15 +107,14 @@ pub mod guide;
 pub mod memory;
 mod monitor;
 mod node;
-mod node_status;
-mod raft;
-mod report;
+mod rejection;
 mod service;
 mod state_machine;
 #[cfg(test)]
 #[path = "../tests/support/mod.rs"]
 mod support;
 mod sync;
+mod tasks;
 // Public only for the benchmark of the timing wheel.
 #[doc(hidden)]
 pub mod timer;
@@ -135,7 +133,9 @@ pub use app::{StoredApp, StoredHandle};
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use client::fuzz::fuzz_client;
-pub use error::{Error, Rejection};
+pub use error::Error;
+#[doc(inline)]
+pub use jraft_consensus::Rejection;
 #[doc(inline)]
 pub use jraft_spi::{
     Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, RaftOptions, Status,
@@ -205,12 +205,14 @@ pub mod status {
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;
-    pub use crate::node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
-    pub use crate::report::{
+    pub use crate::service::MetricsLevel;
+    #[doc(inline)]
+    pub use jraft_consensus::{
         Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,
         ReadMetrics, ReplicationState,
     };
-    pub use crate::service::MetricsLevel;
+    #[doc(inline)]
+    pub use jraft_consensus::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
     #[doc(inline)]
     pub use jraft_spi::metrics::{Histogram, HistogramSnapshot, Labels, Samples};
 }
@@ -241,8 +243,10 @@ pub mod store {
 /// Tasks with callbacks, as in SOFAJRaft, and the futures and results of proposals and reads.
 pub mod task {
     pub use crate::app::{AppProposal, Application};
-    pub use crate::completion::{Committed, Outcome, RejectedTask, Reply, Task};
     pub use crate::node::{Proposal, ReadIndex};
+    pub use crate::tasks::{RejectedTask, Task};
+    #[doc(inline)]
+    pub use jraft_consensus::{Committed, Outcome, Reply};
 }
 
 /// Hooks for `jraft-sim`. Not a stable API.

@@ -21,7 +21,7 @@ use jraft_tests::print_uncaptured;
 use jraft_tests::programs::root;
 
 /// The test that runs the Raft core under random schedules.
-const SCHEDULES_TEST: &str = "raft::tests::random::random_schedules_preserve_invariants";
+const SCHEDULES_TEST: &str = "tests::random::random_schedules_preserve_invariants";
 /// The number of seeds that [`SCHEDULES_TEST`] runs. It is passed to that test in an environment
 /// variable.
 const SCHEDULE_SEEDS: &str = "4000";
@@ -56,7 +56,7 @@ fn failure_message(
     detector: &Detector,
     mutant: Option<&str>,
 ) -> Option<String> {
-    let Programs { sim, scripts, core, integration, storage, sim_tests } = programs;
+    let Programs { sim, scripts, consensus, core, integration, storage, sim_tests } = programs;
     match detector.kind {
         DetectorKind::Plan => {
             replay_violation(sim, &format!("tests/sim/corpus/{}.plan", detector.name), mutant)
@@ -66,17 +66,18 @@ fn failure_message(
             Some(("jraft_storage", test)) => panic_message(storage, test, mutant),
             Some(("integration", test)) => panic_message(integration, test, mutant),
             Some(("jraft_sim", test)) => panic_message(sim_tests, test, mutant),
-            _ => panic_message(core, &test_path(&detector.name), mutant),
+            Some(("jraft_core", test)) => panic_message(core, test, mutant),
+            _ => panic_message(consensus, &test_path(&detector.name), mutant),
         },
-        DetectorKind::Schedules => panic_message(core, SCHEDULES_TEST, mutant),
+        DetectorKind::Schedules => panic_message(consensus, SCHEDULES_TEST, mutant),
     }
 }
 
-/// Returns the full path of a test. A name of the form `file::test` is relative to `raft::tests`; a
-/// longer name is already a full path.
+/// Returns the full path of a test in `jraft-consensus`. A name of the form `file::test` is
+/// relative to its module `tests`; a longer name is already a full path.
 fn test_path(name: &str) -> String {
     let is_full_path = name.matches("::").count() > 1;
-    if is_full_path { name.to_owned() } else { format!("raft::tests::{name}") }
+    if is_full_path { name.to_owned() } else { format!("tests::{name}") }
 }
 
 /// Replays a plan (a file that describes one simulation and its faults) in the simulator, and
@@ -159,7 +160,7 @@ fn every_mutant_is_detected() {
     );
 }
 
-/// This test skips [`SCHEDULES_TEST`], because the unit tests of `jraft-core` already run it
+/// This test skips [`SCHEDULES_TEST`], because the unit tests of `jraft-consensus` already run it
 /// without mutants.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]

@@ -396,7 +396,13 @@ fn invalid_input_exits_with_status_2() {
 
 /// Returns the text between `prefix` and the next quote, for each occurrence in the library.
 fn string_suffixes_in_source(prefix: &str) -> BTreeSet<String> {
-    let packages = ["jraft-core/src", "jraft-core/spi/src", "jraft-storage/src", "jraft-rpc/src"];
+    let packages = [
+        "jraft-core/src",
+        "jraft-core/consensus/src",
+        "jraft-core/spi/src",
+        "jraft-storage/src",
+        "jraft-rpc/src",
+    ];
     let is_code = |path: &PathBuf| {
         let name = path.to_string_lossy();
         packages.iter().any(|package| path.starts_with(package))

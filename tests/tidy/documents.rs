@@ -125,7 +125,12 @@ fn missing_paths(files: &[Source]) -> Vec<String> {
 /// Reports options that are never read.
 fn unused_options(files: &[Source]) -> Vec<String> {
     let is_library_code = |file: &&Source| {
-        let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
+        let packages = [
+            "jraft-core/src/",
+            "jraft-core/consensus/src/",
+            "jraft-rpc/src/",
+            "jraft-storage/src/",
+        ];
         packages.iter().any(|dir| file.path.starts_with(dir)) && !file.is_test()
     };
     let used_names: BTreeSet<&str> = files
@@ -221,7 +226,7 @@ fn defines(code: &str, name: &str) -> bool {
 fn election_page_links_to_existing_code() {
     assert_clean(&stale_code_references(repository()));
     let page = "[`step_down`][role] [`step_up`][role] [the roles][role] [a file][gone]\n\
-        [role]: ../jraft-core/src/raft/role.rs\n[gone]: nowhere.rs\n";
+        [role]: ../jraft-core/consensus/src/role.rs\n[gone]: nowhere.rs\n";
     assert_finds(2, "docs/election.md", page, stale_code_references);
 }
 
@@ -235,7 +240,7 @@ fn each_java_method_of_the_election_is_named_at_its_counterpart() {
     for row in rows {
         let cells: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
         let [java, rust, path] = cells[..] else { panic!("expected three names in {row}") };
-        let code = &find_file(files, &format!("jraft-core/src/raft/{path}")).text;
+        let code = &find_file(files, &format!("jraft-core/consensus/src/{path}")).text;
         let (before, _) = code.split_once(&format!("fn {rust}(")).expect(row);
         let comment = before.rsplit("\n\n").next().unwrap();
         assert!(comment.contains(&format!("`{java}`")), "{rust} does not name {java}");

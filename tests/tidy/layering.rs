@@ -8,7 +8,7 @@ use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
 
 /// The directory of the Raft core, which is deterministic and performs no I/O.
-const RAFT_CORE: &str = "jraft-core/src/raft/";
+const RAFT_CORE: &str = "jraft-core/consensus/src/";
 
 /// The plain data types that the Raft core may import. A path that ends in `::` matches every path
 /// with that prefix.
@@ -20,10 +20,11 @@ const VALUE_TYPES: &[&str] = &[
     "std::sync::Arc",
     "std::time::Duration",
     "bytes::Bytes",
+    "serde::",
+    "std::any::Any",
+    "jraft_spi::metrics::HistogramSnapshot",
     "smallvec::SmallVec",
     "jraft_spi::message::",
-    "crate::report::",
-    "crate::node_status::",
     // Time values, but not the clock.
     "jraft_spi::env::MonoTime",
     // The data that the SPI traits exchange.
@@ -36,15 +37,22 @@ const VALUE_TYPES: &[&str] = &[
     "jraft_spi::storage::Recovered",
     "jraft_spi::snapshot::SnapshotTable",
     "jraft_spi::snapshot::SnapshotUri",
-    "crate::completion::",
-    "crate::raft::",
     // Other modules of the Raft core.
+    "crate::",
     "super::",
     "self::",
 ];
 
-/// The channels that carry responses to callers. Only `effect.rs` may import them.
-const RESPONSE_CHANNELS: [&str; 2] = ["tokio::sync::oneshot", "jraft_spi::rpc::Replier"];
+/// The types that carry responses to callers, and that count the callers.
+const RESPONSE_CHANNELS: [&str; 4] = [
+    "tokio::sync::oneshot",
+    "jraft_spi::rpc::Replier",
+    "std::sync::atomic::AtomicUsize",
+    "std::sync::atomic::Ordering",
+];
+
+/// The only files that may import the [`RESPONSE_CHANNELS`].
+const RESPONSE_FILES: [&str; 2] = ["effect.rs", "completion.rs"];
 
 /// Identifiers that imply waiting, threads, randomness or I/O.
 const FORBIDDEN_IN_RAFT_CORE: [&str; 14] = [
@@ -71,15 +79,15 @@ fn raft_core_files(files: &[Source]) -> impl Iterator<Item = &Source> {
 fn forbidden_uses_in_raft_core(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in raft_core_files(files) {
-        let is_effect_file = file.path.ends_with("effect.rs");
+        let may_respond = RESPONSE_FILES.iter().any(|name| file.path.ends_with(name));
         for path in file.import_paths() {
-            let is_response_channel = is_effect_file && RESPONSE_CHANNELS.contains(&path.as_str());
+            let is_response_channel = may_respond && RESPONSE_CHANNELS.contains(&path.as_str());
             if !is_response_channel && !is_value_type(&path) && !is_from_child_module(file, &path) {
                 findings.push(format!("{}: the Raft core must not import {path}", file.path));
             }
         }
         for word in FORBIDDEN_IN_RAFT_CORE {
-            let is_response_channel = is_effect_file && word == "tokio";
+            let is_response_channel = may_respond && word == "tokio";
             if !is_response_channel && has_word(file.non_test_code(), word) {
                 findings.push(format!("{}: the Raft core must not use `{word}`", file.path));
             }
@@ -116,8 +124,8 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
         &["jraft-core/src/lib.rs", "jraft-core/src/service/", "jraft-core/src/monitor/http/"],
     ),
     ("jraft_storage", "jraft-core/src/", &["jraft-core/src/lib.rs", "jraft-core/src/service/"]),
-    // Only the Raft core and the node that drives it may access the node state.
-    ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
+    // Only the node that drives the protocol may access the node state.
+    ("NodeState", "jraft-core/src/", &["jraft-core/src/node/"]),
     (
         "RwLock",
         "jraft-core/src/node/",
@@ -169,7 +177,7 @@ fn std_fs_uses(files: &[Source]) -> Vec<String> {
 }
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
-const LAYERS: [&str; 14] = [
+const LAYERS: [&str; 13] = [
     "monitor",
     "admin",
     "client",
@@ -178,7 +186,6 @@ const LAYERS: [&str; 14] = [
     "service",
     "node",
     "worker",
-    "raft",
     "state_machine",
     "explain",
     "memory",
@@ -218,6 +225,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
         "jraft-core/spi/",
         &["jraft_core", "jraft_rpc", "jraft_storage", "jraft_example", "jraft_tests"],
     ),
+    ("jraft-core/consensus/", &["jraft_core", "jraft_rpc", "jraft_storage"]),
     ("jraft-rpc/", &["jraft_core", "jraft_storage", "jraft_example", "jraft_tests"]),
     ("jraft-storage/", &["jraft_core", "jraft_rpc", "jraft_example", "jraft_tests"]),
     ("jraft-core/", &["jraft_example", "jraft_tests"]),
@@ -282,8 +290,7 @@ fn raft_core_imports_only_value_types() {
         (1, "use jraft_spi::storage::LogReader;"),
         (2, "use parking_lot::Once;"),
         (2, "use tokio::sync::oneshot;"),
-        (1, "use crate::node::shared::Disks;"),
-        (1, "use crate::worker::log::LogThread;"),
+        (1, "use std::fs::File;"),
         (1, "fn f() { std::thread::yield_now() }"),
         (
             0,
@@ -292,14 +299,14 @@ fn raft_core_imports_only_value_types() {
     ] {
         assert_finds(
             count,
-            "jraft-core/src/raft/election/vote.rs",
+            "jraft-core/consensus/src/election/vote.rs",
             sample,
             forbidden_uses_in_raft_core,
         );
     }
     assert_finds(
         0,
-        "jraft-core/src/raft/effect.rs",
+        "jraft-core/consensus/src/effect.rs",
         "use tokio::sync::oneshot;",
         forbidden_uses_in_raft_core,
     );
@@ -335,10 +342,10 @@ fn programs_use_fs_err() {
 fn core_modules_respect_layer_order() {
     assert_clean(&upward_imports(repository()));
     for (count, path, sample) in [
-        (1, "jraft-core/src/raft/election/vote.rs", "use crate::node::view::ViewCell;"),
-        (1, "jraft-core/src/raft/election/vote.rs", "use crate::worker::{reader::ReadThread};"),
+        (1, "jraft-core/src/command/member.rs", "use crate::admin::CliService;"),
+        (1, "jraft-core/src/timer/wheel.rs", "use crate::worker::{reader::ReadThread};"),
         (1, "jraft-core/src/worker/log/mod.rs", "use crate::node::Node;"),
-        (0, "jraft-core/src/node/driver.rs", "use crate::raft::effect::Effect;"),
+        (0, "jraft-core/src/node/driver.rs", "use crate::worker::fsm::FsmCommand;"),
         (1, "jraft-core/src/attic/old.rs", "use std::fmt;"),
     ] {
         assert_finds(count, path, sample, upward_imports);

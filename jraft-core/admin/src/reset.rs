@@ -1,6 +1,7 @@
 //! The `reset-peers` command, which forces configurations after permanent quorum loss.
 
 use jraft_core::admin::GroupResults;
+use jraft_core::admin::health::NodeReportExt;
 use jraft_core::admin::health::{Group, Inventory, Listing};
 use jraft_core::members::Endpoint;
 use jraft_core::status::NodeReport;

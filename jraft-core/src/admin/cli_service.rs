@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use jraft_consensus::Rejection;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse};
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RaftResponse};
-use jraft_spi::rpc::{RaftClientService, RpcError};
+use jraft_spi::rpc::RaftClientService;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Error, Rejection};
+use crate::error::Error;
+use crate::rejection;
 use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
 use crate::service::{Runtime, UserClient};
@@ -145,7 +147,7 @@ impl CliService {
         peer: &PeerId,
     ) -> Result<PeerId, Rejection> {
         let leader = self.request_leader(group, peer, REQUEST_TIMEOUT).await;
-        leader.map_err(Rejection::from_remote_status)
+        leader.map_err(rejection::from_remote_status)
     }
 
     /// Asks `peer` which node is the leader, with the given timeout.
@@ -525,7 +527,7 @@ impl CliService {
         Box::pin(async move {
             let leader = self.get_leader(group, conf).await?;
             let members = self.request_members(group, &leader, members, REQUEST_TIMEOUT).await;
-            members.map_err(Rejection::from_remote_status)
+            members.map_err(rejection::from_remote_status)
         })
     }
 

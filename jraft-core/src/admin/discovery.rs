@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_consensus::health::report::new_report;
+use jraft_consensus::{Check, NodeReport, NodeStatus, Rejection, Role};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::{CliService, Members};
 use super::inventory::{Inventory, Listing, SOFAJRAFT};
-use crate::error::Rejection;
-use crate::node_status::{NodeStatus, Role};
-use crate::report::{Check, NodeReport};
+use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
 
@@ -44,7 +44,7 @@ impl CliService {
     /// ```
     pub async fn list_groups(&self, endpoint: &Endpoint) -> Result<Vec<NodeReport>, Rejection> {
         let page = self.fetch_reports(endpoint, /* group */ None, REQUEST_TIMEOUT).await;
-        let page = page.map_err(Rejection::from_remote_status)?;
+        let page = page.map_err(rejection::from_remote_status)?;
         Ok(page.nodes.into_iter().map(|(report, _)| report).collect())
     }
 
@@ -59,7 +59,7 @@ impl CliService {
         peer: &PeerId,
     ) -> Result<NodeReport, Rejection> {
         let page = self.fetch_reports(peer.endpoint(), Some(group), REQUEST_TIMEOUT).await;
-        let mut nodes = page.map_err(Rejection::from_remote_status)?.nodes.into_iter();
+        let mut nodes = page.map_err(rejection::from_remote_status)?.nodes.into_iter();
         let Some((report, _)) = nodes.find(|(report, _)| report.status.id == *peer) else {
             let message = format!("Fail to find node {peer} in group {group}");
             return Err(Rejection::Failed(Status::new(RaftError::ENOENT, message)));
@@ -196,7 +196,7 @@ impl CliService {
         peer: &PeerId,
         timeout: Duration,
     ) -> Result<NodeReport, Status> {
-        let mut report = NodeReport::new(NodeStatus::new(group.clone(), peer.clone()));
+        let mut report = new_report(NodeStatus::new(group.clone(), peer.clone()));
         report.version = SOFAJRAFT.to_owned();
         report.status.role = Role::Follower;
         match self.request_leader(group, peer, timeout).await {

@@ -2,19 +2,21 @@
 //!
 //! `jraft-admin` and the status page both display a [`GroupHealth`], so they agree on what is
 //! unhealthy. It combines each member's readiness checks with the leader's view of that member, as
-//! the leader does for its failure tolerance (`raft::health::readiness`).
+//! the leader does for its failure tolerance (`jraft_consensus::health::readiness`).
 
 #![allow(missing_docs, reason = "hidden from the documentation")]
 
 use std::fmt;
 use std::time::Duration;
 
+use jraft_consensus::health::report::spare_voters;
+use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport};
 use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
 use serde::Serialize;
 
+use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
-use crate::report::{Check, NodeMetrics, NodeReport, PeerReport, spare_voters};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupHealth {

@@ -1,5 +1,6 @@
 //! The state hash check on an operator's request. `command::hash_check` describes the protocol.
 
+use jraft_consensus::Rejection;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, GroupId, RaftError};
 
@@ -7,7 +8,7 @@ use super::cli_service::CliService;
 use crate::command::hash_check::checker::{
     HashCheck, HashCheckRequest, HashChecker, POLL_INTERVAL,
 };
-use crate::error::Rejection;
+use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 
 impl CliService {
@@ -51,7 +52,7 @@ impl CliService {
                     Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
                         self.env.sleep(POLL_INTERVAL).await;
                     }
-                    result => break result.map_err(Rejection::from_remote_status)?,
+                    result => break result.map_err(rejection::from_remote_status)?,
                 }
             };
             let check = checker.collect(&members, index).await;

@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
-
-use crate::report::{NodeMetrics, NodeReport};
 
 /// The `version` of the reports that are derived from the responses of SOFAJRaft nodes. They hold
 /// only the leader and, on the leader, the configuration.
@@ -201,18 +200,28 @@ pub(super) fn are_in_different_groups(a: &NodeReport, b: &NodeReport) -> bool {
     a.is_leader() && b.is_leader() && a.id != b.id && are_disjoint
 }
 
-#[doc(hidden)]
-impl NodeReport {
-    pub fn is_sofajraft(&self) -> bool {
+/// What a report says about the data of its node.
+pub trait NodeReportExt {
+    /// Returns whether the node runs SOFAJRaft, which does not report its log.
+    fn is_sofajraft(&self) -> bool;
+
+    /// Returns `false` if the node's log is known to be empty.
+    fn may_have_log(&self) -> bool;
+
+    /// Returns whether the node counts toward the quorum if it is a voter.
+    fn has_data(&self) -> bool;
+}
+
+impl NodeReportExt for NodeReport {
+    fn is_sofajraft(&self) -> bool {
         self.version == SOFAJRAFT
     }
 
-    pub fn may_have_log(&self) -> bool {
+    fn may_have_log(&self) -> bool {
         self.status.last_log.index.0 > 0 || self.is_sofajraft()
     }
 
-    /// Returns whether the node counts toward the quorum if it is a voter.
-    pub fn has_data(&self) -> bool {
+    fn has_data(&self) -> bool {
         self.may_have_log() && !self.lost_data
     }
 }

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_consensus::Rejection;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
-use crate::error::Rejection;
+use crate::rejection;
 
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,7 +103,7 @@ impl CliService {
                 }
                 errors.insert(peer, error);
             }
-            Err(Rejection::from_remote_status(no_leader_error(group, conf, &errors)))
+            Err(rejection::from_remote_status(no_leader_error(group, conf, &errors)))
         })
     }
 }

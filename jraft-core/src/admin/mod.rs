@@ -31,6 +31,6 @@ pub mod health {
     pub use super::group_health::{
         GroupHealth, Load, MemberHealth, MemberRole, Membership, Problem, format_duration,
     };
-    pub use super::inventory::{Group, Inventory, Listing};
+    pub use super::inventory::{Group, Inventory, Listing, NodeReportExt};
     pub use super::records::ClusterRecords;
 }

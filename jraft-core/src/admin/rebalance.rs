@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use jraft_consensus::{NodeReport, Rejection};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
 use super::cli_service::{CliService, GroupResults, Members};
 use super::inventory::{Group, Inventory};
-use crate::error::{Error, Rejection};
-use crate::report::NodeReport;
+use crate::error::Error;
+use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_transfers};
 
@@ -122,7 +123,7 @@ impl CliService {
         Box::pin(async move {
             let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
             let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
-            inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
+            inventory.check_any_listed().map_err(rejection::from_remote_status)?;
             let (mut placements, mut conflicts) = (Vec::new(), GroupResults::new());
             for (name, group) in &inventory.groups {
                 if let Err(error) = group.check_same_group() {
@@ -174,7 +175,7 @@ impl CliService {
     ) -> Result<Placement, Rejection> {
         let leader = self.get_leader(group, conf).await?;
         let alive = self.request_members(group, &leader, Members::Alive, REQUEST_TIMEOUT).await;
-        let alive = alive.map_err(Rejection::from_remote_status)?;
+        let alive = alive.map_err(rejection::from_remote_status)?;
         Ok(Placement::new(group.clone(), leader, alive.peers(), |_| true))
     }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use jraft_consensus::NodeStatus;
+use jraft_consensus::health::report::in_millis;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 
@@ -12,8 +14,6 @@ use super::cli_service::CliService;
 use super::inventory::{Inventory, SPLIT_BRAIN_ADVICE, are_in_different_groups};
 use super::leader::DISCOVERY_TIMEOUT;
 use crate::explain::Record;
-use crate::node_status::NodeStatus;
-use crate::report::in_millis;
 use crate::service::admin::records::{RECORDS_RPC, RecordsRequest, RecordsResponse};
 
 /// The number of clock samples per member. The one with the shortest round trip is used.

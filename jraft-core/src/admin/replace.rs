@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::CliCommand;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::{CliService, GroupResults, Members};
 use super::inventory::{Group, Inventory};
-use crate::error::{Error, Rejection};
+use crate::error::Error;
+use crate::rejection;
 use crate::service::admin::REQUEST_TIMEOUT;
 
 /// The maximum number of membership changes in flight.
@@ -98,7 +100,7 @@ impl CliService {
             let seeds = seeds.iter().chain([old]).filter(|seed| *seed != new);
             let seeds: Vec<PeerId> = seeds.cloned().map(PeerId::from).collect();
             let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
-            inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
+            inventory.check_any_listed().map_err(rejection::from_remote_status)?;
             let replacement = &Replacement { cli: self, old, new, new_nodes };
             let mut changes = Vec::new();
             for (name, group) in &inventory.groups {
@@ -152,7 +154,7 @@ impl Replacement<'_> {
         nodes.check_same_group().map_err(Rejection::Invalid)?;
         let view = &nodes.view().status;
         let group = &view.group;
-        let new = self.new_member(group).map_err(Rejection::from_remote_status)?;
+        let new = self.new_member(group).map_err(rejection::from_remote_status)?;
         // Members are queried in order, so start with the one that is most likely the leader.
         let mut peers: Vec<PeerId> = view.members().cloned().collect();
         peers.sort_by_key(|peer| *peer != view.id);
@@ -198,14 +200,14 @@ impl Replacement<'_> {
     async fn attempt(&self, group: &GroupId, leader: PeerId, new: &PeerId) -> Result<(), Error> {
         let cli = self.cli;
         let read_members = || cli.request_members(group, &leader, Members::All, REQUEST_TIMEOUT);
-        let members = read_members().await.map_err(Rejection::from_remote_status)?;
+        let members = read_members().await.map_err(rejection::from_remote_status)?;
         let result = self.change(group, &leader, &members, new).await;
         // A failed condition has the same code as other invalid changes.
         if result.as_ref().is_err_and(|error| error.status().is(RaftError::EINVAL))
             && read_members().await.is_ok_and(|current| current != members)
         {
             let status = Status::new(RaftError::EAGAIN, "the members have changed concurrently");
-            return Err(Rejection::from_remote_status(status).into());
+            return Err(rejection::from_remote_status(status).into());
         }
         result
     }
@@ -230,7 +232,7 @@ impl Replacement<'_> {
         if members.contains(new) {
             let message = format!("{new} is already a voter, so the group would lose a member");
             return Err(
-                Rejection::from_remote_status(Status::new(RaftError::EINVAL, message)).into()
+                rejection::from_remote_status(Status::new(RaftError::EINVAL, message)).into()
             );
         }
         if members.is_learner(old) {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use jraft_consensus::Rejection;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
-use crate::error::Rejection;
 use crate::sync::Mutex;
 
 /// Caches the configuration and leader of each group, for clients.

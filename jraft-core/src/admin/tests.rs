@@ -1,19 +1,23 @@
 //! Tests of the health assessment, on inventories that are built by hand.
 
+use jraft_consensus::health::report::new_report;
+use jraft_consensus::{Check, Halted, NodeReport, NodeStatus, PeerReport};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ClusterId, LogIndex, RaftError, Status};
 
 use super::health::{ClusterHealth, Group, GroupHealth, Inventory, Listing, Membership};
 use super::inventory::SOFAJRAFT;
-use crate::node_status::Halted;
-use crate::report::{Check, NodeReport, PeerReport};
+
+fn report_of(peer: &str) -> NodeReport {
+    new_report(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
+}
 
 /// Returns the healthy groups `g0` to `g3` on `a:1,b:1,c:1`, all led by `a:1`.
 fn healthy_inventory() -> Inventory {
     let mut inventory = Inventory::default();
     for number in 0..4 {
         for peer in ["a:1", "b:1", "c:1"] {
-            let mut node = NodeReport::for_test(peer);
+            let mut node = report_of(peer);
             let status = &mut node.status;
             status.group = format!("g{number}").parse().unwrap();
             status.leader = Some("a:1".parse().unwrap());
@@ -219,7 +223,7 @@ fn sofajraft_group_is_unhealthy_without_exactly_one_confirmed_leader() {
     ] {
         let mut inventory = Inventory::default();
         for (peer, leader) in ["a:1", "b:1", "c:1"].into_iter().zip(leaders) {
-            let mut node = NodeReport::for_test(peer);
+            let mut node = report_of(peer);
             (node.version, node.status.leader) = (SOFAJRAFT.to_owned(), leader.parse().ok());
             if peer == leader {
                 node.status.conf = "a:1,b:1,c:1".parse().unwrap();
@@ -241,7 +245,7 @@ fn leader_of_joint_configuration_also_needs_old_voters() {
 
 #[test]
 fn node_that_waits_to_be_added_says_so() {
-    let mut node = NodeReport::for_test("a:1");
+    let mut node = report_of("a:1");
     node.failed_checks.insert(Check::Member, "waiting".to_owned());
     let mut inventory = Inventory::default();
     inventory.add(node, /* metrics */ None);

@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::Application;
@@ -14,7 +15,7 @@ use super::read::Reader;
 use crate::command::{
     AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
 };
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::node::Node;
 
 /// Proposes commands to an [`App`](crate::App) or a `StoredApp` and reads its state, on any member.

@@ -4,13 +4,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
 use jraft_spi::env::SpawnTarget;
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::state::{State, TryReadError};
 use super::{AppHandle, Application};
-use crate::error::Rejection;
+use crate::rejection;
 
 /// The number of reads of one database that can run at a time. Each takes a thread and a view.
 const MAX_DATABASE_READS: usize = 32;
@@ -220,7 +221,7 @@ impl<A: Application> AppHandle<A> {
         let started = shared.query_when_applied(index, shared.read_limit(), start);
         match receiver.await {
             Ok(result) => Ok(result.unwrap_or_else(|panic| resume_unwind(panic))),
-            Err(_) => started.result().await.and(Err(Rejection::shutting_down())),
+            Err(_) => started.result().await.and(Err(rejection::shutting_down())),
         }
     }
 

@@ -2,11 +2,10 @@
 
 use std::future::Future;
 
+use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::{RaftError, Status, Term};
 
 use super::{AppHandle, Application};
-use crate::error::Rejection;
-use crate::node_status::{NodeStatus, Role};
 
 impl<A: Application> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
+use jraft_consensus::Rejection;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, RuntimeOptions, Status};
@@ -20,7 +21,8 @@ use super::route::{Route, endpoints};
 use super::sender::Sender;
 use crate::app::codec::{decode_reply, encode_command_into};
 use crate::command::{AppliedReply, CommandResult, RequestId};
-use crate::error::{Error, Rejection};
+use crate::error::Error;
+use crate::rejection;
 use crate::service::Runtime;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -276,7 +278,7 @@ impl Shared {
         let queue = &self.calls[call.category() as usize];
         queue.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
         let result = receiver.await.unwrap_or_else(|_| CommandResult::Unknown(stopped()));
-        result.into_result(Rejection::from_remote_status)
+        result.into_result(rejection::from_remote_status)
     }
 }
 

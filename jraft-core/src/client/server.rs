@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use jraft_consensus::Rejection;
 use jraft_spi::env::{Env, MonoTime, SpawnTarget};
 use jraft_spi::identity::{Access, Identity};
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
@@ -23,7 +24,7 @@ use crate::app::{AppHandle, Application};
 use crate::command::{
     CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
 };
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::service::{RaftGroupService, StartError};
 
 /// The bytes of calls that the event loop decodes before it runs other tasks. A larger request is

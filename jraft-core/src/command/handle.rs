@@ -4,6 +4,7 @@ use std::fmt;
 #[cfg(feature = "sim")]
 use std::sync::Arc;
 
+use jraft_consensus::Rejection;
 use jraft_spi::{ApplyTaskMode, RaftError, Status, env::MonoTime};
 
 use super::dedup::owner::Owner;
@@ -14,7 +15,6 @@ use super::interceptor::ClientInterceptor;
 use super::member::Member;
 use super::proposal::ReplyFuture;
 use super::requirements::Requirements;
-use crate::error::Rejection;
 use crate::node::Node;
 
 /// The part of an `AppHandle` that does not depend on the application's types.

@@ -2,10 +2,11 @@
 //! these calls on a member's *handle*, which forwards proposals to the leader.
 
 use bytes::Bytes;
+use jraft_consensus::Rejection;
 use jraft_spi::LogIndex;
 
 use super::dedup::request_id::RequestId;
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 
 /// Delivers the result of a command to the client: the reply and the index of the command's log
 /// entry, or an error. If the callback is dropped without being called, the client receives an

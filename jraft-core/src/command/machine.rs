@@ -10,6 +10,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use jraft_consensus::LeaderChange;
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::message::{StartMethod, SupportedVersions};
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
@@ -24,8 +26,6 @@ use super::metadata::{self, Metadata};
 use super::result::{CommandResult, take_reply};
 use super::versions::spawn_version_recorder;
 use crate::command::hash_check::checker::StateHash;
-use crate::node_status::LeaderChange;
-use crate::raft::peer_reports::versions::PROTOCOL_VERSION;
 use crate::state_machine::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, GroupTime,
     HostedMachine, LIBRARY_STATE_FILE, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine,

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use jraft_consensus::Rejection;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ApplyTaskMode, RaftError, Status};
 use tokio::sync::oneshot;
@@ -17,7 +18,8 @@ use super::member::{ForwardingState, Member};
 use super::requirements::Requirements;
 #[cfg(feature = "sim")]
 use super::result::AppliedReply;
-use crate::error::{Error, Rejection};
+use crate::error::Error;
+use crate::rejection;
 use crate::worker::fsm::shutdown_status;
 
 /// The future of a command in the queue of a member.
@@ -58,7 +60,7 @@ impl ReplyFuture {
             Pushed::Blocked(number) => {
                 Self { result, blocked_in: Some((Arc::clone(&member.forwarding), number)) }
             }
-            Pushed::Closed => reject(Rejection::shutting_down()),
+            Pushed::Closed => reject(rejection::shutting_down()),
             Pushed::Full => {
                 let (max_bytes, origin) = match node.event_loop.limits.memory.share() {
                     Some(share) if share < MAX_PENDING_BYTES => {

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use jraft_consensus::Rejection;
 use jraft_spi::LogIndex;
 
 use super::dedup::request_id::RequestId;
@@ -14,7 +15,7 @@ use super::handle::RawHandle;
 use super::member::AppInfo;
 use super::proposal::ReplyFuture;
 use super::requirements::Requirements;
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 use crate::state_machine::ForwardingStateMachine;
 

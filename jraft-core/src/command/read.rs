@@ -3,13 +3,12 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use crate::node_status::NodeStatus;
+use jraft_consensus::{NodeStatus, Rejection};
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
 use super::backoff::Backoff;
 use super::handle::RawHandle;
-use crate::error::Rejection;
 use crate::node::Node;
 
 impl RawHandle {

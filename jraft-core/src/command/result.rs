@@ -1,12 +1,15 @@
 //! The result of a command, and its encoding in the response to a remote client.
 
+use std::any::Any;
+
 use bytes::Bytes;
+use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::envelope::{ENCODING_VERSION, EnvelopeError};
 use super::wire::truncated_message;
-use crate::completion::Reply;
-use crate::error::{Error, Rejection};
+use crate::error::Error;
+use crate::rejection;
 use crate::state_machine::Slot;
 
 // The second byte of an encoded result, which identifies its kind.
@@ -83,17 +86,14 @@ impl CommandResult {
 
 /// Takes the reply that the state machine has set for a command.
 pub(super) fn take_reply(slot: &mut Slot) -> Result<Bytes, Status> {
-    slot.encoded_reply.take().map_or_else(|| reply_bytes(Reply::new(slot.reply.take())), Ok)
+    slot.encoded_reply.take().map_or_else(|| reply_bytes(slot.reply.take()), Ok)
 }
 
 /// Extracts the state machine's reply. In a group that forwards proposals to the leader, the reply
 /// must be `Bytes` or absent, because it may be sent to another node.
-fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
-    match reply.take::<Bytes>() {
-        Some(bytes) => Ok(bytes),
-        None if reply.is_none() => Ok(Bytes::new()),
-        None => Err(not_bytes_error()),
-    }
+fn reply_bytes(reply: Option<Box<dyn Any + Send>>) -> Result<Bytes, Status> {
+    let Some(reply) = reply else { return Ok(Bytes::new()) };
+    reply.downcast::<Bytes>().map(|bytes| *bytes).map_err(|_| not_bytes_error())
 }
 
 fn not_bytes_error() -> Status {
@@ -117,7 +117,7 @@ impl CommandResult {
         match self {
             Self::Committed(index, reply) => Ok(AppliedReply { index, reply }),
             Self::ReplyEvicted(index) => Err(Error::reply_evicted(index)),
-            Self::IdReused(index) => Err(Rejection::request_id_reused(index).into()),
+            Self::IdReused(index) => Err(rejection::request_id_reused(index).into()),
             Self::InvalidReply(index) => {
                 Err(Error::ReplyUnavailable { index, reason: not_bytes_error() })
             }

@@ -1,5 +1,5 @@
 //! Writes the *group time* to the log, and wakes the state machine at its `wake_at` time. The Raft
-//! core maintains that time; see `raft::peer_reports::group_time`.
+//! core maintains that time; see `jraft_consensus::peer_reports::group_time`.
 //!
 //! State machines must be deterministic and cannot read a clock. Instead, the leader adds a
 //! timestamp to every command. Concurrent commands can reach the log out of timestamp order, so the
@@ -12,8 +12,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::Outcome;
+
 use super::envelope;
-use crate::completion::Outcome;
 use crate::node::Node;
 use crate::state_machine::GroupTime;
 use crate::sync::Notify;

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{RaftError, Status, Term};
 
 use super::envelope::{self, RequestKey};
 use super::member::Member;
-use crate::raft::peer_reports::versions::PROTOCOL_VERSION;
 use crate::state_machine::GroupTime;
 
 /// The maximum time by which the timestamp in a request ID may be ahead of the group time.

@@ -8,10 +8,10 @@
 
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::handle::RawHandle;
-use crate::error::Rejection;
 use crate::worker::fsm::waiters::{Limit, Monitor};
 
 impl RawHandle {

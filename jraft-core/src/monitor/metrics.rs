@@ -1,9 +1,7 @@
 //! The table of per-node metrics: name, help text, and how to read the value.
 
+use jraft_consensus::{NodeMetrics, NodeReport, NodeStatus, PeerReport, ReplicationState, Role};
 use jraft_spi::metrics::HistogramSnapshot;
-
-use crate::node_status::{NodeStatus, Role};
-use crate::report::{NodeMetrics, NodeReport, PeerReport, ReplicationState};
 
 /// The data from which the metrics of a node are read.
 pub(super) struct Source {

@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use jraft_consensus::health::report::new_report;
+use jraft_consensus::{NodeMetrics, NodeStatus};
 use jraft_spi::{Endpoint, GroupId};
 
 use super::family::{Family, Labels, Samples, with_label};
 use super::metrics::{GROUP_STATES, METRICS, Metric, Reader, Scope, Source};
 use super::{process, traffic};
 use crate::node::Node;
-use crate::node_status::NodeStatus;
-use crate::report::{NodeMetrics, NodeReport};
+use crate::node::metrics::sum::add_counters;
 use crate::service::{MetricsLevel, Runtime};
 
 /// A source, with the labels of the series that are read from it.
@@ -92,7 +93,7 @@ fn total_families(
     let mut groups = Vec::new();
     for node in nodes {
         let (address, source) = (node.id().endpoint(), read_node(node));
-        sums.entry(address.clone()).or_default().add_counters(&source.metrics);
+        add_counters(sums.entry(address.clone()).or_default(), &source.metrics);
         groups.push((address_label(address), source));
     }
     let sums: Vec<_> =
@@ -119,7 +120,7 @@ fn read_node(node: &Node) -> Source {
 fn totals(metrics: NodeMetrics) -> Source {
     let group = "totals".parse().expect("the name is valid");
     let status = NodeStatus::new(group, Endpoint::new("", 0).into());
-    Source { report: NodeReport::new(status), metrics }
+    Source { report: new_report(status), metrics }
 }
 
 fn group_counts(sources: &[Labelled]) -> Family {
@@ -187,7 +188,7 @@ fn read_logs(nodes: &[Node]) -> Vec<Labelled> {
         let mut log = NodeMetrics::default();
         counters.add_to(node.inner().env.clock.now(), &mut log.log);
         let sum = sums.entry(labels).or_default();
-        sum.add_counters(&log);
+        add_counters(sum, &log);
         sum.log.disk_stall_ms = sum.log.disk_stall_ms.max(log.log.disk_stall_ms);
         sum.log.database_bytes = sum.log.database_bytes.max(log.log.database_bytes);
         sum.log.disk_free_bytes = sum.log.disk_free_bytes.max(log.log.disk_free_bytes);

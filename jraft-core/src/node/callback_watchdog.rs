@@ -3,6 +3,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jraft_consensus::Role;
+use jraft_consensus::event::Event;
+use jraft_consensus::health::LONG_CALL_THRESHOLD;
 use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
@@ -10,9 +13,6 @@ use tokio::sync::oneshot;
 use super::metrics::leader_change::LeaderChangeLogger;
 use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
-use crate::node_status::Role;
-use crate::raft::event::Event;
-use crate::raft::health::LONG_CALL_THRESHOLD;
 use crate::sync::atomic::Ordering;
 
 /// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.

@@ -23,6 +23,16 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
+use jraft_consensus::Outcome;
+use jraft_consensus::completion::{AcceptedTask, Context, Done, ProposedTask};
+use jraft_consensus::effect::{Effect, SentRequest, SnapshotWork, Step, TimerAction, TimerKind};
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::JobId;
+use jraft_consensus::log::EntrySlices;
+use jraft_consensus::log_event::{Field, Level, LogEvent};
+use jraft_consensus::node_state::NodeState;
+use jraft_consensus::replication::batch::{AppendedBatch, BatchOutcome};
+use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
 use jraft_spi::{Endpoint, LogIndex, PeerId, RaftError, Status, sim_point};
@@ -33,15 +43,6 @@ use super::node_impl::NodeImpl;
 use super::scheduler::{Buffers, Driver, Job};
 use super::snapshot::slots::{JobGuard, Reservation, ReservationRequest};
 use super::snapshot::transfer::Transfer;
-use crate::completion::{AcceptedTask, Context, Done, Outcome, Task};
-use crate::raft::effect::{Effect, SentRequest, SnapshotWork, Step, TimerAction, TimerKind};
-use crate::raft::event::Event;
-use crate::raft::ids::JobId;
-use crate::raft::log::EntrySlices;
-use crate::raft::log_event::{Field, Level, LogEvent};
-use crate::raft::node_state::NodeState;
-use crate::raft::replication::batch::{AppendedBatch, BatchOutcome};
-use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::sync::{panic_text, thread};
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
 use crate::worker::log::LogWrites;
@@ -53,7 +54,7 @@ pub(super) struct NodeDriver {
     node: Arc<NodeImpl>,
     /// The proposals of the current step (a `Task` is one proposal, as in SOFAJRaft). Empty between
     /// steps, and kept only to reuse the allocation.
-    tasks: Vec<Task>,
+    tasks: Vec<ProposedTask>,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
     /// Batches of a forwarding group that are appended but not yet committed, in log order.
@@ -433,17 +434,20 @@ impl NodeDriver {
         let log = &self.node.env.log;
         match event.level() {
             Level::RecorderOnly => {}
-            Level::Info => slog::info!(log, "{}", event; event),
-            Level::Warning => slog::warn!(log, "{}", event; event),
-            Level::Error => slog::error!(log, "{}", event; event),
+            Level::Info => slog::info!(log, "{}", event; LogFields(event)),
+            Level::Warning => slog::warn!(log, "{}", event; LogFields(event)),
+            Level::Error => slog::error!(log, "{}", event; LogFields(event)),
         }
     }
 }
 
-impl slog::KV for LogEvent {
+/// The key-value fields of a log line.
+pub(super) struct LogFields<'a>(pub(super) &'a LogEvent);
+
+impl slog::KV for LogFields<'_> {
     fn serialize(&self, _: &slog::Record<'_>, out: &mut dyn slog::Serializer) -> slog::Result {
         // slog serializes the last key first.
-        self.fields().into_iter().rev().try_for_each(|(key, value)| match value {
+        self.0.fields().into_iter().rev().try_for_each(|(key, value)| match value {
             Field::Number(number) => out.emit_u64(key, number),
             Field::Text(text) => out.emit_str(key, &text),
         })

@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::event::Event;
+use jraft_consensus::replication::batch::{BatchOutcome, CommandBatch};
 use jraft_spi::LogId;
 use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;
 
 use super::node_impl::NodeImpl;
-use crate::error::{Error, Rejection};
-use crate::raft::event::Event;
-use crate::raft::replication::batch::{BatchOutcome, CommandBatch};
+use crate::error::Error;
+use crate::rejection;
 use crate::sync::atomic::Ordering;
 
 impl NodeImpl {
@@ -17,7 +18,7 @@ impl NodeImpl {
     /// in flight bound the number of queued batches.
     pub(crate) fn submit_batch(&self, batch: CommandBatch) {
         if let Err(Event::Batch(batch)) = self.inbox.push(Event::Batch(Box::new(batch))) {
-            batch.responder.send(BatchOutcome::Rejected(Rejection::shutting_down().into()));
+            batch.responder.send(BatchOutcome::Rejected(rejection::shutting_down().into()));
         }
     }
 

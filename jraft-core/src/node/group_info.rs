@@ -5,12 +5,12 @@
 //! *application version* is set by the application. The values are read from `view`, a copy of the
 //! node's status that does not need the state lock.
 
+use jraft_consensus::event::Event;
+use jraft_consensus::peer_reports::group_clock::time_at;
+use jraft_consensus::peer_reports::versions::ClusterVersion;
 use jraft_spi::{Status, Term};
 
 use super::node_impl::NodeImpl;
-use crate::raft::event::Event;
-use crate::raft::peer_reports::group_clock::time_at;
-use crate::raft::peer_reports::versions::ClusterVersion;
 use crate::state_machine::GroupTime;
 
 impl NodeImpl {

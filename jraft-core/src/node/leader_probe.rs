@@ -14,13 +14,13 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::event::Event;
 use jraft_spi::sim::threshold;
 use jraft_spi::{Endpoint, LogId, PeerId};
 
 use super::api::handle::Node;
 use super::event_loop::stable_hash;
 use super::node_impl::NodeImpl;
-use crate::raft::event::Event;
 use crate::sync::Mutex;
 use crate::timer::random_in;
 

@@ -40,4 +40,4 @@ pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub use self::view::StatusWatch;
 #[cfg(feature = "sim")]
-pub use crate::raft::inspect::{Inspector, NodeView, PeerProgress};
+pub use jraft_consensus::inspect::{Inspector, NodeView, PeerProgress};

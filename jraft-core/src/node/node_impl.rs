@@ -7,7 +7,7 @@
 //!
 //! This type has the lock, the timers and the storage of its Java namesake. The Raft logic is in
 //! methods of [`NodeState`], which the [driver](super::driver) calls under the lock. Paths are
-//! relative to `jraft-core/src/raft`.
+//! relative to `jraft-core/consensus/src`.
 //!
 //! | SOFAJRaft | method of `NodeState` | file |
 //! | --- | --- | --- |
@@ -29,6 +29,12 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use jraft_consensus::completion::DoneQueue;
+use jraft_consensus::effect::Responder;
+use jraft_consensus::event::Event;
+use jraft_consensus::node_state::NodeState;
+use jraft_consensus::reason::Reason;
+use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::{Env, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserProcessor};
 use jraft_spi::storage::LogReader;
@@ -42,16 +48,12 @@ use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::snapshot::file_service::FileService;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
-use crate::completion::{DoneQueue, RejectedTask, Task};
-use crate::error::{NODE_SHUT_DOWN, Rejection};
-use crate::node_status::{NodeStatus, Role};
-use crate::raft::effect::Responder;
-use crate::raft::event::Event;
-use crate::raft::node_state::NodeState;
-use crate::raft::reason::Reason;
-use crate::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use crate::rejection;
+use crate::rejection::NODE_SHUT_DOWN;
+use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::thread::ThreadId;
 use crate::sync::{Mutex, RwLock};
+use crate::tasks::{RejectedTask, Task};
 use crate::worker::Inbox;
 use crate::worker::fsm::queue::FsmThread;
 use crate::worker::log::LogThread;
@@ -102,7 +104,7 @@ pub(crate) struct NodeImpl {
     pub(crate) client_server: Mutex<Option<Weak<dyn UserProcessor>>>,
     pub(super) metrics: NodeCounters,
     /// The number of linearizable reads that have not completed yet.
-    pub(super) pending_reads: Arc<AtomicUsize>,
+    pub(super) pending_reads: Arc<std::sync::atomic::AtomicUsize>,
     /// Limits the application's concurrent log reads from disk to `MAX_ENTRY_READS`.
     pub(super) entry_read_permits: Arc<Semaphore>,
     /// Keeps recent protocol events for diagnosis.
@@ -200,11 +202,11 @@ impl NodeImpl {
         mut task: Task,
         when_full: &WhenFull<'_>,
     ) -> Result<(), RejectedTask> {
-        if let Err(reason) = self.check_size(&task.data) {
+        if let Err(reason) = self.check_size(&task.0.data) {
             return Err(RejectedTask::new(task, reason));
         }
-        if self.options.raft.enable_log_entry_checksum && task.data_checksum.is_none() {
-            task.data_checksum = Some(LogEntry::data_checksum(&task.data));
+        if self.options.raft.enable_log_entry_checksum && task.0.data_checksum.is_none() {
+            task.0.data_checksum = Some(LogEntry::data_checksum(&task.0.data));
         }
         match self.proposals.push(task, when_full) {
             // `true` means that the driver must be woken.
@@ -245,7 +247,7 @@ impl NodeImpl {
     /// Builds a rejection from `status`, and adds the current leader or the list of members as a
     /// hint for where to retry.
     pub(crate) fn rejection(&self, status: Status) -> Rejection {
-        Rejection::new(status, &self.view.status())
+        rejection::from_local_status(status, &self.view.status())
     }
 
     /// Returns the rejection for a reason of the Raft state machine.
@@ -257,7 +259,7 @@ impl NodeImpl {
             | Reason::SteppedDown
             | Reason::SteppedDownBecause(_)
             | Reason::TermMismatch { .. } => {
-                Rejection::without_leadership(status, &self.view.status())
+                rejection::without_leadership(status, &self.view.status())
             }
             // SOFAJRaft's code for this is `EINVAL`, although another member may accept the
             // request.
@@ -265,7 +267,7 @@ impl NodeImpl {
                 Rejection::ShuttingDown(status)
             }
             Reason::NotActive(..) => Rejection::Failed(status),
-            _ => Rejection::from_code(status),
+            _ => rejection::from_code(status),
         }
     }
 

@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
+use jraft_consensus::completion::{Callback, DoneQueue, ProposedTask};
+use jraft_consensus::{Outcome, Rejection};
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
 use super::limits::Charge;
-use crate::completion::{Callback, DoneQueue, Outcome, RejectedTask, Task};
-use crate::error::Rejection;
+use crate::rejection;
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
+use crate::tasks::{RejectedTask, Task};
 
 /// Tasks that the node driver has not taken yet.
 pub(crate) struct ProposalQueue {
@@ -29,7 +31,7 @@ pub(crate) struct ProposalQueue {
 }
 
 struct Queue {
-    tasks: Vec<Task>,
+    tasks: Vec<ProposedTask>,
     /// The total size of the commands in `tasks`.
     bytes: usize,
     /// Charges `bytes` to the runtime's memory budget.
@@ -111,8 +113,9 @@ impl ProposalQueue {
             }
         }
         if queue.closed {
-            return Err(RejectedTask::new(task, Rejection::shutting_down()));
+            return Err(RejectedTask::new(task, rejection::shutting_down()));
         }
+        let Task(task) = task;
         let bytes = queue.bytes + task.data.len();
         queue.set_bytes(bytes);
         queue.tasks.push(task);
@@ -137,7 +140,7 @@ impl ProposalQueue {
 
     /// Swaps all tasks into `out`, which must be empty. Returns the time at which the oldest task
     /// was queued.
-    pub(crate) fn take(&self, out: &mut Vec<Task>) -> MonoTime {
+    pub(crate) fn take(&self, out: &mut Vec<ProposedTask>) -> MonoTime {
         let mut queue = self.state.lock();
         let oldest_queued_at = queue.oldest_queued_at;
         if queue.tasks.is_empty() {

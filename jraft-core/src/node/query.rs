@@ -4,11 +4,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::node_impl::NodeImpl;
-use crate::error::Rejection;
+use crate::rejection;
 use crate::worker::fsm::waiters::{Inserted, Limit, WaiterId};
 
 impl NodeImpl {
@@ -64,7 +65,7 @@ pub(crate) struct PendingQuery<'a, T> {
 
 impl<T> PendingQuery<'_, T> {
     pub(crate) async fn result(mut self) -> Result<T, Rejection> {
-        let result = (&mut self.receiver).await.map_err(|_| Rejection::shutting_down())?;
+        let result = (&mut self.receiver).await.map_err(|_| rejection::shutting_down())?;
         let result = result.unwrap_or_else(|panic| resume_unwind(panic));
         result.map_err(|status| self.node.rejection(status))
     }

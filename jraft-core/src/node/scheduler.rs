@@ -13,10 +13,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
+use jraft_consensus::effect::Effect;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::sim::threshold;
 
-use crate::raft::effect::Effect;
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{WorkQueue, panic_text};
 use crate::worker::log::LogWrites;

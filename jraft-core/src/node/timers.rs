@@ -12,14 +12,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::effect::{TimerAction, TimerKind};
+use jraft_consensus::election::trace::ElectionEvent;
+use jraft_consensus::event::Event;
+use jraft_consensus::setup::Timing;
 use jraft_spi::sim::threshold;
 use jraft_spi::{NodeId, NodeOptions};
 
 use super::event_loop::{EventLoop, stable_hash};
-use crate::raft::effect::{TimerAction, TimerKind};
-use crate::raft::election::trace::ElectionEvent;
-use crate::raft::event::Event;
-use crate::raft::setup::Timing;
 use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
 use crate::worker::Inbox;
 

@@ -8,14 +8,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use jraft_consensus::node_state::NodeState;
+use jraft_consensus::peer_reports::group_clock::GroupClock;
+use jraft_consensus::peer_reports::versions::ClusterVersion;
+use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status};
 
-use crate::error::Rejection;
-use crate::node_status::{NodeStatus, Role};
-use crate::raft::node_state::NodeState;
-use crate::raft::peer_reports::group_clock::GroupClock;
-use crate::raft::peer_reports::versions::ClusterVersion;
+use crate::rejection;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -378,7 +378,7 @@ impl Future for Changed<'_> {
             return Poll::Ready(Ok(watch.cell.complete_status(&data)));
         }
         if has_shut_down {
-            return Poll::Ready(Err(Rejection::shutting_down()));
+            return Poll::Ready(Err(rejection::shutting_down()));
         }
         changes.register(watch.watch_id, context);
         Poll::Pending

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use jraft_spi::snapshot::SnapshotStorage;
 #[cfg(feature = "wal")]
 use jraft_spi::{Configuration, GroupId, NodeId, NodeOptions, env::Env, storage::StorageError};
-
 #[cfg(feature = "wal")]
 use jraft_storage::FileSnapshotStorage;
 

@@ -7,12 +7,12 @@ use std::any::Any;
 use std::mem;
 
 use bytes::Bytes;
+use jraft_consensus::completion::AcceptedTask;
 use jraft_spi::{LogEntry, LogId, LogIndex};
 
 use super::error::ApplyError;
 use super::position::{Position, Positions};
 use super::time::{ApplyContext, GroupTime};
-use crate::completion::AcceptedTask;
 
 /// The per-entry state while a batch is applied: the proposal (`task`), if the entry was proposed
 /// on this node, and the state machine's reply.

@@ -1,6 +1,7 @@
 //! The traits that an application implements so that its state can be replicated.
 
 use bytes::Bytes;
+use jraft_consensus::LeaderChange;
 use jraft_spi::{Configuration, LogId, LogIndex, Status, Term};
 
 use super::entries::Entries;
@@ -8,7 +9,6 @@ use super::error::ApplyError;
 use super::position::{Position, SyncState};
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
-use crate::node_status::LeaderChange;
 
 /// A replicated state machine that works on raw bytes.
 ///

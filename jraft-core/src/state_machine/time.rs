@@ -4,10 +4,9 @@ use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::{Duration, SystemTime};
 
+use jraft_consensus::health::report::in_millis;
 use jraft_spi::LogId;
 use serde::{Deserialize, Serialize};
-
-use crate::report::in_millis;
 
 /// A timestamp that all members of a group agree on, in milliseconds since the Unix epoch.
 ///

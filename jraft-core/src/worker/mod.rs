@@ -16,10 +16,10 @@ pub(crate) mod thread;
 
 use std::time::Duration;
 
+use jraft_consensus::event::Event;
 use jraft_spi::storage::StorageError;
 use jraft_spi::{RaftError, Status};
 
-use crate::raft::event::Event;
 use crate::sync::WorkQueue;
 
 /// The queue of events for the next iteration of a node's event loop. It needs no size limit,

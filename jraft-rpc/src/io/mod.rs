@@ -8,7 +8,7 @@ mod pending;
 mod pipe;
 mod tcp;
 #[cfg(feature = "tls")]
-pub mod tls;
+pub(crate) mod tls;
 
 use std::io;
 use std::net::SocketAddr;

@@ -32,6 +32,8 @@ pub struct Programs {
     pub sim: PathBuf,
     /// The test binary that runs the simulator scripts.
     pub scripts: PathBuf,
+    /// The unit tests of `jraft-consensus`.
+    pub consensus: PathBuf,
     /// The unit tests of `jraft-core`.
     pub core: PathBuf,
     /// The integration tests of `jraft-core`.
@@ -58,7 +60,14 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let mutated = mutate(&root(), mutants)?;
     let dir = copy_dir();
     write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let packages = ["jraft-core", "jraft-scripts", "jraft-sim", "jraft-sim-cli", "jraft-storage"];
+    let packages = [
+        "jraft-consensus",
+        "jraft-core",
+        "jraft-scripts",
+        "jraft-sim",
+        "jraft-sim-cli",
+        "jraft-storage",
+    ];
     let mut arguments = vec!["build", "--message-format=json-render-diagnostics"];
     arguments.extend(packages.into_iter().flat_map(|package| ["-p", package]));
     arguments.extend(["--tests", "--bin", "sim"]);
@@ -78,6 +87,7 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     Ok(Programs {
         sim: find("tests/sim/src/main.rs", /* is_test */ false)?,
         scripts: tests("tests/scripts/main.rs")?,
+        consensus: tests("jraft-core/consensus/src/lib.rs")?,
         core: tests("jraft-core/src/lib.rs")?,
         integration: tests("jraft-core/tests/all.rs")?,
         storage: tests("jraft-storage/src/lib.rs")?,

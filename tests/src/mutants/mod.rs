@@ -39,7 +39,7 @@ pub enum DetectorKind {
     Plan,
     /// A script of `tests/scripts/scenarios`.
     Script,
-    /// A test of `jraft-core/src/raft/tests`.
+    /// A test of `jraft-core/consensus/src/tests`.
     Test,
     /// The test that runs the Raft core under random event schedules. This detector has no name.
     Schedules,

@@ -15,6 +15,7 @@ use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use jraft_consensus::event::Event;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::space::{FullDiskRetry, export, export_if_room};
@@ -25,7 +26,6 @@ use crate::app::read::Reader;
 use crate::command::MAX_REPLY_LEN;
 use crate::command::wire::{get_bytes, put_bytes};
 use crate::node::Node;
-use crate::raft::event::Event;
 use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,

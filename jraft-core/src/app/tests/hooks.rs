@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jraft_consensus::{Rejection, Role};
 use jraft_spi::{LogIndex, Term};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::{Counter, TestHost, in_virtual_time};
 use crate::admin::CliService;
 use crate::app::{App, AppHandle};
-use crate::error::Rejection;
-use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 use crate::state_machine::{ApplyContext, GroupTime};
 

@@ -16,9 +16,8 @@ use tokio::sync::oneshot;
 use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
 use crate::command::tests::send_forward_request;
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::node::Node;
-use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
 use crate::support::cluster::{Cluster, Machine};
 pub(crate) use crate::support::counter::Counter;
@@ -26,6 +25,8 @@ pub(crate) use crate::support::in_virtual_time;
 use crate::support::{
     block, blocking_runtime, in_real_time, network, runtime, runtime_builder, runtime_options,
 };
+use jraft_consensus::Rejection;
+use jraft_consensus::Role;
 
 /// A runtime that is shared by all members of a test.
 pub(crate) struct TestHost {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
+use jraft_consensus::Rejection;
 use jraft_spi::LogIndex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -16,7 +17,6 @@ use tokio::sync::Notify;
 use super::{Counter, TestHost, faulty_cluster, in_virtual_time};
 use crate::app::{App, AppHandle};
 use crate::client::{Api, Client};
-use crate::error::Rejection;
 use crate::service::RaftGroupService;
 use crate::support::cluster::{Cluster, Typed};
 use crate::support::transport::Link;

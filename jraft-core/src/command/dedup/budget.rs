@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_consensus::NodeStatus;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::sim::threshold;
@@ -26,7 +27,6 @@ use crate::command::envelope::{self, TableSizes};
 use crate::command::member::{ForwardingState, Member};
 use crate::command::versions::timestamp;
 use crate::node::{Charge, ProcessLimits};
-use crate::node_status::NodeStatus;
 use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// No group is asked to trim its keys below this size, however small its share is.

@@ -13,6 +13,7 @@
 //! [`wire`](super::wire) describes the fields.
 
 use bytes::{Buf, BufMut, Bytes};
+use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
 use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
 use smol_str::ToSmolStr;
 
@@ -20,7 +21,6 @@ use crate::command::requirements::Requirements;
 use crate::command::wire::{
     MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status,
 };
-use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
 
 /// The maximum number of commands in a batch.
 pub(crate) const MAX_COMMANDS: usize = 1024;

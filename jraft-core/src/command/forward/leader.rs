@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jraft_consensus::replication::batch::{BatchHeader, BatchResponder, CommandBatch};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{LogEntry, RaftError, Status};
@@ -12,7 +13,6 @@ use super::batch::{self, BatchCommand, BatchResponse};
 use crate::command::envelope::{self, Content, Envelope, ForwardId};
 use crate::command::member::Member;
 use crate::command::versions::{self, Refusal};
-use crate::raft::replication::batch::{BatchHeader, BatchResponder, CommandBatch};
 use crate::state_machine::GroupTime;
 
 /// An upper bound on the encoded size of one invalid command in a response.

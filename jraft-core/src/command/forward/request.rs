@@ -7,6 +7,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_consensus::replication::batch::{
+    BatchHeader, BatchOutcome, BatchResponder, CommandBatch,
+};
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::{RpcError, UserMessage};
 use jraft_spi::{Endpoint, PeerId, RaftError, Status};
@@ -14,7 +17,6 @@ use jraft_spi::{Endpoint, PeerId, RaftError, Status};
 use super::batch::{self, BatchCommand, BatchResponse};
 use super::leader;
 use crate::command::member::Member;
-use crate::raft::replication::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use crate::sync::Mutex;
 
 /// Timeout for one request. If it expires, the sender determines the result from its own log.

@@ -12,6 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
+use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
@@ -25,9 +27,8 @@ use crate::command::backoff::Backoff;
 use crate::command::envelope;
 use crate::command::member::Member;
 use crate::command::wake_timer::WakeTimer;
-use crate::error::{Error, Rejection};
-use crate::node_status::{NodeStatus, Role};
-use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
+use crate::error::Error;
+use crate::rejection;
 use crate::worker::fsm::{replaced_by_snapshot_status, shutdown_status};
 
 /// Spawns the sender task of a started member. It runs until the node has shut down.
@@ -266,10 +267,10 @@ impl Sender {
         }
         let status = &self.status;
         let rejection = if matches!(status.role, Role::ShuttingDown | Role::Shutdown) {
-            Some(Rejection::shutting_down())
+            Some(rejection::shutting_down())
         } else {
             let error = status.error.as_ref().or(self.progress.error.as_ref());
-            Rejection::if_not_member(status).or_else(|| error.cloned().map(Rejection::Failed))
+            rejection::if_not_member(status).or_else(|| error.cloned().map(Rejection::Failed))
         };
         if let Some(rejection) = rejection {
             let commands = self.unsent.drain(..).collect();
@@ -434,6 +435,6 @@ impl Drop for Sender {
         forwarding.queue.take(&mut self.taken);
         self.abandon(forwarding.tracker.take(..), &shutdown_status());
         let unsent = self.unsent.drain(..).chain(self.taken.drain(..)).collect();
-        self.reject(unsent, &Rejection::shutting_down());
+        self.reject(unsent, &rejection::shutting_down());
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use jraft_consensus::replication::batch::BatchHeader;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, PeerId, Term};
@@ -13,7 +14,6 @@ use super::batch::{BatchCommand, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
 use super::queue::Command;
 use super::request::{Responses, Route, Sent};
 use crate::command::member::Member;
-use crate::raft::replication::batch::BatchHeader;
 
 /// The maximum number of batches in flight to another member. Commands that are queued meanwhile
 /// form the next batch, so a small window gives large batches.

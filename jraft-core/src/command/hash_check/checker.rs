@@ -15,13 +15,13 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_consensus::Halted;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::{Configuration, GroupId, LogIndex, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::node_status::Halted;
 use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
 

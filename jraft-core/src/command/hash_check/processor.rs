@@ -4,6 +4,7 @@
 use std::future::Future;
 use std::time::Duration;
 
+use jraft_consensus::Outcome;
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
 use jraft_spi::{LogIndex, Status, Term};
@@ -14,7 +15,6 @@ use crate::command::hash_check::checker::{
 };
 use crate::command::member::Member;
 use crate::command::versions::timestamp;
-use crate::completion::Outcome;
 use crate::service::admin::codec::{decode, encode};
 
 /// No command is applied while a check serializes the state to hash it. The periodic check is

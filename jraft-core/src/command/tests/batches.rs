@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use jraft_consensus::Rejection;
+use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{ApplyTaskMode, RaftError, Status};
 
@@ -12,8 +14,7 @@ use super::{Journal, start_three};
 use crate::app::tests::{TestHost, in_virtual_time};
 use crate::command::RequestId;
 use crate::command::forward::batch::{self, BatchCommand, BatchResponse};
-use crate::error::{Error, Rejection};
-use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
+use crate::error::Error;
 use crate::support::network;
 use crate::support::sleep_ms;
 

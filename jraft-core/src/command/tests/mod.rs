@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use jraft_consensus::Role;
+use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
 use jraft_spi::Status;
 use jraft_spi::env::{BoxFuture, Clock, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserMessage};
@@ -21,8 +23,6 @@ use crate::admin::CliService;
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::error::Error;
 use crate::node::Node;
-use crate::node_status::Role;
-use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 use crate::state_machine::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,

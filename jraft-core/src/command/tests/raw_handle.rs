@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::Rejection;
+
 use super::{Journal, start_three_members_with_third_running};
 use crate::app::tests::{TestHost, in_virtual_time};
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::state_machine::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
 
 #[test]

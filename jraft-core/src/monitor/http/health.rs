@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
+use jraft_consensus::health::report::READINESS_CHECKS;
+use jraft_consensus::{NodeReport, Role};
 use jraft_spi::GroupId;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::node_status::Role;
-use crate::report::{Check, NodeReport};
 use crate::service::Runtime;
 
 /// Whether all checks passed, and a response body with one line per check.
@@ -112,7 +112,7 @@ fn check_nodes(reports: Vec<NodeReport>) -> Vec<CheckResult> {
     let is_one_group = reports.iter().all(|report| report.status.group == first.status.group);
     let mut checks = Vec::new();
     for NodeReport { status, failed_checks, .. } in &reports {
-        for check in Check::ALL {
+        for check in READINESS_CHECKS {
             let problem = failed_checks.get(&check);
             if is_one_group || problem.is_some() && checks.len() < MAX_LISTED_FAILURES {
                 checks.push((format!("{} {} {check}", status.group, status.id), problem.cloned()));

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use jraft_consensus::log_event::LogEvent;
 use jraft_spi::message::{CliCommand, CliResponse, PeerListChange};
 use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
 
 use super::handle::Node;
 use crate::error::Error;
-use crate::raft::log_event::LogEvent;
+use crate::node::driver::LogFields;
 
 impl Node {
     /// Executes an administrative command, unless `disable_cli` is set.
@@ -66,7 +67,7 @@ impl Node {
         let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };
         let event =
             LogEvent::AdminRequest { by: caller, request: action, step_down_cause: step_down };
-        slog::info!(node.env.log, "{}", event; &event);
+        slog::info!(node.env.log, "{}", event; LogFields(&event));
         node.recorder.add(node.env.clock.now(), event);
     }
 

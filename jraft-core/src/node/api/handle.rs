@@ -5,6 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_consensus::completion::Done;
+use jraft_consensus::effect::ReplyTo;
+use jraft_consensus::event::Event;
+#[cfg(feature = "sim")]
+use jraft_consensus::inspect::Inspector;
+use jraft_consensus::replication::append::validate_append_entries;
+use jraft_consensus::snapshot::SnapshotPurpose;
+use jraft_consensus::snapshot::job::validate_install_snapshot;
+use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::snapshot::SnapshotFiles;
@@ -16,20 +25,13 @@ use tokio::sync::oneshot;
 
 use super::proposal::{OutcomeFuture, Proposal};
 use super::reads::ReadIndex;
-use crate::completion::{Done, RejectedTask, Task};
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 use crate::node::view::StatusWatch;
-use crate::node_status::{NodeStatus, Role};
-use crate::raft::effect::ReplyTo;
-use crate::raft::event::Event;
-#[cfg(feature = "sim")]
-use crate::raft::inspect::Inspector;
-use crate::raft::replication::append::validate_append_entries;
-use crate::raft::snapshot::SnapshotPurpose;
-use crate::raft::snapshot::job::validate_install_snapshot;
+use crate::rejection;
+use crate::tasks::{RejectedTask, Task};
 
 /// A handle to one member of a Raft group.
 ///
@@ -427,7 +429,7 @@ impl Node {
     /// operation on such a node would get an unknown outcome, although nothing was done.
     pub(super) fn check_running(&self) -> Result<(), Rejection> {
         if self.inner.view.role() == Role::Shutdown {
-            return Err(Rejection::shutting_down());
+            return Err(rejection::shutting_down());
         }
         Ok(())
     }
@@ -493,7 +495,7 @@ impl Node {
 
     fn get_leader(&self) -> Result<RaftResponse, Status> {
         let status = self.status();
-        let not_member = Rejection::if_not_member(&status);
+        let not_member = rejection::if_not_member(&status);
         let no_leader_error = || match not_member {
             Some(reason) => reason.into(),
             None => Status::new(RaftError::EAGAIN, "Unknown leader"),

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use jraft_consensus::NodeMetrics;
+use jraft_consensus::effect::ReplyTo;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RaftServerService;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
@@ -12,9 +14,8 @@ use smallvec::SmallVec;
 use super::handle::Node;
 use crate::node::leader_probe::LeaderProbes;
 use crate::node::metrics::recorder::RecorderBudget;
+use crate::node::metrics::sum::add_counters;
 use crate::node::snapshot::file_service::FileService;
-use crate::raft::effect::ReplyTo;
-use crate::report::NodeMetrics;
 use crate::sync::RwLock;
 
 /// The local nodes of a group, ordered by ID. The usual single node is stored inline, because every
@@ -86,7 +87,7 @@ impl NodeManager {
                 self.recorder_budget.remove_one();
                 let mut removed = self.removed_counters.write();
                 let sums = removed.entry(node.id().endpoint().clone());
-                sums.or_default().add_counters(&metrics);
+                add_counters(sums.or_default(), &metrics);
             }
             if group.is_empty() {
                 nodes.remove(node.group());

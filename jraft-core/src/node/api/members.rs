@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
+use jraft_consensus::effect::{ChangeError, ChangeResponder};
+use jraft_consensus::event::Event;
+use jraft_consensus::node_state::NodeState;
+use jraft_consensus::reason::Reason;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::{Configuration, ConfigurationChange, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::handle::Node;
-use crate::error::{Error, NODE_SHUT_DOWN, Rejection};
-use crate::raft::effect::{ChangeError, ChangeResponder};
-use crate::raft::event::Event;
-use crate::raft::node_state::NodeState;
-use crate::raft::reason::Reason;
+use crate::error::Error;
+use crate::rejection::NODE_SHUT_DOWN;
 
 /// How often a membership change checks whether it can start; see `wait_until_conf_committed`.
 const CONF_COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -7,13 +7,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use jraft_consensus::{Outcome, Rejection};
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use crate::completion::{Outcome, Task};
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
+use crate::tasks::Task;
 
 /// The future returned by [`Node::propose`](crate::Node::propose). Resolves to the state machine's
 /// reply.

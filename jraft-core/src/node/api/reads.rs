@@ -1,6 +1,6 @@
 //! The caller's side of linearizable reads (SOFAJRaft's `ReadOnlyServiceImpl`).
 //!
-//! A read is queued for the event loop, where `raft::read` determines its read index. It
+//! A read is queued for the event loop, where `jraft_consensus::read` determines its read index. It
 //! is then parked until this node has applied that index. A lease read on the leader bypasses the
 //! event loop if the state lock is free and the index is already applied.
 
@@ -11,17 +11,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
+use jraft_consensus::completion::{ReadResult, Reader};
+use jraft_consensus::effect::ReadResponder;
+use jraft_consensus::event::Event;
+use jraft_consensus::node_state::NodeState;
+use jraft_consensus::reason::Reason;
 use jraft_spi::message::{RaftResponse, ReadIndexResponse};
 use jraft_spi::{LogIndex, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
-use crate::completion::{ReadResult, Reader};
-use crate::error::{NODE_SHUT_DOWN, Rejection};
 use crate::node::node_impl::NodeImpl;
-use crate::raft::effect::ReadResponder;
-use crate::raft::event::Event;
-use crate::raft::node_state::NodeState;
-use crate::raft::reason::Reason;
+use crate::rejection::NODE_SHUT_DOWN;
 use crate::worker::fsm::waiters::Limit;
 
 /// How long a read waits for its index to be applied.

@@ -1,11 +1,12 @@
 //! Assembles `NodeReport` and `NodeMetrics` from the Raft state, the status and the counters.
 
+use jraft_consensus::event::Event;
+use jraft_consensus::health::report::{in_millis, new_report};
+use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::LogIndex;
 
 use super::handle::Node;
 use crate::node::node_impl::NodeImpl;
-use crate::raft::event::Event;
-use crate::report::{NodeMetrics, NodeReport, in_millis};
 
 impl NodeImpl {
     /// Records the result of comparing the members' state machine hashes. If they differ,
@@ -24,7 +25,7 @@ impl Node {
     pub fn report(&self) -> NodeReport {
         let node = self.inner();
         let now = node.env.clock.now();
-        let mut report = NodeReport::new(self.status());
+        let mut report = new_report(self.status());
         report.wall_ms = node.env.wall_ms();
         let applied = node.view.applied();
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
@@ -53,7 +54,9 @@ impl Node {
         let now = node.env.clock.now();
         let uptime_ms = in_millis(now.since(node.metrics.started_at));
         let (_, leader_changes) = node.view.leader_changes();
-        let mut metrics = NodeMetrics { uptime_ms, leader_changes, ..NodeMetrics::default() };
+        let mut metrics = NodeMetrics::default();
+        metrics.uptime_ms = uptime_ms;
+        metrics.leader_changes = leader_changes;
         metrics.proposals.queued = node.queued_proposals();
         node.with_state(|state| state.add_to_metrics(now, &mut metrics));
         node.metrics.add_to_metrics(&mut metrics);

@@ -1,16 +1,17 @@
 //! Implements the `Node` methods that transfer leadership and wait for a leader.
 //!
-//! The transfer protocol itself is in `raft::election::transfer`.
+//! The transfer protocol itself is in `jraft_consensus::election::transfer`.
 
 use std::time::Duration;
 
+use jraft_consensus::event::Event;
+use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use crate::error::{Error, Rejection};
+use crate::error::Error;
 use crate::node::node_impl::NodeImpl;
-use crate::node_status::{NodeStatus, Role};
-use crate::raft::event::Event;
+use crate::rejection;
 
 impl NodeImpl {
     /// Runs `work` on the event loop, because `work` needs timers that the caller's executor may
@@ -84,5 +85,5 @@ impl NodeImpl {
 /// never added, whose configuration is empty. Such a node may be added at any time, so the caller
 /// should keep waiting for a leader.
 fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
-    Rejection::if_not_member(node).filter(|_| !node.conf.is_empty())
+    rejection::if_not_member(node).filter(|_| !node.conf.is_empty())
 }

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jraft_consensus::{Rejection, Role};
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{EntryType, LogEntry, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::handle::Node;
-use crate::error::Rejection;
 use crate::node::node_impl::NodeImpl;
-use crate::node_status::Role;
+use crate::rejection;
 use crate::worker::log::reader::{AppReadJob, Job};
 use crate::worker::storage_error_status;
 
@@ -134,7 +134,7 @@ impl NodeImpl {
 
     fn check_readable(&self, index: LogIndex) -> Result<(), Rejection> {
         if self.view.role() >= Role::ShuttingDown {
-            return Err(Rejection::shutting_down());
+            return Err(rejection::shutting_down());
         }
         if index < self.with_state(|state| state.first_log_index()) {
             let message = format!("User log is deleted at index: {index}");
@@ -150,11 +150,11 @@ impl NodeImpl {
     ) -> Result<Vec<LogEntry>, Rejection> {
         // The semaphore limits concurrent reads. The job holds the permit until it is dropped.
         let permit = Arc::clone(&self.entry_read_permits).acquire_owned().await;
-        let _permit = Box::new(permit.map_err(|_| Rejection::shutting_down())?);
+        let _permit = Box::new(permit.map_err(|_| rejection::shutting_down())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.storage.reader);
         self.storage.read_thread.push(Job::App(AppReadJob { reader, from, limit, reply, _permit }));
-        match response.await.map_err(|_| Rejection::shutting_down())? {
+        match response.await.map_err(|_| rejection::shutting_down())? {
             Ok(entries) if entries.first().is_some_and(|entry| entry.id.index == from) => {
                 Ok(entries)
             }

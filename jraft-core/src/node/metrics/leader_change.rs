@@ -1,11 +1,11 @@
 //! A new leader logs why the leader changed. An operator can then find the cause from the logs
 //! alone.
 
+use jraft_consensus::Role;
 use jraft_spi::Term;
 
 use crate::explain::explain;
 use crate::node::node_impl::NodeImpl;
-use crate::node_status::Role;
 
 /// Number of recent events that are searched for the cause of the leader change.
 const RECENT_EVENTS: usize = 128;

@@ -4,13 +4,14 @@
 //!
 //! An idle node records no samples and keeps no metric values, even if other groups use its log.
 
+use jraft_consensus::LogMetrics;
+use jraft_consensus::health::report::in_millis;
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;
 
 use super::load_sample::{LoadSample, SAMPLE_INTERVAL};
 use crate::node::node_impl::NodeImpl;
-use crate::report::{LogMetrics, in_millis};
 
 /// Records the load samples of one node.
 #[derive(Default)]

@@ -7,3 +7,4 @@ pub(crate) mod load_sampler;
 pub(crate) mod node_metrics;
 pub(crate) mod recorder;
 pub(crate) mod records;
+pub(crate) mod sum;

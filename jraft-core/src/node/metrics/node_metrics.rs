@@ -6,15 +6,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use jraft_consensus::log_event::LogEvent;
+use jraft_consensus::reason::Reason;
+use jraft_consensus::{NodeMetrics, NodeReport, ProposalMetrics, Rejection, Role};
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 
-use crate::error::Rejection;
-use crate::node_status::Role;
-use crate::raft::log_event::LogEvent;
-use crate::raft::reason::Reason;
-use crate::report::{NodeMetrics, NodeReport, ProposalMetrics};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 

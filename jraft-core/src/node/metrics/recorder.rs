@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use jraft_consensus::Role;
+use jraft_consensus::health::report::in_millis;
+use jraft_consensus::health::{PeerHealth, PeerHealthSummary};
+use jraft_consensus::log_event::{Level, LogEvent};
+use jraft_consensus::reason::Reason;
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
 use super::load_sample::LoadSample;
 use crate::explain::{RecordKind, StepDown};
-use crate::node_status::Role;
-use crate::raft::health::{PeerHealth, PeerHealthSummary};
-use crate::raft::log_event::{Level, LogEvent};
-use crate::raft::reason::Reason;
-use crate::report::in_millis;
 use crate::sync::Mutex;
 
 /// The maximum number of events per node.
@@ -246,7 +246,7 @@ mod tests {
     use jraft_spi::message::VoteRejection;
 
     use super::*;
-    use crate::raft::election::trace::ElectionEvent;
+    use jraft_consensus::election::trace::ElectionEvent;
 
     fn at_secs(seconds: u64) -> MonoTime {
         MonoTime::from_nanos(seconds * 1_000_000_000)

@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::Role;
+use jraft_consensus::health::report::in_millis;
+use jraft_consensus::log_event::LogEvent;
 use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
 use super::recorder::{MAX_EVENTS, event_text, record_kind, truncate_text};
 use crate::explain::{DateTime, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
-use crate::node_status::Role;
-use crate::raft::log_event::LogEvent;
-use crate::report::in_millis;
 use crate::timer::LateWakeup;
 use crate::worker::snapshot::SnapshotCommand;
 

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use jraft_consensus::effect::ReplyTo;
 use jraft_spi::env::{Clock, Env, MonoTime};
 use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftResponse};
 use jraft_spi::snapshot::{SnapshotFiles, TABLE_NAME};
 use jraft_spi::{RaftError, Status};
 
-use crate::raft::effect::ReplyTo;
 use crate::sync::Mutex;
 use crate::worker::log::reader::{FileJob, Job, ReadThread};
 

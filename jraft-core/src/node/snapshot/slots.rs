@@ -27,16 +27,16 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use jraft_consensus::effect::{ReplyTo, SnapshotEvent, SnapshotWork};
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::JobId;
+use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{Endpoint, RaftError, Status};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::node_impl::NodeImpl;
 use crate::node::slots::{STALL_TIMEOUT, Slot};
-use crate::raft::effect::{ReplyTo, SnapshotEvent, SnapshotWork};
-use crate::raft::event::Event;
-use crate::raft::ids::JobId;
-use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::snapshot::SnapshotCommand;
 

@@ -5,6 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::effect::{RequestKind, SentRequest, SnapshotResponder};
+use jraft_consensus::event::Event;
+use jraft_consensus::health::LONG_CALL_THRESHOLD;
+use jraft_consensus::snapshot::SnapshotPurpose;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
@@ -14,13 +18,9 @@ use tokio::sync::oneshot;
 
 use super::file_service::OpenReader;
 use super::served::ServedSnapshot;
-use crate::error::NODE_SHUT_DOWN;
 use crate::node::node_impl::NodeImpl;
 use crate::node::slots::Slot;
-use crate::raft::effect::{RequestKind, SentRequest, SnapshotResponder};
-use crate::raft::event::Event;
-use crate::raft::health::LONG_CALL_THRESHOLD;
-use crate::raft::snapshot::SnapshotPurpose;
+use crate::rejection::NODE_SHUT_DOWN;
 use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {

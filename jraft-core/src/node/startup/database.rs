@@ -19,6 +19,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use jraft_consensus::snapshot::checkpoint::{Database, DatabaseState};
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
 use jraft_spi::storage::{RaftMeta, StorageError};
@@ -26,7 +27,6 @@ use jraft_spi::{LogIndex, NodeId, NodeOptions};
 use tokio::sync::oneshot;
 
 use super::recovery::Stored;
-use crate::raft::snapshot::checkpoint::{Database, DatabaseState};
 use crate::state_machine::{ApplyError, HostedMachine, Position, SnapshotReader};
 
 const GUIDE: &str = "See \"Lost and swapped databases\" in docs/operations.md";

@@ -8,18 +8,18 @@
 //!
 //! A node that has lost data could vote twice, or vote for a candidate that lacks committed
 //! entries. It therefore starts with a new incarnation and with [`RaftMeta::lost_data`], and the
-//! leader repairs it (`raft::recovery::incarnation`).
+//! leader repairs it (`jraft_consensus::recovery::incarnation`).
 //!
 //! A loss in a shared log also affects groups that have not bootstrapped or joined yet. With
 //! `lost_data` they never could, so a node without a term, entries and a snapshot gets only a new
 //! incarnation, as on a new disk. A single voter is excepted, because it would at once replace its
 //! lost state with an empty one.
 
+use jraft_consensus::snapshot::OpenedSnapshot;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
 use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, NodeId, Term};
 
-use crate::raft::snapshot::OpenedSnapshot;
 use crate::worker::log::{LogThread, OpenedGroup};
 
 /// Returns the metadata to start with. If the node has lost data, persists that fact first.

@@ -1,6 +1,6 @@
 //! Refuses to start a node on data that another start method wrote, which it would misread.
 //!
-//! A node without such data rejects the leader instead (`raft::replication::append`).
+//! A node without such data rejects the leader instead (`jraft_consensus::replication::append`).
 
 use jraft_spi::NodeId;
 use jraft_spi::message::StartMethod;

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream;
+use jraft_consensus::NodeReport;
 use jraft_spi::env::Env;
 use jraft_spi::{Endpoint, GroupId, NodeId, PeerId};
 
 use crate::node::{Node, NodeManager};
-use crate::report::NodeReport;
 
 /// The maximum number of transfers in flight. Each pauses the writes of one group briefly.
 pub(crate) const CONCURRENT_TRANSFERS: usize = 32;

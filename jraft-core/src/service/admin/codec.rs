@@ -35,13 +35,16 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
 mod tests {
     use jraft_spi::{ClusterId, LogId, LogIndex, Term};
 
+    use jraft_consensus::NodeStatus;
+    use jraft_consensus::health::report::new_report;
+
     use super::*;
-    use crate::node_status::{Halted, Role, SnapshotProgress};
-    use crate::report::{Check, NodeReport, PeerReport, ReplicationState};
+    use jraft_consensus::{Check, NodeReport, PeerReport, ReplicationState};
+    use jraft_consensus::{Halted, Role, SnapshotProgress};
 
     #[test]
     fn report_round_trips() {
-        let mut report = NodeReport::for_test("a:1");
+        let mut report = new_report(NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap()));
         let round_trip = |report: &NodeReport| decode(&encode("x", report).unwrap().body);
         assert_eq!(round_trip(&report), Ok(report.clone()));
 
@@ -56,14 +59,19 @@ mod tests {
         status.error = Some(Status::from_wire(4711, "two\nlines"));
         status.halted = Some(Halted::new(LogIndex(5), Status::new(RaftError::ESTATEMACHINE, "x")));
         let state = ReplicationState::NeedsSnapshot;
-        report.peers.insert("b:1".parse().unwrap(), PeerReport { state, ..PeerReport::default() });
+        let mut peer = PeerReport::default();
+        peer.state = state;
+        report.peers.insert("b:1".parse().unwrap(), peer);
         report.failed_checks.insert(Check::Disk, "full".to_owned());
         assert_eq!(round_trip(&report), Ok(report.clone()));
     }
 
     #[test]
     fn rejects_malformed_and_oversized_bodies() {
-        let body = encode("x", &NodeReport::for_test("a:1")).unwrap().body;
+        let body =
+            encode("x", &new_report(NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap())))
+                .unwrap()
+                .body;
         for malformed_body in [&b""[..], b"role leader", &body[..body.len() - 1]] {
             assert!(decode::<NodeReport>(malformed_body).unwrap_err().is(RaftError::EINVAL));
         }

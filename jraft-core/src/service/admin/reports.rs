@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{GroupId, PeerId, Status};
@@ -10,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
 use crate::node::Node;
-use crate::report::{NodeMetrics, NodeReport};
 use crate::sync::Mutex;
 
 /// The name of the RPC that takes a [`PageRequest`] and returns a [`Page`].

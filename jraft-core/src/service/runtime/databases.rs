@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
+use jraft_consensus::event::Event;
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::{GroupId, LogIndex, RaftError, RuntimeOptions, Status};
 use jraft_storage::DatabaseDir;
@@ -14,7 +15,6 @@ use jraft_storage::DatabaseDir;
 use super::Runtime;
 use super::directories::DirPath;
 use crate::node::{Node, NodeImpl};
-use crate::raft::event::Event;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -5,6 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
+use jraft_spi::env::{BoxFuture, Env};
+use jraft_spi::identity::Identity;
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
+use jraft_spi::stats::PortStats;
+use jraft_spi::{Endpoint, GroupId, RuntimeOptions};
+
 use super::admin::balance::spawn_rebalancer;
 use super::error::StartError;
 use super::logging::default_logger::default_logger;
@@ -18,13 +26,6 @@ use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
 use crate::node::{EventLoop, LimitSettings, Node, NodeManager, ProcessLimits};
 use crate::sync::Mutex;
-use jraft_spi::env::{BoxFuture, Env};
-use jraft_spi::identity::Identity;
-use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
-use jraft_spi::stats::PortStats;
-use jraft_spi::{Endpoint, GroupId, RuntimeOptions};
 
 /// The threads that run nodes, and their shared listeners, log engines and clock.
 ///

@@ -4,14 +4,15 @@
 use std::iter::Peekable;
 use std::sync::Arc;
 
+use jraft_consensus::completion::{AcceptedTask, wrap_reply};
+use jraft_consensus::event::Event;
+use jraft_consensus::log::EntrySlice;
+use jraft_consensus::{Committed, Outcome};
 use jraft_spi::storage::{ReadLimit, StorageError};
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
 use super::{FsmWorker, replaced_by_snapshot_status, shutdown_status, watched_call};
-use crate::completion::{AcceptedTask, Committed, Outcome, Reply};
-use crate::raft::event::Event;
-use crate::raft::log::EntrySlice;
 use crate::state_machine::{ApplyError, Entries, Slot};
 use crate::worker::{READ_RETRY_DELAY, read_error_status};
 
@@ -242,7 +243,7 @@ impl FsmWorker {
             let outcome = match error.filter(|_| entry.id.index > applied) {
                 Some(status) => Outcome::Unknown(status.clone()),
                 None => {
-                    Outcome::Committed(Committed { id: entry.id, reply: Reply::new(slot.reply) })
+                    Outcome::Committed(Committed { id: entry.id, reply: wrap_reply(slot.reply) })
                 }
             };
             self.complete(done, context, outcome);

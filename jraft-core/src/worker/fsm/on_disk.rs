@@ -1,15 +1,15 @@
 //! The FSM worker's part in running a state machine whose state is on disk: resuming at startup,
-//! and capturing checkpoints. `raft::snapshot` describes checkpoints.
+//! and capturing checkpoints. `jraft_consensus::snapshot` describes checkpoints.
 //!
 //! After a restart, the database is usually ahead of the latest checkpoint. The entries in between
 //! are *replayed*: they update the library state, but are not passed to the application again.
 
 use std::sync::Arc;
 
+use jraft_consensus::event::Event;
 use jraft_spi::{LogId, LogIndex, RaftError, Status, sim_point};
 
 use super::FsmWorker;
-use crate::raft::event::Event;
 use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
 use crate::worker::snapshot::SnapshotCommand;
 

@@ -8,9 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use jraft_consensus::completion::AcceptedTask;
 use jraft_spi::{LogId, LogIndex, Term};
-
-use crate::completion::AcceptedTask;
 
 /// The tasks that this node accepted as leader in earlier terms, and whose outcome is still
 /// unknown.

@@ -2,15 +2,16 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use jraft_consensus::Outcome;
+use jraft_consensus::completion::{AcceptedTask, Callback, Context, Done, DoneQueue};
+use jraft_consensus::effect::FsmNotice;
+use jraft_consensus::ids::JobId;
+use jraft_consensus::log::EntrySlices;
+use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
 use super::waiters::Waiters;
-use crate::completion::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
-use crate::raft::effect::FsmNotice;
-use crate::raft::ids::JobId;
-use crate::raft::log::EntrySlices;
-use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use crate::worker::thread::{Work, WorkerThread};
 
@@ -155,9 +156,8 @@ mod tests {
     use jraft_spi::RaftError;
 
     use super::*;
-    use crate::completion::Task;
-    use crate::error::Rejection;
     use crate::worker::thread::Worker;
+    use jraft_consensus::Rejection;
 
     /// A worker that is never polled.
     struct NoopWorker;
@@ -171,8 +171,7 @@ mod tests {
     }
 
     fn complete_command(callback: impl FnOnce(Outcome) + Send + 'static) -> FsmCommand {
-        let done =
-            Task::new(Vec::new()).done(callback).done.expect("the task must have a callback");
+        let done = Done::new(callback);
         let outcome = Outcome::Rejected(Rejection::Busy(Status::new(RaftError::EBUSY, "busy")));
         FsmCommand::Complete { done: Some(done), context: None, outcome }
     }

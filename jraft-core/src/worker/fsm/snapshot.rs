@@ -8,14 +8,14 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::effect::SnapshotEvent;
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::JobId;
+use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::{FsmWorker, replaced_by_snapshot_status};
-use crate::raft::effect::SnapshotEvent;
-use crate::raft::event::Event;
-use crate::raft::ids::JobId;
-use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::state_machine::{ApplyError, Position, SnapshotReader};
 use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;

@@ -3,10 +3,11 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use jraft_consensus::LogMetrics;
+use jraft_consensus::health::report::in_millis;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Counter, Gauge, Histogram};
 
-use crate::report::{LogMetrics, in_millis};
 use crate::sync::Mutex;
 
 /// Minimum time between two flight recorder dumps by the groups that share a log.

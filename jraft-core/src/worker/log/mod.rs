@@ -14,6 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jraft_consensus::effect::Write;
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::WriteId;
+use jraft_consensus::log::LogBudget;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{LogReader, RaftMeta, Recovered, StorageError};
 use jraft_spi::{GroupId, LogIndex};
@@ -22,10 +26,6 @@ use tokio::sync::oneshot;
 use super::log::metrics::LogCounters;
 use super::thread::{Work, WorkerThread};
 use super::{Inbox, storage_error_status};
-use crate::raft::effect::Write;
-use crate::raft::event::Event;
-use crate::raft::ids::WriteId;
-use crate::raft::log::LogBudget;
 use crate::sync::Mutex;
 
 /// The parameters for opening a group's log.

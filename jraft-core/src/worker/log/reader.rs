@@ -6,6 +6,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use jraft_consensus::effect::ReplyTo;
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::Version;
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftResponse};
 use jraft_spi::snapshot::SnapshotFiles;
@@ -14,9 +17,6 @@ use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::LogThread;
-use crate::raft::effect::ReplyTo;
-use crate::raft::event::Event;
-use crate::raft::ids::Version;
 use crate::sync::panic_text;
 use crate::worker::snapshot::throttle::Throttle;
 use crate::worker::thread::{Work, Worker, WorkerThread};

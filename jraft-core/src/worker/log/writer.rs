@@ -7,6 +7,10 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use jraft_consensus::effect::{LogChange, Write};
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::WriteId;
+use jraft_consensus::log::{LogBudget, LogShare};
 use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::sim::threshold;
 use jraft_spi::storage::{LogEngine, LogStorage, RaftMeta, StorageError, SyncCallback};
@@ -15,10 +19,6 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use super::{Command, LogThread, Reply, closed_error};
-use crate::raft::effect::{LogChange, Write};
-use crate::raft::event::Event;
-use crate::raft::ids::WriteId;
-use crate::raft::log::{LogBudget, LogShare};
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, storage_error_status};

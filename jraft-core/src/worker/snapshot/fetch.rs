@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::ids::JobId;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
@@ -19,7 +20,6 @@ use tokio::sync::oneshot;
 
 use super::throttle::RateLimit;
 use super::{Draft, Fetcher, SnapshotThread};
-use crate::raft::ids::JobId;
 use crate::worker::storage_error_status;
 
 /// Resolves to the response to a GetFile request, or to `None` if the event loop has stopped.

@@ -4,7 +4,7 @@
 //! machine captured or by downloading the leader's snapshot. The node then requests that the draft
 //! be published or discarded. Saving or installing one snapshot is a *job*. The node runs one job
 //! at a time, and requests each step only after the worker has reported the result of the previous
-//! step (`raft/snapshot/job.rs`).
+//! step (`jraft_consensus::snapshot::job`).
 //!
 //! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
 //! fsyncs.
@@ -13,6 +13,9 @@ use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use jraft_consensus::effect::{SnapshotEvent, SnapshotWork};
+use jraft_consensus::event::Event;
+use jraft_consensus::ids::JobId;
 use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::{
@@ -27,9 +30,6 @@ use super::log::LogThread;
 use super::snapshot::throttle::{RateLimit, Throttle};
 use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, storage_error_status};
-use crate::raft::effect::{SnapshotEvent, SnapshotWork};
-use crate::raft::event::Event;
-use crate::raft::ids::JobId;
 use crate::state_machine::{SaveSnapshot, SnapshotWriter};
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, Notify, panic_text};

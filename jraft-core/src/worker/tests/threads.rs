@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::completion::{AcceptedTask, Done, DoneQueue};
+use jraft_consensus::{Outcome, Rejection};
 use jraft_spi::storage::LogEngine;
 use jraft_spi::{LogId, LogIndex, RaftError, Status, Term};
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::completion::{AcceptedTask, Done, DoneQueue, Outcome};
-use crate::error::Rejection;
 use crate::memory::MemoryLogEngine;
 use crate::state_machine::{ApplyError, Entries, Positions, StateMachine, hosted};
 use crate::sync::tests::support::{Call, SharedCounter, explore, run_concurrently};

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::Role;
 use jraft_spi::message::{RaftRequest, RequestVoteRequest};
 use jraft_spi::rpc::Replier;
 use jraft_spi::{LogId, NodeOptions, Term};
 use shuttle::future::block_on;
 
 use super::{id, unreachable_client};
-use crate::completion::Task;
 use crate::memory::MemoryLogEngine;
 use crate::node::{EventLoop, LimitSettings, Node, NodeImpl, NodeParts, ProcessLimits};
-use crate::node_status::Role;
 use crate::state_machine::{ApplyError, Entries, StateMachine, hosted};
 use crate::sync::tests::support::{Call, SharedCounter, env, explore, run_concurrently};
+use crate::tasks::Task;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};
 

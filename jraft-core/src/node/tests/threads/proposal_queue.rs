@@ -5,13 +5,13 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 
+use jraft_consensus::Rejection;
 use shuttle::future::block_on;
 
-use crate::completion::{RejectedTask, Task};
-use crate::error::Rejection;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
 use crate::sync::tests::support::{Call, ManualClock, explore, run_concurrently};
 use crate::sync::{WorkQueue, thread};
+use crate::tasks::{RejectedTask, Task};
 use crate::worker::fsm::queue::FsmThread;
 
 /// A proposal queue and a stand-in for the node's inbox.

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::NodeStatus;
+use jraft_consensus::node_state::{NodeState, RecoveredState};
+use jraft_consensus::setup::Setup;
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::{RaftMeta, Recovered};
 use jraft_spi::{LogIndex, NodeOptions, Term};
@@ -10,9 +13,6 @@ use shuttle::future::block_on;
 use super::id;
 use crate::node::StatusWatch;
 use crate::node::view::ViewCell;
-use crate::node_status::NodeStatus;
-use crate::raft::node_state::{NodeState, RecoveredState};
-use crate::raft::setup::Setup;
 use crate::sync::tests::support::{Call, explore, run_concurrently};
 
 fn state_at_term(term: u64) -> NodeState {

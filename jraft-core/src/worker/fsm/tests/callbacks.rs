@@ -3,14 +3,14 @@
 
 use std::ops::RangeInclusive;
 
+use jraft_consensus::completion::AcceptedTask;
+use jraft_consensus::log::EntrySlice;
 use jraft_spi::LogEntry;
 use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::LogEngine;
 
 use super::*;
-use crate::completion::AcceptedTask;
 use crate::memory::MemoryLogEngine;
-use crate::raft::log::EntrySlice;
 use crate::state_machine::{ApplyError, Entries};
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;

@@ -3,16 +3,16 @@
 
 mod callbacks;
 
+use jraft_consensus::completion::AcceptedTask;
+use jraft_consensus::ids::JobId;
+use jraft_consensus::log::EntrySlice;
+use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::LogEngine;
 use jraft_spi::{Configuration, EntryPeers, LogEntry, LogId, Term};
 
 use super::*;
-use crate::completion::AcceptedTask;
 use crate::memory::MemoryLogEngine;
-use crate::raft::ids::JobId;
-use crate::raft::log::EntrySlice;
-use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::state_machine::{ApplyError, Entries, SaveSnapshot, StateMachine, hosted};
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;

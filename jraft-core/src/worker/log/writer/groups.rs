@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
+use jraft_consensus::event::Event;
 use jraft_spi::storage::{OpenedLog, RaftMeta, StorageError};
 use jraft_spi::{GroupId, sim_point};
 
 use super::{Group, LogWorker};
-use crate::raft::event::Event;
 use crate::worker::log::{OpenGroup, OpenedGroup, closed_error};
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, storage_error_status};

@@ -10,6 +10,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use jraft_consensus::effect::LogChange;
+use jraft_consensus::log::EntrySlice;
 use jraft_spi::env::{BoxFuture, MonoTime, ready};
 use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::{LogReader, LogUsage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered};
@@ -17,8 +19,6 @@ use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
-use crate::raft::effect::LogChange;
-use crate::raft::log::EntrySlice;
 use crate::worker::log::{OpenGroup, WriteBatch};
 
 struct FrozenClock;

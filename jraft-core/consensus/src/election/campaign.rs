@@ -1,0 +1,367 @@
+//! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
+//!
+//! See Raft thesis 3.4 and 9.6. Each handler names its counterpart in SOFAJRaft's `NodeImpl`.
+//!
+//! The handlers report each election timeout and vote result to `election.no_leader`, which uses
+//! this information to diagnose why the group has no leader.
+
+use std::sync::Arc;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse, VoteRejection};
+use jraft_spi::{ConfigurationEntry, LogId, Term};
+
+use super::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
+use super::trace::ElectionEvent;
+use super::{Candidacy, PreVoteRound};
+use crate::effect::{Effect, RequestKind, SentRequest, Step, TimerAction, TimerKind};
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::node_status::Role;
+use crate::peer_reports::PeerReports;
+use crate::reason::Reason;
+use crate::recovery::incarnation::Incarnations;
+use crate::replication::deferred::Deferred;
+
+impl NodeState {
+    /// Starts a pre-vote if this follower has had no leader contact for an election timeout.
+    ///
+    /// Corresponds to SOFAJRaft's `handleElectionTimeout`.
+    pub(crate) fn on_election_timeout(&mut self, step: &mut Step) {
+        if self.role != Role::Follower {
+            return;
+        }
+        if self.is_leader_alive(step.now) {
+            return self.restart_election_timer(step);
+        }
+        let since_contact = step.now.since(self.election.last_leader_contact);
+        self.trace_election(ElectionEvent::ElectionTimeout { since_contact }, step);
+        if let Some(leader) = self.leader.clone() {
+            self.forget_leader(&Reason::LeaderLost(leader), step);
+        }
+        // A node that waits to be added knows no group whose lack of a leader it could diagnose.
+        if self.conf.conf.is_empty() {
+            return;
+        }
+        self.election.no_leader.on_election_timeout();
+        if self.election.no_leader.is_prolonged() {
+            self.diagnose_no_leader(step);
+        }
+        // Each election timeout is one round, and some rounds are reserved for members with a
+        // higher election priority.
+        if self.election.priority.may_campaign_and_advance_round() {
+            self.start_pre_vote(step);
+        }
+    }
+
+    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
+    fn diagnose_no_leader(&mut self, step: &mut Step) {
+        // Report low priority as the cause only if no vote request has completed or failed yet.
+        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
+            && !self.election.no_leader.has_vote_results();
+        // This is `Some` if this node runs on a data directory that belongs to another member.
+        let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
+        // `contains` covers only voters.
+        let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
+        let context = ElectionContext {
+            me: self.me().clone(),
+            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
+            other_voters: self.other_voters(),
+            blocker: self
+                .campaign_blocker(step.now)
+                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
+            has_log: self.has_log(),
+            has_forced_conf: self.has_forced_conf(),
+            directory_owner,
+            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
+        };
+        let reason = self.election.no_leader.diagnose(&context);
+        if self.election.no_leader.should_log() {
+            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
+        }
+    }
+
+    /// Returns whether the last leader contact was less than an election timeout ago.
+    pub(crate) fn is_leader_alive(&self, now: MonoTime) -> bool {
+        now.since(self.election.last_leader_contact) < self.timing().election_timeout
+    }
+
+    pub(crate) fn can_campaign(&self, now: MonoTime) -> bool {
+        self.campaign_blocker(now).is_none()
+    }
+
+    /// Returns the first condition that prevents this node from campaigning.
+    ///
+    /// Only voters campaign. A node with a stalled disk cannot persist its own vote. A node with a
+    /// full disk could not append entries as the leader, and a node with a halted state machine
+    /// could not return results to clients. A node that granted a lease to the leader must wait
+    /// until the lease expires.
+    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+        let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
+        let conditions = [
+            // A leader has sent an entry that conflicts with one of this node's committed entries.
+            (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
+            // By forcing a configuration, the operator has accepted the most up-to-date log among
+            // its members.
+            (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
+            (self.membership.lost_database.is_some(), CampaignBlocker::DatabaseLost),
+            (!self.promotable(), CampaignBlocker::NotVoter),
+            (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
+            (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
+            // A node with no entries and no snapshot campaigns only to bootstrap a new group.
+            (
+                !self.has_log() && self.recent_candidate_with_log(now).is_some(),
+                CampaignBlocker::GroupExists,
+            ),
+            // A halted node does campaign once the group has had no leader for a long time.
+            (
+                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
+                CampaignBlocker::Halted,
+            ),
+            (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
+        ];
+        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
+    }
+
+    /// Returns whether this node is a voter in the last committed configuration or any later one.
+    ///
+    /// A voter must still campaign while its removal is uncommitted. If only this voter has the
+    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
+    fn promotable(&self) -> bool {
+        let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
+        is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
+    }
+
+    /// Starts a pre-vote, which tests whether an election could be won without changing any term.
+    ///
+    /// Corresponds to SOFAJRaft's `preVote`.
+    pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
+        if !self.can_campaign(step.now) {
+            return;
+        }
+        self.election.pre_vote_round += 1;
+        let round = self.election.pre_vote_round;
+        let mut ballot = self.new_election_ballot();
+        let has_won = ballot.grant(self.me());
+        let term = self.term.next();
+        self.trace_election(
+            ElectionEvent::RequestingPreVotes { term, ballot: ballot.clone() },
+            step,
+        );
+        self.election.pre_vote = Some(PreVoteRound { ballot, round });
+        // The node grants its pre-vote to itself, and rejects other candidates' pre-vote requests
+        // until that grant expires.
+        self.election.pre_vote_grant.grant(self.setup.me(), step.now);
+        if has_won {
+            return self.elect_self(Reason::SingleVoter, step);
+        }
+        self.send_vote_requests(term, self.log.last(), RequestKind::PreVote { round }, step);
+    }
+
+    fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
+        for peer in self.other_voters() {
+            let request = RaftRequest::RequestVote(RequestVoteRequest {
+                group: self.id().group.clone(),
+                server: self.me().clone(),
+                peer: peer.clone(),
+                term,
+                last_log,
+                pre_vote: kind != RequestKind::Vote,
+                needs_all_votes: self.needs_all_votes(),
+                initial_conf: self.bootstrap_conf().cloned(),
+                cluster_id: self.cluster_id(),
+            });
+            let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
+            let timeout = self.timing().election_timeout;
+            step.push(Effect::Send { to: peer, request, timeout, sent });
+        }
+    }
+
+    /// Counts a pre-vote, and campaigns once a quorum has granted it.
+    ///
+    /// Corresponds to SOFAJRaft's `handlePreVoteResponse`.
+    pub(crate) fn on_pre_vote_response(
+        &mut self,
+        sent: &SentRequest,
+        round: u64,
+        response: RequestVoteResponse,
+        step: &mut Step,
+    ) {
+        if self.role != Role::Follower || sent.term != self.term {
+            return;
+        }
+        if response.term > self.term {
+            let reason = Reason::HigherTermResponse(sent.peer.clone());
+            return self.step_down(response.term, reason, step);
+        }
+        // A vote counts only if the voter still has the incarnation that the configuration records
+        // for it.
+        let has_same_incarnation = self.conf.matches_incarnation(&sent.peer, response.incarnation);
+        self.election.no_leader.record(
+            &sent.peer,
+            if !response.granted {
+                VoteResult::rejected(response.rejection)
+            } else if has_same_incarnation {
+                VoteResult::Granted
+            } else if let Some(owner) = self.directory_owner(&sent.peer, response.incarnation) {
+                VoteResult::GrantedWithDirectoryOf(owner)
+            } else {
+                VoteResult::LostData
+            },
+        );
+        let Some(pre_vote) =
+            self.election.pre_vote.as_mut().filter(|current| current.round == round)
+        else {
+            return;
+        };
+        let voter = sent.peer.clone();
+        if !response.granted {
+            // This node granted its pre-vote to itself, which makes it reject other candidates.
+            // Withdraw that grant, so that it can support one of them.
+            self.election.pre_vote_grant.withdraw();
+            let reason = response.rejection;
+            self.trace_election(ElectionEvent::PreVoteRejected { voter, reason }, step);
+        } else if has_same_incarnation {
+            let has_won = pre_vote.ballot.grant(&voter);
+            let ballot = pre_vote.ballot.clone();
+            self.trace_election(ElectionEvent::ReceivedPreVote { voter, ballot }, step);
+            if has_won {
+                self.elect_self(Reason::PreVoteWon, step);
+            }
+        }
+    }
+
+    /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
+    ///
+    /// Corresponds to SOFAJRaft's `electSelf`.
+    pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
+        if !self.can_campaign(step.now) {
+            return;
+        }
+        if self.role == Role::Follower {
+            step.update_timer(TimerKind::Election, TimerAction::Stop);
+        }
+        self.forget_leader(&Reason::Campaigning, step);
+        self.election.pre_vote = None;
+        let term = self.next_term(step);
+        self.change_role(Role::Candidate, term, reason, step);
+        self.set_term_and_vote(term, Some(self.me().clone()));
+        self.election.pre_vote_grant.grant(self.setup.me(), step.now);
+        step.update_timer(TimerKind::Vote, TimerAction::Restart);
+        let own_vote_write_id = self.persist.writes.meta_write_id();
+        let ballot = self.new_election_ballot();
+        let incarnations = Incarnations::default();
+        let reports = PeerReports::default();
+        self.election.candidacy = Some(Candidacy {
+            ballot,
+            own_vote_write_id,
+            incarnations,
+            reports,
+            is_log_stale: false,
+        });
+        let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
+        self.defer_until_persisted(own_vote_write_id, request_votes, step);
+    }
+
+    /// Counts the candidate's own vote if it is durable.
+    pub(crate) fn count_own_vote(&mut self, step: &mut Step) {
+        if self.is_own_vote_pending() {
+            return;
+        }
+        let setup = Arc::clone(&self.setup);
+        let Some(candidacy) = &mut self.election.candidacy else { return };
+        if candidacy.ballot.grant(setup.me()) {
+            self.become_leader(step);
+        }
+    }
+
+    /// Returns whether the candidate's own vote is still being persisted, in which case no
+    /// RequestVote has been sent yet. The election is not retried in this state: if a disk write
+    /// takes longer than the vote timeout, retries would raise the term forever without requesting
+    /// any vote.
+    fn is_own_vote_pending(&self) -> bool {
+        self.election
+            .candidacy
+            .as_ref()
+            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote_write_id))
+    }
+
+    /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
+    pub(crate) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
+        if self.role == Role::Candidate && self.term == term {
+            if let Some(candidacy) = &self.election.candidacy {
+                let ballot = candidacy.ballot.clone();
+                self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
+            }
+            self.send_vote_requests(term, last_log, RequestKind::Vote, step);
+        }
+    }
+
+    /// Counts a vote, and becomes the leader once a quorum has granted it.
+    ///
+    /// Corresponds to SOFAJRaft's `handleRequestVoteResponse`.
+    pub(crate) fn on_vote_response(
+        &mut self,
+        sent: &SentRequest,
+        response: RequestVoteResponse,
+        step: &mut Step,
+    ) {
+        if self.role != Role::Candidate || sent.term != self.term {
+            return;
+        }
+        if response.term > self.term {
+            let reason = Reason::HigherTermResponse(sent.peer.clone());
+            return self.step_down(response.term, reason, step);
+        }
+        let Some(candidacy) = &mut self.election.candidacy else { return };
+        let voter = sent.peer.clone();
+        if !response.granted {
+            let reason = response.rejection;
+            candidacy.is_log_stale |= reason == Some(VoteRejection::NewerLog);
+            self.election.no_leader.record(&voter, VoteResult::rejected(reason));
+            return self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+        }
+        if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
+            return step.record(LogEvent::DataLoss(sent.peer.clone()));
+        }
+        candidacy.incarnations.record(&sent.peer, response.incarnation);
+        // The voter's report carries the versions that it supports and its clocks.
+        candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
+        let has_won = candidacy.ballot.grant(&voter);
+        let ballot = candidacy.ballot.clone();
+        self.trace_election(ElectionEvent::ReceivedVote { voter, ballot }, step);
+        if has_won {
+            self.become_leader(step);
+        }
+    }
+
+    /// Retries an election that reached no quorum in time.
+    ///
+    /// With `step_down_when_vote_timedout`, the candidate becomes a follower and starts again with
+    /// a pre-vote. Without it, the candidate campaigns in the next term at once.
+    ///
+    /// A node that has priority 0, or that can no longer campaign, does not retry at once: it
+    /// becomes a follower, whose election timeouts decide when it campaigns again.
+    ///
+    /// Corresponds to SOFAJRaft's `handleVoteTimeout`.
+    pub(crate) fn on_vote_timeout(&mut self, step: &mut Step) {
+        if self.role != Role::Candidate || self.is_own_vote_pending() {
+            return;
+        }
+        if let Some(candidacy) = &self.election.candidacy {
+            let ballot = candidacy.ballot.clone();
+            self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
+        }
+        let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
+        // Further terms would only disrupt the campaign of the voter with the newer log.
+        let is_log_stale = self.election.candidacy.as_ref().is_some_and(|it| it.is_log_stale);
+        if self.setup.options.raft.step_down_when_vote_timedout || must_wait || is_log_stale {
+            self.step_down(self.term, Reason::VoteTimeout, step);
+            if !must_wait {
+                self.start_pre_vote(step);
+            }
+        } else {
+            self.elect_self(Reason::ElectionRetry, step);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The voter's side of an election: handles pre-votes, RequestVote and TimeoutNow.
+//!
+//! See Raft thesis 3.4, 3.6.1, 3.10 and 9.6. Each handler names its counterpart in SOFAJRaft's
+//! `NodeImpl`.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{
+    RaftResponse, RequestVoteRequest, RequestVoteResponse, TimeoutNowRequest, TimeoutNowResponse,
+    VoteRejection,
+};
+use jraft_spi::{LogId, PeerId, Term};
+
+use super::trace::ElectionEvent;
+use crate::effect::{ReplyTo, Step};
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::node_status::Role;
+use crate::reason::Reason;
+use crate::replication::deferred::Deferred;
+
+impl NodeState {
+    /// Handles a RequestVote, which may be a pre-vote. `request.server` is the candidate.
+    ///
+    /// Corresponds to SOFAJRaft's `handlePreVoteRequest` and `handleRequestVoteRequest`.
+    pub(crate) fn on_request_vote(
+        &mut self,
+        request: &RequestVoteRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
+        if request.last_log != LogId::NONE {
+            self.election.candidate_with_log = Some((request.server.clone(), step.now));
+        }
+        if let Err(reason) = self.check_initial_conf(request) {
+            return step.reject(reply, reason);
+        }
+        if request.pre_vote {
+            let rejection = self.check_pre_vote(request, step.now);
+            match rejection {
+                None => self.grant_pre_vote(request, step),
+                Some(VoteRejection::NewerLog) => {
+                    // The local log is newer, so this node cannot vote for the candidate. Deferring
+                    // its own campaign to members with a higher election priority may then be
+                    // futile, because they may be unable to win.
+                    self.election.priority.stop_deferring_to_higher_priorities()
+                }
+                Some(_) => {}
+            }
+            return match rejection {
+                None => self.respond_to_vote(reply, None, step),
+                Some(reason) => self.reject_vote(request, reason, reply, step),
+            };
+        }
+        self.decide_vote(request, reply, step);
+    }
+
+    /// Fails if this node and the candidate would both bootstrap or both restore the group, but
+    /// with different members. The first leader would otherwise impose its list on all others.
+    fn check_initial_conf(&self, request: &RequestVoteRequest) -> Result<(), Reason> {
+        let (Some(own), Some(other)) = (self.bootstrap_conf(), &request.initial_conf) else {
+            return Ok(());
+        };
+        // If only one of the two has data, the comparison of the logs decides.
+        if own.has_same_members(other) || self.has_log() != (request.last_log != LogId::NONE) {
+            return Ok(());
+        }
+        Err(Reason::InitialConfMismatch(Box::new([own.clone(), other.clone()])))
+    }
+
+    fn reject_vote(
+        &self,
+        request: &RequestVoteRequest,
+        reason: VoteRejection,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let candidate = request.server.clone();
+        step.record(LogEvent::VoteRejected { candidate, term: request.term, reason });
+        self.respond_to_vote(reply, Some(reason), step);
+    }
+
+    fn respond_to_vote(&self, reply: ReplyTo, rejection: Option<VoteRejection>, step: &mut Step) {
+        let term = self.term;
+        let incarnation = self.membership.incarnation;
+        let granted = rejection.is_none();
+        // `incarnation` is a random ID that changes when this node loses its data. `report`
+        // describes this member, for example the versions that it supports.
+        let report = self.member_report(step);
+        let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
+        step.reply(reply, RaftResponse::RequestVote(response));
+    }
+
+    /// Returns the reason to reject a pre-vote, or `None` to grant it.
+    ///
+    /// A candidate that is not in this node's configuration is rejected, unless its log is more up
+    /// to date than this node's. In that case, this node's configuration may be stale.
+    fn check_pre_vote(&self, request: &RequestVoteRequest, now: MonoTime) -> Option<VoteRejection> {
+        if !self.conf.contains(&request.server) && request.last_log <= self.log.last() {
+            return Some(VoteRejection::NotMember);
+        }
+        if self.role.is_leader_like() || (self.leader.is_some() && self.is_leader_alive(now)) {
+            return Some(VoteRejection::HasLeader);
+        }
+        // A node that granted a leader a read lease must not vote until that lease expires.
+        if self.read.lease.is_active(now) {
+            return Some(VoteRejection::LeaseActive);
+        }
+        if request.term < self.term {
+            // `AlreadyVoted` is also the reason for a stale term.
+            return Some(VoteRejection::AlreadyVoted);
+        }
+        self.check_candidate_log(request, now).or_else(|| {
+            self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted)
+        })
+    }
+
+    /// Grants a pre-vote, and abandons this node's own pre-vote round.
+    fn grant_pre_vote(&mut self, request: &RequestVoteRequest, step: &mut Step) {
+        let candidate = request.server.clone();
+        self.election.pre_vote_grant.grant(&candidate, step.now);
+        self.election.pre_vote = None;
+        self.trace_election(ElectionEvent::GrantedPreVote { candidate, term: request.term }, step);
+    }
+
+    /// Returns whether this node recently granted a pre-vote to a candidate other than the
+    /// requester.
+    ///
+    /// A campaigning node grants a pre-vote to itself. That grant counts only if this node takes
+    /// precedence over the requester: either this node has already won its pre-vote round, or the
+    /// logs are equal and this node has the smaller address.
+    fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
+        let candidate = &request.server;
+        self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
+            let takes_precedence = self.role == Role::Candidate
+                || (request.last_log == self.log.last() && granted_to < candidate);
+            granted_to != candidate && (granted_to != self.me() || takes_precedence)
+        })
+    }
+
+    /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
+    /// least as up to date as the local one. `NewerLog` means that the local log is newer.
+    ///
+    /// A node that has lost data cannot make this comparison, because the candidate may lack the
+    /// lost entries. It votes only in an election that needs all votes, in which the other voters
+    /// compare their logs too. It never votes for a bootstrap, because it knows that the group
+    /// exists.
+    ///
+    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
+    /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
+    /// voter with data would reject that candidate, so a unanimous vote proves that the new group
+    /// discards no data.
+    fn check_candidate_log(
+        &self,
+        request: &RequestVoteRequest,
+        now: MonoTime,
+    ) -> Option<VoteRejection> {
+        let is_bootstrap = request.last_log == LogId::NONE;
+        if self.is_barred_from_voting() && (is_bootstrap || !request.needs_all_votes) {
+            return Some(VoteRejection::DataLoss);
+        }
+        if request.last_log < self.log.last() {
+            return Some(VoteRejection::NewerLog);
+        }
+        let group_exists = self.recent_candidate_with_log(now).is_some();
+        (is_bootstrap && (!request.needs_all_votes || group_exists))
+            .then_some(VoteRejection::BootstrapDenied)
+    }
+
+    /// Grants or rejects a vote, comparing against the in-memory log without waiting for the disk.
+    /// If the vote is granted, the response is sent once the vote is persisted.
+    fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
+        if request.term < self.term {
+            return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+        }
+        if self.read.lease.is_active(step.now) {
+            return self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
+        }
+        if request.term > self.term {
+            let reason = Reason::HigherTermVote(request.server.clone());
+            self.step_down(request.term, reason, step);
+        }
+        // Check the log even if this node has already voted for this candidate: SOFAJRaft 1.3.14
+        // can request a vote twice in one term, the second time with a shorter log.
+        if let Some(rejection) = self.check_candidate_log(request, step.now) {
+            return self.reject_vote(request, rejection, reply, step);
+        }
+        if self.voted_for.is_none() {
+            let candidate = request.server.clone();
+            // Stepping down within the same term ends any campaign of this node.
+            self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
+            self.set_term_and_vote(self.term, Some(candidate.clone()));
+            self.election.pre_vote_grant.grant(&candidate, step.now);
+            // An election has begun, even if the term has not changed.
+            self.election.early_campaign_term = Term::ZERO;
+            step.record(LogEvent::VoteGranted { candidate, term: self.term });
+        }
+        if self.voted_for.as_ref() != Some(&request.server) {
+            return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+        }
+        let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
+        self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
+    }
+
+    /// Responds to a RequestVote after the vote has been persisted. Rejects it instead if the term
+    /// has changed or the node has become inactive in the meantime.
+    pub(crate) fn respond_to_persisted_vote(
+        &self,
+        term: Term,
+        candidate: &PeerId,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let granted = self.role.is_active()
+            && self.term == term
+            && self.voted_for.as_ref() == Some(candidate);
+        self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
+    }
+
+    /// Handles a leadership transfer to this node: campaigns immediately, without a pre-vote.
+    ///
+    /// Corresponds to SOFAJRaft's `handleTimeoutNowRequest`.
+    pub(crate) fn on_timeout_now(
+        &mut self,
+        request: &TimeoutNowRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
+        if request.term > self.term {
+            let reason = Reason::HigherTermRequest(request.server.clone());
+            self.step_down(request.term, reason, step);
+            return reject_timeout_now(reply, self.term, step);
+        }
+        // A node with an empty log must not campaign here, because winning would bootstrap a new
+        // group. Such a node could win as follows: a SOFAJRaft member votes for it, the node loses
+        // its data, and the node campaigns in the same term again. That member then repeats its
+        // vote without checking the log.
+        let is_eligible = self.role == Role::Follower
+            && self.has_log()
+            && !self.health.fsm.is_stuck()
+            && self.can_campaign(step.now);
+        if request.term < self.term || !is_eligible {
+            return reject_timeout_now(reply, self.term, step);
+        }
+        let response = TimeoutNowResponse { term: self.term.next(), success: true };
+        step.reply(reply, RaftResponse::TimeoutNow(response));
+        step.record(LogEvent::TimeoutNowReceived {
+            leader: request.server.clone(),
+            cause: request.cause,
+        });
+        self.election.priority_transfer.on_timeout_now(step.now);
+        self.elect_self(Reason::TimeoutNow, step);
+    }
+}
+
+fn reject_timeout_now(reply: ReplyTo, term: Term, step: &mut Step) {
+    let response = TimeoutNowResponse { term, success: false };
+    step.reply(reply, RaftResponse::TimeoutNow(response));
+}

@@ -1,0 +1,137 @@
+//! Detects a slow, stalled or full disk.
+//!
+//! A quorum of followers is enough to commit an entry, even if the leader has not persisted it, and
+//! sending heartbeats involves no disk I/O. Without this check, a leader with a stalled disk would
+//! therefore remain the leader, and reject every write once its memory has filled with unpersisted
+//! entries.
+
+use std::time::Duration;
+
+use jraft_spi::Status;
+use jraft_spi::env::MonoTime;
+
+use crate::ids::WriteId;
+
+/// Tracks the progress of the local disk.
+#[derive(Debug, Default)]
+pub(crate) struct DiskWatchdog {
+    lag: Option<DiskLag>,
+    /// Whether this node stepped down because of its disk, and no write has completed since then.
+    is_stalled: bool,
+    /// Set while a write is blocked for lack of space.
+    pub(crate) full: Option<FullDisk>,
+    /// Set while this node rejects entries because it cannot compact its log to its share.
+    pub(crate) over_share: Option<OverShare>,
+    /// Whether the disk of the database is almost full (`low_space`).
+    pub(crate) is_low_on_space: bool,
+    /// The write that is being timed. There is at most one.
+    timed_write: Option<TimedWrite>,
+}
+
+/// A write in progress.
+#[derive(Debug)]
+struct TimedWrite {
+    write_id: WriteId,
+    started_at: MonoTime,
+    /// Whether it was already reported as stalled.
+    is_reported: bool,
+}
+
+/// A period during which a follower is ahead of this leader's disk or waits for it, and no local
+/// write has completed.
+#[derive(Clone, Copy, Debug)]
+struct DiskLag {
+    started_at: MonoTime,
+    /// The time of the last commit in that period.
+    last_commit_at: MonoTime,
+}
+
+/// The disk-full condition.
+#[derive(Clone, Debug)]
+pub(crate) struct FullDisk {
+    /// The condition ends when this write is durable.
+    pub(crate) blocked_write: WriteId,
+    /// The error that this node returns while the disk is full. A leader rejects proposals with it,
+    /// and a follower rejects the leader's entries with it.
+    pub(crate) reason: Status,
+}
+
+/// The condition in which a node rejects entries because its log exceeds its share.
+#[derive(Debug)]
+pub(crate) struct OverShare {
+    /// The error that this node returns meanwhile.
+    pub(crate) reason: Status,
+    pub(crate) since: MonoTime,
+    /// How long the condition must have lasted before the next attempt to transfer leadership.
+    pub(crate) transfer_after: Duration,
+}
+
+impl DiskWatchdog {
+    /// Records that a write is pending while a follower is ahead of this disk or waits for it.
+    pub(crate) fn record_lag(&mut self, now: MonoTime) {
+        self.lag.get_or_insert(DiskLag { started_at: now, last_commit_at: now });
+    }
+
+    /// Records the commit of entries that are not durable locally.
+    pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
+        self.record_lag(now);
+        self.lag = self.lag.map(|lag| DiskLag { last_commit_at: now, ..lag });
+    }
+
+    /// Starts timing a write, unless one is already being timed.
+    pub(crate) fn start_timing(&mut self, write_id: WriteId, now: MonoTime) {
+        self.timed_write.get_or_insert(TimedWrite {
+            write_id,
+            started_at: now,
+            is_reported: false,
+        });
+    }
+
+    /// Records that all writes up to `write_id` have completed. If they include the timed write,
+    /// returns its duration.
+    pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
+        self.timed_write
+            .take_if(|timed_write| timed_write.write_id <= write_id)
+            .map(|timed_write| now.since(timed_write.started_at))
+    }
+
+    /// Returns how long the timed write has been in progress, if that exceeds `limit`. Reports each
+    /// write only once.
+    pub(crate) fn detect_stalled_write(
+        &mut self,
+        limit: Duration,
+        now: MonoTime,
+    ) -> Option<Duration> {
+        let timed_write =
+            self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
+        let elapsed = now.since(timed_write.started_at);
+        timed_write.is_reported = elapsed > limit;
+        timed_write.is_reported.then_some(elapsed)
+    }
+
+    pub(crate) const fn on_write_completed(&mut self) {
+        (self.lag, self.is_stalled) = (None, false);
+    }
+
+    /// Returns how long a follower has been ahead or waiting while no local write completed.
+    pub(crate) fn stall_duration(&self, now: MonoTime) -> Duration {
+        self.lag.map_or(Duration::ZERO, |lag| now.since(lag.started_at))
+    }
+
+    /// Returns the part of [`Self::stall_duration`] during which the group kept committing entries.
+    /// The result distinguishes two cases: if only the local disk stalls, commits continue, but if
+    /// all disks stall, they stop.
+    pub(crate) fn time_group_kept_committing(&self) -> Duration {
+        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit_at.since(lag.started_at))
+    }
+
+    /// Records that this node stepped down because of its disk. It does not campaign until the disk
+    /// completes a write.
+    pub(crate) const fn mark_stalled(&mut self) {
+        self.is_stalled = true;
+    }
+
+    pub(crate) const fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+}

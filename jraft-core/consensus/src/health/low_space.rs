@@ -1,0 +1,64 @@
+//! Keeps a database from filling its disk, so that there is always room to delete data.
+//!
+//! A committed command must be applied, so only the leader can refuse one. Each member reports in
+//! its heartbeat responses whether its free space is below `min_free_disk_bytes`. The leader
+//! accepts commands while the responsive voters with enough space are a quorum, and otherwise only
+//! those that free space. One small disk therefore does not stop the group: that member fills up,
+//! and then waits for space (`full_disk`).
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Cause, PeerId, RaftError, Status};
+
+use crate::effect::Step;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+
+impl NodeState {
+    pub(crate) fn on_low_space(&mut self, is_low: bool, step: &mut Step) {
+        if std::mem::replace(&mut self.health.disk.is_low_on_space, is_low) != is_low {
+            let warning = self.low_space_warning();
+            step.record(warning.map_or(LogEvent::DiskSpaceAvailable, LogEvent::DiskFull));
+        }
+    }
+
+    pub(super) fn low_space_warning(&self) -> Option<Status> {
+        let message = "the disk of the database has less free space than `min_free_disk_bytes`: \
+                       delete data, or enlarge the disk";
+        self.health.disk.is_low_on_space.then(|| Status::new(RaftError::ENOSPC, message))
+    }
+
+    /// Returns whether this node, or a peer of this leader, is low on space.
+    pub(crate) fn is_low_on_space(&self, peer: &PeerId) -> bool {
+        if peer == self.me() {
+            return self.health.disk.is_low_on_space;
+        }
+        self.leadership.as_ref().is_some_and(|leader| leader.reports.is_low_on_space(peer))
+    }
+
+    /// Returns the error for a command that does not free space, if this leader must reject it.
+    pub fn space_shortage(&self, now: MonoTime) -> Option<Status> {
+        let voters = &self.conf.conf;
+        let low = voters.peers().iter().find(|peer| self.is_low_on_space(peer))?;
+        let has_space = |peer: &&PeerId| self.is_alive(peer, now) && !self.is_low_on_space(peer);
+        let has_quorum = voters.peers().iter().filter(has_space).count() >= voters.quorum();
+        (self.leadership.is_some() && !has_quorum).then(|| {
+            let message = format!(
+                "the disk of {low} is almost full (option `min_free_disk_bytes`), so the group \
+                 accepts only commands that free space"
+            );
+            Status::new(RaftError::ENOSPC, message)
+        })
+    }
+
+    /// Transfers leadership if the group continues to fill this leader's disk.
+    pub(crate) fn transfer_if_low_on_space(&mut self, step: &mut Step) {
+        // A snapshot takes space only until it is sent, and the next leader would save one too.
+        if self.health.disk.is_low_on_space
+            && !self.snapshots.has_copy_for_peers()
+            && self.space_shortage(step.now).is_none()
+            && self.best_successor(step.now).is_some_and(|it| !self.is_low_on_space(&it.peer))
+        {
+            self.transfer_to_best_successor(Cause::DiskFull, step);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Failure detection and health reporting. `readiness` defines when a member is healthy.
+//!
+//! # Peers
+//!
+//! A follower considers its leader alive when a request arrives. A leader considers a follower
+//! alive when a response of the current term arrives, however long ago the request was sent,
+//! because on a slow link even a healthy peer responds seconds late. An RPC error does not prove
+//! that a peer is down. Heartbeats use their own connection, so they never queue behind entries.
+//! `election::early` detects a leader process that has exited, and `election::step_down` detects
+//! quorum loss.
+//!
+//! # Disks
+//!
+//! A stalled disk on the leader triggers no election: heartbeats need no disk, and a quorum of
+//! followers is enough to commit an entry. A leader therefore monitors its own disk. If no write
+//! completes for an election timeout while the quorum makes progress, the leader steps down and
+//! sends TimeoutNow to the most up-to-date follower. If all disks stall, nothing commits and the
+//! leader does not step down, unless a lagging voter has waited for its disk for several timeouts.
+//! A node keeps running when its disk is full (see `full_disk`).
+//!
+//! # State machines
+//!
+//! A state machine that panics or fails on an entry halts at that entry until the node is
+//! restarted. The node still stores entries, stores the leader's snapshots without loading them,
+//! and votes, because the quorum may depend on this node. It rejects reads, saves no snapshots of
+//! its own, and campaigns only after 10 election timeouts without a leader. A leader whose state
+//! machine has halted transfers its leadership.
+//!
+//! # Log hash check
+//!
+//! Stale copies of data directories, bad memory or bugs can make members apply different entries.
+//! Each member therefore sums the checksums of the entries that it applies. It records the sum at
+//! every 4,096th entry, and reports it in its heartbeat responses. Members start summing at
+//! different indexes, so their sums differ, but the difference between a member's sum and the
+//! leader's must stay constant. The leader logs an error if the difference changes
+//! (`log_hash_check`). The cost is one addition per entry.
+
+pub mod applied_hashes;
+pub(crate) mod disk_watchdog;
+pub(crate) mod full_disk;
+pub(crate) mod halt;
+pub(crate) mod log_hash_check;
+mod low_space;
+pub(crate) mod progress;
+pub(crate) mod readiness;
+pub mod report;
+
+use std::time::Duration;
+
+use jraft_spi::rpc::RpcError;
+use jraft_spi::{LogIndex, PeerId};
+
+use self::applied_hashes::AppliedHashes;
+use self::disk_watchdog::DiskWatchdog;
+use self::halt::Halt;
+use self::progress::{Progress, Target};
+
+/// The health of the local disk and state machine.
+#[derive(Debug, Default)]
+pub(super) struct HealthState {
+    pub(super) disk: DiskWatchdog,
+    pub(super) fsm: FsmWatchdog,
+    /// This node's share of the memory for log entries, while the process has exhausted it.
+    pub(super) memory_share: Option<usize>,
+    /// Its share of the memory for entries that only a lagging peer needs, likewise.
+    pub(super) retention_share: Option<usize>,
+    /// Set when the state machine has halted.
+    pub(super) halt: Option<Halt>,
+    pub(super) applied_hashes: AppliedHashes,
+    /// The index at which the members' state machines were found to have different hashes, or zero.
+    pub(super) state_diverged_at: LogIndex,
+    /// How far this node has persisted and applied the leader's log.
+    pub(super) progress: Progress,
+    /// The applied index at the end of the last event loop iteration.
+    pub(super) applied: LogIndex,
+    /// The commit index in the last heartbeat from a leader.
+    pub(super) leader_commit: Option<Target>,
+    /// Whether that heartbeat reported this node as unhealthy.
+    pub(super) leader_reports_unhealthy: bool,
+    /// The term and time at which this node last was the leader, or was reported as healthy by one.
+    /// `None` if a leader has reported it as unhealthy since.
+    pub(super) last_healthy: Option<(jraft_spi::Term, jraft_spi::env::MonoTime)>,
+}
+
+/// How long a call may run before the first warning. A further warning is due each time the elapsed
+/// time doubles.
+pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
+
+/// Counts the warnings about the current state machine call.
+///
+/// Committing entries does not depend on the state machine. Without this watchdog, a leader whose
+/// state machine is stuck would stay leader, although its proposals never complete.
+#[derive(Debug, Default)]
+pub(crate) struct FsmWatchdog {
+    warnings: u32,
+}
+
+impl FsmWatchdog {
+    pub(crate) const fn is_stuck(&self) -> bool {
+        self.warnings > 0
+    }
+
+    /// Records that the current call has run for `elapsed`. Returns `n` if the call's `n`-th
+    /// warning is now due, or 0 if no warning is due.
+    pub(crate) fn observe(&mut self, elapsed: Duration) -> u32 {
+        if elapsed < LONG_CALL_THRESHOLD {
+            self.warnings = 0;
+        } else if elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
+            self.warnings += 1;
+            return self.warnings;
+        }
+        0
+    }
+}
+
+/// The health of all peers, for the flight recorder.
+#[derive(Debug)]
+pub struct PeerHealthSummary {
+    /// A peer is unresponsive after this long without a response.
+    pub timeout: Duration,
+    pub peers: Vec<PeerHealth>,
+}
+
+/// The health of one peer.
+#[derive(Debug)]
+pub struct PeerHealth {
+    pub peer: PeerId,
+    /// The time since the peer's last response.
+    pub since_contact: Duration,
+    /// How many of the leader's entries the peer lacked, or `None` if the leader did not know.
+    pub lag: Option<u64>,
+    /// The error of the last request, unless a response has arrived since.
+    pub error: Option<RpcError>,
+}
+
+impl PeerHealthSummary {
+    /// Returns the unresponsive peers.
+    pub fn unresponsive(&self) -> impl Iterator<Item = &PeerHealth> {
+        self.peers.iter().filter(|peer| peer.since_contact > self.timeout)
+    }
+}

@@ -1,0 +1,130 @@
+//! Fills in the parts of `NodeReport` and `NodeMetrics` that come from the Raft state.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Configuration, LogIndex, PeerId};
+
+use crate::node_state::NodeState;
+use crate::node_status::NodeStatus;
+use crate::replication::replicator::Replicator;
+use crate::report::{Check, NodeMetrics, NodeReport, PeerReport};
+use crate::setup::Timing;
+
+/// The readiness checks that a node runs.
+pub const READINESS_CHECKS: [Check; 6] =
+    [Check::Member, Check::Leader, Check::Disk, Check::Log, Check::Votes, Check::Time];
+
+/// Creates a report without problems.
+pub fn new_report(status: NodeStatus) -> NodeReport {
+    NodeReport {
+        status,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        app_version: 0,
+        wall_ms: 0,
+        group_time_ms: None,
+        leader_age_ms: 0,
+        full_snapshot: LogIndex::ZERO,
+        failure_tolerance: None,
+        warnings: Vec::new(),
+        state_divergence: None,
+        lost_data: false,
+        lost_database: false,
+        low_on_space: false,
+        removed: false,
+        failed_checks: BTreeMap::new(),
+        peers: BTreeMap::new(),
+    }
+}
+
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
+pub fn in_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns how many healthy voters `conf` has beyond its quorum.
+pub fn spare_voters(conf: &Configuration, is_healthy: impl Fn(&PeerId) -> bool) -> u64 {
+    let healthy_count = conf.peers().iter().filter(|peer| is_healthy(peer)).count();
+    healthy_count.saturating_sub(conf.quorum()) as u64
+}
+
+impl NodeState {
+    /// Fills in `report`. `applied` is the state machine's applied index.
+    pub fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
+        report.app_version = self.setup.app_version;
+        let halt_reason = self.halted().map(|halted| &halted.reason);
+        let warnings =
+            [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
+        report.warnings =
+            warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
+        report.warnings.extend(self.low_space_warning().map(|it| it.message().to_owned()));
+        report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
+        report.lost_data = self.has_lost_data();
+        report.lost_database = self.membership.lost_database.is_some();
+        report.low_on_space = self.health.disk.is_low_on_space;
+        report.removed = self.is_removed(now);
+        let backup = self.snapshots.backup.map(|backup| backup.last);
+        report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
+        if let Some(leadership) = &self.leadership {
+            for peer in leadership.replicators.values() {
+                let progress = peer_report(peer, self.last_log().index, self.timing(), now);
+                report.peers.insert(peer.peer.clone(), progress);
+            }
+            report.state_divergence = leadership.log_hash_check.describe_mismatches();
+        }
+        for check in READINESS_CHECKS {
+            if let Some(reason) = self.run_check(check, now, applied) {
+                report.failed_checks.insert(check, reason);
+            }
+        }
+        report.failure_tolerance = self.failure_tolerance(report.is_ready(), now);
+    }
+
+    /// Returns whether the log has entries that are not durable yet.
+    pub fn has_unpersisted_entries(&self) -> bool {
+        self.log.durable() < self.log.last().index
+    }
+
+    pub fn add_to_metrics(&self, now: MonoTime, metrics: &mut NodeMetrics) {
+        if self.leader.is_some() && self.leadership.is_none() {
+            metrics.leader_last_contact_ms =
+                Some(elapsed_ms(now, self.election.last_leader_contact));
+        }
+        let log = &mut metrics.log;
+        log.is_low_on_space = self.health.disk.is_low_on_space;
+        log.first = self.log.first();
+        log.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
+        log.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
+        log.memory_bytes = self.log.bytes_in_memory() as u64;
+        log.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
+        log.oldest_entry_age_ms =
+            elapsed_ms(now, self.snapshots.retention.oldest_write_time().unwrap_or(now));
+    }
+}
+
+/// Reports on replication to one peer. `last` is the leader's last log index.
+fn peer_report(
+    replicator: &Replicator,
+    last: LogIndex,
+    timing: &Timing,
+    now: MonoTime,
+) -> PeerReport {
+    PeerReport {
+        state: replicator.replication_state(),
+        lag: replicator.position().map(|position| last.0.saturating_sub(position.0)),
+        last_contact_ms: elapsed_ms(now, replicator.contact.last_response()),
+        reachable: replicator.contact.has_responded_within(timing.election_timeout, now),
+        problem: replicator.problem(timing, now).map(str::to_owned),
+        ready: replicator.is_ready,
+        round_trip_us: replicator.flow_control().round_trip().map(|nanos| nanos / 1000),
+        inflight_bytes: replicator.inflight_bytes() as u64,
+        window_bytes: replicator.flow_control().window() as u64,
+        errors: replicator.error_count().into(),
+        error: replicator.contact.last_error().map(|error| error.to_string()),
+    }
+}
+
+fn elapsed_ms(now: MonoTime, since: MonoTime) -> u64 {
+    in_millis(now.since(since))
+}

@@ -1,0 +1,110 @@
+//! The Raft protocol of jraft, as a deterministic state machine that performs no I/O.
+//!
+//! Read this crate to learn how jraft elects a leader and replicates a log. To use jraft, depend on
+//! `jraft-core`, which runs this state machine with a disk, a network and timers. This crate has no
+//! stable API of its own, except for the types at its root, which `jraft-core` re-exports.
+//!
+//! # How it runs
+//!
+//! [`NodeState`](node_state::NodeState) is the whole Raft state of one node. Its input is an
+//! [`Event`](event::Event): a request, a response, a timeout or a completed disk write. Its output
+//! is a list of [`Effect`](effect::Effect)s: send this message, persist these entries, apply up to
+//! that index. The same state, event and time always produce the same effects.
+//!
+//! ```text
+//!                  Event, and the current time
+//!     node driver ----------------------------> NodeState::handle_event
+//!    (jraft-core) <----------------------------       (this crate)
+//!         |                  Effects
+//!         v
+//!   disk, network, timers, state machine: each reports back with another Event
+//! ```
+//!
+//! The node driver in `jraft-core` holds the node's lock while it handles events, and executes the
+//! effects after it has released the lock. A *handler* is a method of `NodeState` that processes
+//! one kind of event. Handlers never wait, and they never return errors.
+//!
+//! Invariants are checked after every event, in release builds too. A violation stops the node, but
+//! not the process, and the driver discards the effects that it has not executed yet.
+//!
+//! # Reading order
+//!
+//! Each module starts with an explanation of its part of the protocol. Section numbers refer to
+//! Diego Ongaro's thesis, *Consensus: Bridging Theory and Practice*.
+//!
+//! ## 1. The state machine
+//!
+//! 1. [`node_state`] defines the state, and the operations that all handlers share.
+//! 2. [`event`] and [`effect`] list the inputs and the outputs.
+//! 3. [`dispatch`] routes each event to its handler. Use it as the index of this crate.
+//!
+//! ## 2. The core of Raft
+//!
+//! 1. [`election`] elects a leader (3.4), with a pre-vote (9.6). Read `campaign.rs` for the
+//!    candidate, `vote.rs` for the voter, and `become_leader.rs` for the winner.
+//! 2. [`role`] has the transitions back to follower, and those at startup and shutdown.
+//! 3. [`log`] holds the recent entries in memory, and tracks which of them are durable.
+//! 4. [`replication`] copies entries to the followers and commits them (3.5, 3.6). Follow one entry
+//!    through `propose.rs`, `sender.rs`, `append.rs` and `responses.rs`. [`leadership`] has the
+//!    state that only a leader keeps.
+//! 5. [`membership`] changes the set of voters, by joint consensus (4.3).
+//! 6. [`snapshot`] compacts the log, and sends snapshots to followers that lag (5.1).
+//! 7. [`read`] serves linearizable reads without a log entry (6.4).
+//!
+//! ## 3. Extensions
+//!
+//! The thesis describes none of these, and the core can be understood without them.
+//!
+//! - [`election`] also has SOFAJRaft's election priorities, and an early campaign after the
+//!   connection to the leader has closed.
+//! - [`replication`] also accepts batches of commands that other members forward to the leader.
+//! - [`health`] handles full and stalled disks and halted state machines, and decides whether a
+//!   member is ready.
+//! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and
+//!   detects members of another cluster.
+//! - [`peer_reports`] adds application versions and a replicated clock to heartbeats.
+//!
+//! The remaining modules contain plain data. [`setup`] has the settings that the protocol derives
+//! from the options, and [`completion`] the callbacks of proposals and reads. [`reason`] and
+//! [`log_event`] describe rejections and log lines, and [`ids`] pairs requests with responses.
+
+#![warn(missing_debug_implementations)]
+
+pub mod completion;
+pub mod dispatch;
+pub mod effect;
+pub mod election;
+pub mod event;
+pub mod health;
+pub mod ids;
+#[cfg(feature = "sim")]
+pub mod inspect;
+pub mod leadership;
+pub mod log;
+pub mod log_event;
+pub mod membership;
+pub mod node_state;
+mod node_status;
+mod outcome;
+pub mod peer_reports;
+pub mod read;
+pub mod reason;
+pub mod recovery;
+mod rejection;
+pub mod replication;
+mod report;
+pub mod role;
+pub mod setup;
+pub mod snapshot;
+#[cfg(test)]
+mod tests;
+
+// `jraft-core` re-exports these types, so they are a stable API. Keep their methods to those that
+// applications need, and write what only the node needs as a function in another module.
+pub use node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
+pub use outcome::{Committed, Outcome, Reply};
+pub use rejection::Rejection;
+pub use report::{
+    Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,
+    ReadMetrics, ReplicationState,
+};

@@ -1,0 +1,315 @@
+//! Notable events, as structured values. The flight recorder keeps all of them except the steps of
+//! an election, and most are also logged.
+//!
+//! They are formatted outside the node lock, as a message (`Display`) and its fields.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::message::VoteRejection;
+use jraft_spi::rpc::RpcError;
+use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
+
+use super::election::no_leader::rejection_suffix;
+use super::election::trace::ElectionEvent;
+use super::health::PeerHealthSummary;
+use super::health::log_hash_check::HashMismatch;
+use super::reason::{Reason, error_suffix};
+use super::recovery::cluster_id::HistoryMismatch;
+use crate::node_status::{Halted, Role};
+
+/// An entry for the flight recorder and the log.
+#[derive(Debug, thiserror::Error)]
+pub enum LogEvent {
+    /// An admin request from the caller `by`. If the request makes the leader step down,
+    /// `step_down_cause` is reported as the cause.
+    #[error("admin request: {request}")]
+    AdminRequest { by: String, request: String, step_down_cause: Option<Cause> },
+    #[error("slow disk write")]
+    SlowDisk(Duration),
+    /// This node is the leader, and one of its disk writes is still incomplete after the given
+    /// duration.
+    #[error("disk write stalled")]
+    DiskStalled(Duration),
+    #[error("slow state machine call")]
+    SlowCall(&'static str, Duration),
+    /// The role or the term changed. `peer_health` is set when a leader steps down.
+    #[error("role changed from {} (term {}) to {} (term {})", .from.0, .from.1, .to.0, .to.1)]
+    Role {
+        from: (Role, Term),
+        to: (Role, Term),
+        reason: Reason,
+        peer_health: Option<Box<PeerHealthSummary>>,
+    },
+    #[error("following {leader} in term {term}")]
+    StartFollowing { leader: PeerId, term: Term },
+    /// `since_contact` is the time since the last leader contact.
+    #[error("stopped following leader")]
+    StopFollowing { leader: PeerId, term: Term, since_contact: Duration, reason: Reason },
+    #[error("{0}")]
+    Election(Box<ElectionEvent>),
+    #[error("granted vote")]
+    VoteGranted { candidate: PeerId, term: Term },
+    #[error("rejected vote request from {candidate} for term {term}{}", rejection_suffix(Some(*reason)))]
+    VoteRejected { candidate: PeerId, term: Term, reason: VoteRejection },
+    #[error("received leadership transfer")]
+    TimeoutNowReceived { leader: PeerId, cause: Cause },
+    #[error("peer {peer} has not responded for {} ms{}", since_contact.as_millis(), error_suffix(error))]
+    PeerUnresponsive { peer: PeerId, since_contact: Duration, error: Option<RpcError> },
+    #[error("peer is responding again")]
+    PeerRecovered { peer: PeerId, since_contact: Duration },
+    /// This node removed the entries from `first` to `last`, because they conflict with the
+    /// leader's log.
+    #[error(
+        "truncating conflicting entries {} to {} of terms {} to {} for leader {leader}{}",
+        .first.index, .last.index, .first.term, .last.term, if is_large_truncation(first, last) { STALE_COPY_ADVICE } else { "" }
+    )]
+    LogTruncated { first: LogId, last: LogId, leader: PeerId },
+    /// A follower lacks entries that it had acknowledged.
+    #[error("log mismatch, probing")]
+    FollowerLostEntries { peer: PeerId, peer_last: LogIndex },
+    /// `failures` counts consecutive failures of the same kind.
+    #[error("replication failed")]
+    ReplicationFailed { peer: PeerId, failures: u32, error: Option<RpcError> },
+    /// The given member has lost its data. This node detected that from a vote or another response
+    /// that the member sent.
+    #[error(
+        "voter lost its data or runs with another member's directory, and is excluded from \
+         the quorum until a leader readmits it. If directories were swapped, stop those \
+         members and swap them back"
+    )]
+    DataLoss(PeerId),
+    #[error(
+        "acknowledged entries are missing, so the data directory is a stale copy; this node \
+         is excluded from the quorum until the leader readmits it"
+    )]
+    StaleDirectory,
+    #[error("this node is repaired after its data loss, and votes again")]
+    Readmitted,
+    /// The leader could not read the entries that `peer` needs next.
+    #[error("cannot read entries for a peer, sending a snapshot instead")]
+    UnreadableEntries { peer: PeerId, error: Status },
+    #[error("log entry is corrupt, compacting past it after the next snapshot")]
+    LogCorrupt(LogIndex),
+    /// This node rejected a request from a node with an incompatible log history.
+    #[error(
+        "cluster ID mismatch: rejected a request, because this node {1}. Keep both data \
+         directories until you have chosen one, and see \"Split brain\" in docs/operations.md"
+    )]
+    ClusterIdMismatch(PeerId, HistoryMismatch),
+    #[error("voter caught up after data loss, readmitting it to the quorum")]
+    VoterReadmitted(PeerId),
+    /// A quorum follows this leader, but too few members grant it the lease that it needs to serve
+    /// reads locally.
+    #[error(
+        "no leader lease: too many members run SOFAJRaft or have a shorter \
+         election_timeout_ms; reads fall back to ReadIndex"
+    )]
+    NoLease,
+    /// The group has had no leader for a long time. Contains the diagnosis.
+    #[error("{}", .0.message())]
+    NoLeader(Status, Cause),
+    /// This node is new and has no initial configuration, so it waits to be added to a group.
+    #[error("no configuration yet; waiting to be added to a group")]
+    AwaitingMembership,
+    /// The log's configuration differs from the initial one, and takes precedence.
+    #[error("ignoring the initial configuration in favor of the one in the log")]
+    InitialConfIgnored(Arc<ConfigurationEntry>, Configuration),
+    /// This node's data directory belongs to another member.
+    #[error(
+        "data directory belongs to {0}. If two nodes' directories were swapped, swap them \
+         back. If the members have new addresses, see \"Address changes\" in \
+         docs/operations.md"
+    )]
+    ForeignDirectory(PeerId),
+    #[error("{}", .0.message())]
+    DiskFull(Status),
+    #[error("disk space is available again")]
+    DiskSpaceAvailable,
+    #[error("saved snapshot")]
+    SnapshotSaved(LogId),
+    #[error("saved checkpoint")]
+    CheckpointSaved(LogId),
+    #[error("fetching snapshot")]
+    SnapshotFetching { last: LogId, from: PeerId },
+    #[error("installed snapshot")]
+    SnapshotInstalled(LogId),
+    /// Saving or installing a snapshot failed.
+    #[error("snapshot failed")]
+    SnapshotFailed(Status),
+    /// A file of the latest snapshot could not be served to a peer.
+    #[error("snapshot is corrupt, saving another")]
+    SnapshotCorrupt(String),
+    #[error(
+        "compacted entries that a lagging peer needs, so it must install a snapshot. If that \
+         repeats, the peer is too slow: raise log_retention_for_peer_bytes or log_dir_bytes"
+    )]
+    RetentionExceeded { peer: PeerId, max_bytes: u64 },
+    #[error("peer has installed the snapshot")]
+    SnapshotSent { peer: PeerId, last: LogIndex },
+    /// A call of the named state machine method is still running after the given duration.
+    #[error(
+        "state machine call is blocking all applies, and deadlocks if it waits for a \
+         command of its own group"
+    )]
+    StuckCall(&'static str, Duration),
+    /// The state machine halted.
+    #[error(
+        "{}. Until it is restarted, this member still votes and stores entries, but serves no \
+         reads. See \"Halted state machines\" in docs/operations.md", .0.reason.message()
+    )]
+    Halted(Halted),
+    #[error("{0} {1}. See \"State divergence\" in docs/operations.md")]
+    LogHashMismatch(PeerId, HashMismatch),
+    #[error("node failed and stopped participating")]
+    NodeFailed(Status),
+}
+
+/// The severity of a [`LogEvent`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// Kept in the flight recorder only.
+    RecorderOnly,
+    /// This level and the higher ones are also logged.
+    Info,
+    Warning,
+    Error,
+}
+
+/// The value of a field of a [`LogEvent`].
+#[derive(Debug, thiserror::Error)]
+pub enum Field {
+    #[error("{0}")]
+    Number(u64),
+    #[error("{0}")]
+    Text(String),
+}
+
+pub(super) fn text(value: impl fmt::Display) -> Field {
+    Field::Text(value.to_string())
+}
+
+pub(super) const fn millis(duration: &Duration) -> Field {
+    Field::Number(duration.as_millis() as u64)
+}
+
+impl LogEvent {
+    /// Returns the key-value pairs that complete the message.
+    pub fn fields(&self) -> Vec<(&'static str, Field)> {
+        use self::Field::Number;
+        match self {
+            Self::Election(event) => event.fields(),
+            Self::AdminRequest { by, .. } => vec![("from", text(by))],
+            Self::SlowDisk(time) | Self::DiskStalled(time) => vec![("duration_ms", millis(time))],
+            Self::SlowCall(method, time) | Self::StuckCall(method, time) => {
+                vec![("method", text(method)), ("duration_ms", millis(time))]
+            }
+            Self::Role { to: (_, term), reason, .. } => {
+                vec![("term", Number(term.0)), ("reason", text(reason))]
+            }
+            Self::StartFollowing { leader: peer, term }
+            | Self::VoteGranted { candidate: peer, term } => {
+                vec![("peer", text(peer)), ("term", Number(term.0))]
+            }
+            Self::StopFollowing { leader, term, since_contact, reason } => vec![
+                ("peer", text(leader)),
+                ("term", Number(term.0)),
+                ("last_contact_ms", millis(since_contact)),
+                ("reason", text(reason)),
+            ],
+            Self::TimeoutNowReceived { leader, cause } => {
+                vec![("peer", text(leader)), ("cause", text(cause))]
+            }
+            Self::PeerRecovered { peer, since_contact } => {
+                vec![("peer", text(peer)), ("last_contact_ms", millis(since_contact))]
+            }
+            Self::FollowerLostEntries { peer, peer_last: index }
+            | Self::SnapshotSent { peer, last: index } => {
+                vec![("peer", text(peer)), ("index", Number(index.0))]
+            }
+            Self::ReplicationFailed { peer, failures, error } => vec![
+                ("peer", text(peer)),
+                ("failures", Number((*failures).into())),
+                ("error", error.as_ref().map_or_else(|| text("unexpected response"), text)),
+            ],
+            Self::DataLoss(peer)
+            | Self::ClusterIdMismatch(peer, _)
+            | Self::VoterReadmitted(peer) => {
+                vec![("peer", text(peer))]
+            }
+            Self::UnreadableEntries { peer, error } => {
+                vec![("peer", text(peer)), ("error", text(error.message()))]
+            }
+            Self::LogCorrupt(index) => vec![("index", Number(index.0))],
+            Self::InitialConfIgnored(entry, initial) => {
+                vec![("conf", text(&entry.conf)), ("initial_conf", text(initial))]
+            }
+            Self::SnapshotSaved(last)
+            | Self::CheckpointSaved(last)
+            | Self::SnapshotInstalled(last) => {
+                vec![("index", Number(last.index.0)), ("term", Number(last.term.0))]
+            }
+            Self::SnapshotFetching { last, from } => {
+                vec![("peer", text(from)), ("index", Number(last.index.0))]
+            }
+            Self::SnapshotFailed(error) => vec![("error", text(error))],
+            Self::NodeFailed(error) => vec![("error", text(error.message()))],
+            Self::SnapshotCorrupt(reason) => vec![("reason", text(reason))],
+            Self::RetentionExceeded { peer, max_bytes } => {
+                vec![("peer", text(peer)), ("bytes", Number(*max_bytes))]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the message, followed by the fields as `; key=value key=value`.
+    pub fn describe(&self) -> String {
+        let mut line = self.to_string();
+        for (position, (key, value)) in self.fields().into_iter().enumerate() {
+            line += &format!("{} {key}={value}", if position == 0 { ";" } else { "" });
+        }
+        line
+    }
+
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::LogTruncated { first, last, .. } if !is_large_truncation(first, last) => {
+                Level::Info
+            }
+            Self::SlowDisk(_)
+            | Self::DiskStalled(_)
+            | Self::SlowCall(..)
+            | Self::StopFollowing { .. }
+            | Self::VoteRejected { .. }
+            | Self::TimeoutNowReceived { .. }
+            | Self::PeerUnresponsive { .. }
+            | Self::PeerRecovered { .. } => Level::RecorderOnly,
+            Self::AdminRequest { .. }
+            | Self::Role { .. }
+            | Self::StartFollowing { .. }
+            | Self::Election(_)
+            | Self::VoteGranted { .. }
+            | Self::AwaitingMembership
+            | Self::VoterReadmitted(_)
+            | Self::Readmitted
+            | Self::DiskSpaceAvailable
+            | Self::SnapshotSaved(_)
+            | Self::CheckpointSaved(_)
+            | Self::SnapshotFetching { .. }
+            | Self::SnapshotInstalled(_)
+            | Self::SnapshotSent { .. } => Level::Info,
+            Self::NodeFailed(_) | Self::Halted(_) | Self::LogHashMismatch(..) => Level::Error,
+            _ => Level::Warning,
+        }
+    }
+}
+
+const STALE_COPY_ADVICE: &str = ". A deposed leader rarely leaves this many uncommitted entries. \
+    They may have been committed, and other members may be running on stale copies of their data \
+    directories. See \"Log divergence\" in docs/operations.md";
+
+/// Returns whether more entries are truncated than a deposed leader normally leaves uncommitted.
+const fn is_large_truncation(first: &LogId, last: &LogId) -> bool {
+    last.index.0 - first.index.0 >= 1000
+}

@@ -1,0 +1,422 @@
+//! Membership changes by joint consensus (Raft thesis 4.3; `NodeImpl.ConfigurationCtx` in
+//! SOFAJRaft).
+//!
+//! New voters catch up before they count toward the quorum. The leader then appends a joint
+//! configuration, which needs a majority of both the old and the new voters. Once that is
+//! committed, it appends the *stable* configuration, which has only the new members. If the leader
+//! fails in between, the next leader finds the joint entry in its log and completes the change. If
+//! only learners change, the joint configuration is skipped.
+//!
+//! Catching up includes applying the log. Otherwise the group could move to members whose state
+//! machines cannot load its snapshot or apply its commands.
+//!
+//! A node uses the latest configuration in its log, committed or not, and reverts to the previous
+//! one if that entry is truncated. A removed voter still campaigns until it knows that its removal
+//! is committed. Otherwise the group could deadlock, because the removed voters may be the only
+//! ones with the latest log.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::ApplyProgress;
+use jraft_spi::{
+    Cause, Configuration, ConfigurationChange, ConfigurationEntry, LogEntry, LogId, LogIndex,
+    PeerId,
+};
+
+use crate::effect::{ChangeError, ChangeResponder, Effect, Step};
+use crate::leadership::{Change, ChangeStage, LeaderOnly, Leadership};
+use crate::node_state::NodeState;
+use crate::reason::Reason;
+use crate::replication::replicator::Replicator;
+
+/// The number of election timeouts for which a new voter may be unresponsive before the change is
+/// aborted.
+const CATCH_UP_TIMEOUTS: u32 = 5;
+/// A voter that lost its data does not count toward the quorum until it is *readmitted*. This is
+/// the maximum number of callers that may wait for a readmission.
+const MAX_READMISSION_WAITERS: usize = 64;
+
+impl Leadership {
+    /// Fails if a membership change is in progress, during which neither another change nor a
+    /// transfer may start.
+    pub(crate) fn check_no_membership_change(&self) -> Result<(), Reason> {
+        match &self.change {
+            Some(change) => Err(Reason::ChangeInProgress(Some(change.new_conf.clone()))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl NodeState {
+    /// Returns the members. If `only_alive` is set, omits those that have not responded within the
+    /// leader lease timeout. Fails unless this node is the leader.
+    pub fn list_members(&self, only_alive: bool, now: MonoTime) -> Result<Configuration, Reason> {
+        if self.leadership.is_none() {
+            return Err(Reason::NotLeader);
+        }
+        // `self.conf` is the active configuration entry. Its field `conf` holds the members, or the
+        // new members if the entry is joint.
+        let conf = &self.conf.conf;
+        let filter_peers = |peers: &[PeerId]| {
+            let filtered = peers.iter().filter(|peer| !only_alive || self.is_alive(peer, now));
+            filtered.cloned().collect()
+        };
+        Ok(Configuration::new(filter_peers(conf.peers()), filter_peers(conf.learners())))
+    }
+
+    /// Starts a membership change. `responder` receives the outcome.
+    pub(crate) fn on_change_members(
+        &mut self,
+        change: &ConfigurationChange,
+        responder: ChangeResponder,
+        step: &mut Step,
+    ) {
+        let new_conf = match self.plan_change(change) {
+            Ok(new_conf) => new_conf,
+            Err(reason) => {
+                return respond_to_change(responder, Err(ChangeError::Rejected(reason)), step);
+            }
+        };
+        let last = self.log.last().index;
+        let (is_forced, apply_target) = (change.is_forced(), self.committed());
+        let leadership = self.leadership.required_mut();
+        // `Configuration` equality ignores election priorities, so compare the string forms too. A
+        // change that alters nothing succeeds as soon as all voters that lost their data are
+        // readmitted.
+        if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
+            if leadership.awaiting_readmission.is_empty() {
+                respond_to_change(responder, Ok(new_conf), step);
+            } else if leadership.readmission_waiters.len() < MAX_READMISSION_WAITERS {
+                leadership.readmission_waiters.push(responder);
+            } else {
+                let error = ChangeError::Rejected(Reason::ChangeInProgress(None));
+                respond_to_change(responder, Err(error), step);
+            }
+            return;
+        }
+        leadership.add_replicators(
+            [new_conf.peers(), new_conf.learners()].concat(),
+            last,
+            step.now,
+        );
+        let stage = ChangeStage::CatchingUp;
+        leadership.change =
+            Some(Box::new(Change { new_conf, stage, apply_target, forced: is_forced, responder }));
+    }
+
+    /// Returns the configuration that results from `change`, if the change can start now.
+    ///
+    /// The change cannot start until this leader has committed an entry of its own term, and with
+    /// it the active configuration. Otherwise an uncommitted change from an earlier term could
+    /// still take effect (see "bug in single-server membership changes" on the raft-dev list).
+    fn plan_change(&self, change: &ConfigurationChange) -> Result<Configuration, Reason> {
+        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
+        if leadership.transfer.is_some() {
+            return Err(Reason::TransferInProgress);
+        }
+        leadership.check_no_membership_change()?;
+        if !self.is_stable_conf_committed_in_term() {
+            return Err(Reason::ChangeInProgress(None));
+        }
+        let new_conf = change
+            .apply(&self.conf.conf)
+            .map_err(|error| Reason::InvalidChange(error.to_string()))?;
+        match self.conf.conf.peers().iter().find(|peer| new_conf.is_learner(peer)) {
+            Some(peer) => Err(Reason::InvalidChange(format!(
+                "{peer} is a voter; remove it before adding it as a learner"
+            ))),
+            None => Ok(new_conf),
+        }
+    }
+
+    /// Returns whether a new change is blocked only because this leader's first entry, or the entry
+    /// of the previous change, is not committed yet. This condition is brief, so callers can retry.
+    pub fn is_waiting_for_conf_commit(&self) -> bool {
+        let is_busy =
+            |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
+        let is_committed = self.is_stable_conf_committed_in_term();
+        self.leadership.as_deref().is_some_and(|leadership| !is_committed && !is_busy(leadership))
+    }
+
+    /// Appends the new configuration once the new voters have caught up, or aborts the change.
+    pub(crate) fn advance_conf_change(&mut self, step: &mut Step) {
+        let Some(leadership) = &self.leadership else { return };
+        let Some(change) = leadership.change.as_ref() else { return };
+        // The leader also appends configuration entries that only record the members' incarnations.
+        // `plan_change` does not wait for such an entry to commit, so wait for it here.
+        if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
+            return;
+        }
+        let last = self.log.last().index;
+        let margin = self.setup.options.catchup_margin;
+        let catch_up_index = LogIndex(last.0.saturating_sub(margin));
+        let (added, removed) = change.new_conf.diff(&self.conf.conf);
+        let find_replicator = |peer: &PeerId| leadership.replicators.get(peer);
+        let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
+        let is_unresponsive =
+            |replicator: &Replicator| step.now.since(replicator.contact.last_response()) > timeout;
+        if let Some(peer) =
+            added.iter().find(|peer| find_replicator(peer).is_none_or(is_unresponsive))
+        {
+            let reason = Reason::NotCaughtUp(
+                peer.clone(),
+                find_replicator(peer)
+                    .and_then(|replicator: &Replicator| replicator.contact.last_error()),
+            );
+            return self.abort_change(reason, step);
+        }
+        match self.have_new_voters_applied_log(leadership, change, &added) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(reason) => return self.abort_change(reason, step),
+        }
+        if !added.iter().all(|peer| {
+            find_replicator(peer)
+                .is_some_and(|replicator| replicator.has_been_sent_up_to(catch_up_index))
+        }) {
+            return;
+        }
+        if !change.forced
+            && let Err(reason) = self.check_new_quorum(leadership, &change.new_conf, step.now)
+        {
+            return self.abort_change(reason, step);
+        }
+        let new_conf = change.new_conf.clone();
+        let is_joint = !(added.is_empty() && removed.is_empty());
+        let old_conf = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
+        let change = self.leadership.as_mut().and_then(|leadership| leadership.change.as_mut());
+        change.expect("a change must be in progress").stage = ChangeStage::Logged;
+        self.append_conf(new_conf, old_conf, step);
+    }
+
+    /// Fails unless a quorum of the voters of `conf` responds and accepts entries. Without one, the
+    /// configuration entry would not commit, and neither would any entry after it.
+    fn check_new_quorum(
+        &self,
+        leadership: &Leadership,
+        conf: &Configuration,
+        now: MonoTime,
+    ) -> Result<(), Reason> {
+        let replicator = |peer: &PeerId| leadership.replicators.get(peer);
+        let failure = |peer: &PeerId| {
+            // An added voter has just caught up, and may still count as lagging.
+            let voter = replicator(peer).filter(|_| self.conf.contains(peer))?;
+            voter.lasting_error(self.timing(), now)
+        };
+        let is_available = |peer: &&PeerId| self.is_alive(peer, now) && failure(peer).is_none();
+        let voters = conf.peers();
+        let available = voters.iter().filter(is_available).count();
+        if available >= conf.quorum() {
+            return Ok(());
+        }
+        let error =
+            |peer| replicator(peer)?.contact.last_error().or_else(|| failure(peer).cloned());
+        let errors = voters.iter().filter_map(error).collect();
+        Err(Reason::NewVotersLackQuorum { available, total: voters.len(), errors })
+    }
+
+    /// Returns whether the `added` voters have applied what was committed when the change began.
+    /// Fails if one of them has halted or runs too old a version, or if no voter of the new
+    /// configuration can apply entries.
+    ///
+    /// A halted leader skips this check. Its group already rejects commands, and must remain able
+    /// to replace a lost member.
+    fn have_new_voters_applied_log(
+        &self,
+        leadership: &Leadership,
+        change: &Change,
+        added: &[PeerId],
+    ) -> Result<bool, Reason> {
+        if change.forced || self.halted().is_some() {
+            return Ok(true);
+        }
+        let progress = |peer: &PeerId| Some(&leadership.replicators.get(peer)?.state_machine);
+        let reports = &leadership.reports;
+        let halt = |peer: &PeerId| match progress(peer)? {
+            ApplyProgress::Halted(reason) => {
+                Some(Reason::VoterHalted(peer.clone(), reason.clone()))
+            }
+            _ => None,
+        };
+        let voters = change.new_conf.peers();
+        if let Some(reason) = added.iter().find_map(halt) {
+            return Err(reason);
+        }
+        if voters.iter().all(|peer| halt(peer).is_some() || reports.has_lost_database(peer)) {
+            let lost_database = || Reason::VoterLostDatabase(voters[0].clone());
+            return Err(voters.iter().find_map(halt).unwrap_or_else(lost_database));
+        }
+        // Only forwarding groups, which are the ones with a group time, record versions in the log.
+        let has_versions = self.setup.has_group_time();
+        if has_versions {
+            added.iter().try_for_each(|peer| self.check_new_voter_version(reports, peer))?;
+        }
+        let is_behind = |peer: &PeerId| match progress(peer) {
+            Some(ApplyProgress::Applied(index)) => *index < change.apply_target,
+            // SOFAJRaft reports no progress. Wait for its versions, which exclude it.
+            Some(_) => has_versions && reports.reported_versions(peer).is_none(),
+            None => false,
+        };
+        Ok(!added.iter().any(is_behind))
+    }
+
+    /// Aborts a change that is not in the log yet.
+    fn abort_change(&mut self, reason: Reason, step: &mut Step) {
+        let leadership = self.leadership.required_mut();
+        let change = leadership.change.take();
+        leadership.drop_replicators_of_non_members(&self.conf);
+        if let Some(change) = change {
+            respond_to_change(change.responder, Err(ChangeError::Rejected(reason)), step);
+        }
+    }
+
+    /// Cancels a change that is waiting for new voters. A change in the log cannot be cancelled.
+    pub(crate) fn on_cancel_change(&mut self, step: &mut Step) -> Result<(), Reason> {
+        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
+        match leadership.change.as_ref().map(|change| change.stage) {
+            Some(ChangeStage::Logged) => Err(Reason::ChangeInProgress(None)),
+            Some(ChangeStage::CatchingUp) => {
+                self.abort_change(Reason::Cancelled, step);
+                Ok(())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Appends a configuration entry, which takes effect immediately. `old_conf` is empty unless
+    /// the configuration is joint.
+    pub(crate) fn append_conf(
+        &mut self,
+        conf: Configuration,
+        old_conf: Configuration,
+        step: &mut Step,
+    ) {
+        self.append_conf_entry(ConfigurationEntry::new(LogId::NONE, conf, old_conf), step);
+    }
+
+    /// Appends `entry` after adding the cluster ID and the members' known incarnations.
+    /// Incarnations that `entry` already has are kept.
+    pub(crate) fn append_conf_entry(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
+        let id = LogId::new(self.log.last().index.next(), self.term);
+        self.record_incarnations(&mut entry);
+        let entry = LogEntry::configuration(id, entry.to_peers());
+        self.append_as_leader(vec![self.with_checksum(entry)], step);
+    }
+
+    /// Continues a membership change after the active configuration has committed, even if an
+    /// earlier leader began it. Does nothing on a follower.
+    pub(crate) fn on_conf_committed(&mut self, step: &mut Step) {
+        let Some(leadership) = &mut self.leadership else { return };
+        leadership.send_commit_index_to_removed_members(&self.conf, &self.log, step);
+        leadership.drop_replicators_of_non_members(&self.conf);
+        if !self.conf.is_stable() {
+            let conf = self.conf.conf.clone();
+            return self.append_conf(conf, Configuration::default(), step);
+        }
+        self.finish_readmissions(step);
+        let leadership = self.leadership.required_mut();
+        if let Some(change) =
+            leadership.change.take_if(|change| change.stage == ChangeStage::Logged)
+        {
+            respond_to_change(change.responder, Ok(self.conf.conf.clone()), step);
+        }
+        if !self.conf.contains(self.me()) {
+            self.leave_group(step);
+        }
+    }
+
+    /// Transfers leadership after this leader was removed. Stepping down at once would leave the
+    /// outcome of pending entries unknown, whereas a transfer gives them time to commit.
+    fn leave_group(&mut self, step: &mut Step) {
+        match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
+            Some(successor) => {
+                let timeout = self.timing().election_timeout;
+                self.start_transfer(
+                    successor,
+                    timeout,
+                    Cause::Removed,
+                    /* responder */ None,
+                    step,
+                );
+            }
+            None => self.step_down(self.term, Reason::Removed, step),
+        }
+    }
+
+    /// Called when this node steps down. Returns an error to the caller of the pending change, and
+    /// to the callers that wait for a readmission. `ChangeError::Unknown` means that the operation
+    /// may still complete under the next leader.
+    pub(crate) fn abandon_conf_change(&mut self, step: &mut Step) {
+        let Some(leadership) = &mut self.leadership else { return };
+        for responder in leadership.readmission_waiters.drain(..) {
+            respond_to_change(responder, Err(ChangeError::Unknown(Reason::SteppedDown)), step);
+        }
+        let Some(change) = leadership.change.take() else { return };
+        let reason = Reason::SteppedDown;
+        let error = match change.stage {
+            ChangeStage::CatchingUp => ChangeError::Rejected(reason),
+            ChangeStage::Logged => ChangeError::Unknown(reason),
+        };
+        respond_to_change(change.responder, Err(error), step);
+    }
+
+    /// Returns the leader, unless it is unresponsive or has lost its quorum.
+    fn live_leader(&self, now: MonoTime) -> Option<PeerId> {
+        let is_alive = match self.leadership {
+            Some(_) => self.detect_quorum_loss(now).is_none(),
+            None => self.is_leader_alive(now),
+        };
+        self.leader.clone().filter(|_| is_alive)
+    }
+
+    /// Forces `conf` as the configuration without consensus, after permanent quorum loss. `conf` is
+    /// written to the log only once its members have elected a leader.
+    pub(crate) fn on_reset_peers(
+        &mut self,
+        conf: Configuration,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        self.check_active()?;
+        if let Some(reason) = self.lost_database_reason() {
+            return Err(reason);
+        }
+        if let Some(leadership) = &self.leadership {
+            leadership.check_no_membership_change()?;
+        }
+        if !conf.is_valid() {
+            return Err(Reason::InvalidChange(format!(
+                "{conf:?} has no voters, or lists a voter as a learner"
+            )));
+        }
+        if !conf.contains(self.me()) {
+            let message =
+                format!("{} is not a voter in {conf}; send the request to one that is", self.me());
+            return Err(Reason::InvalidChange(message));
+        }
+        let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
+        match self.live_leader(step.now) {
+            Some(leader) if !is_same => return Err(Reason::HasLeader(leader)),
+            Some(_) => return Ok(()),
+            None if is_same && self.has_forced_conf() && self.membership.divergence.is_none() => {
+                return Ok(());
+            }
+            // Force the configuration even if the members are unchanged: some of them may have lost
+            // their data, and would not count toward the quorum of the configuration in the log.
+            None => {}
+        }
+        // Forcing a configuration clears `divergence`, the record of a conflict between this node's
+        // committed log and a leader's log. Whether or not there was a conflict, `fork_cluster_id`
+        // then gives the node a new cluster ID, which makes it reject the former members.
+        self.membership.divergence = None;
+        self.force_conf(conf, step);
+        self.fork_cluster_id(step);
+        Ok(())
+    }
+}
+
+pub(crate) fn respond_to_change(
+    responder: ChangeResponder,
+    result: Result<Configuration, ChangeError>,
+    step: &mut Step,
+) {
+    step.push(Effect::RespondChange { responder, result });
+}

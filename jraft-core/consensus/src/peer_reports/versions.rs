@@ -1,0 +1,201 @@
+//! The cluster version: the versions that every member supports. It is derived from data in
+//! heartbeats and votes, rather than from log entries.
+//!
+//! During a rolling upgrade, the leader may only write what every member can read. Each member
+//! therefore reports its protocol version and its application version in vote and heartbeat
+//! responses. The cluster version is the minimum of each version over all members, including
+//! learners. The leader computes it and announces it in its heartbeats. Until a member responds, a
+//! new leader assumes that the member supports the last announced version. A member that reports
+//! nothing, such as a SOFAJRaft node, has protocol version 0 and application version 1.
+//!
+//! An unresponsive member prevents the cluster version from rising, however long it is down,
+//! because it may return and an increase cannot be undone. The operator must remove a dead member.
+//! Groups that use proposal forwarding write each new cluster version to the log
+//! (`command/versions.rs`), so that it stays in effect across restarts.
+
+use std::sync::Arc;
+
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendEntriesResponse, MemberReport, SupportedVersions,
+};
+use jraft_spi::{LogIndex, PeerId};
+
+use super::PeerReports;
+use crate::effect::{RequestKind, SentRequest, Step};
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::reason::Reason;
+
+/// The version of this library's formats for payloads, snapshots and RPCs. Increment it for each
+/// format that older releases cannot read, and for each change to how they apply the log.
+pub const PROTOCOL_VERSION: u32 = 1;
+
+/// The minimum of the versions that the members support. The leader computes it from heartbeat
+/// responses, and followers learn it from the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterVersion {
+    pub protocol_version: u32,
+    pub app_version: u32,
+    /// The member with the lowest version, or `None` if all members have the same version. Set only
+    /// on the leader, and only once the limiting member has reported its versions.
+    pub limiting_member: Option<PeerId>,
+    /// A member whose versions are unknown, because it has not responded to this leader yet. It may
+    /// be the one that limits the cluster version.
+    pub unreported_member: Option<PeerId>,
+}
+
+impl ClusterVersion {
+    pub(crate) const fn new(versions: SupportedVersions, limiting_member: Option<PeerId>) -> Self {
+        Self {
+            protocol_version: versions.protocol_version,
+            app_version: versions.app_version,
+            limiting_member,
+            unreported_member: None,
+        }
+    }
+
+    pub(crate) const fn versions(&self) -> SupportedVersions {
+        SupportedVersions { protocol_version: self.protocol_version, app_version: self.app_version }
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::new(SupportedVersions::MIN, None)
+    }
+}
+
+/// The cluster version that the last leader announced.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AnnouncedVersion {
+    pub(crate) versions: SupportedVersions,
+    /// The commit index at the time of the announcement. The versions hold for the members of the
+    /// configuration at that index, but not necessarily for members that were added later.
+    pub(crate) committed: LogIndex,
+}
+
+impl NodeState {
+    /// Returns the report that this member attaches to vote and heartbeat responses.
+    pub(crate) fn member_report(&self, step: &Step) -> MemberReport {
+        MemberReport {
+            versions: self.supported_versions(),
+            wall_ms: step.wall_ms,
+            group_time: self.group_time_estimate(step.now),
+            halted_at: self.halted().map(|halted| halted.index),
+            applied: None,
+            is_unready: false,
+            is_low_on_space: false,
+            lost_checkpoint: None,
+        }
+    }
+
+    fn supported_versions(&self) -> SupportedVersions {
+        SupportedVersions {
+            protocol_version: PROTOCOL_VERSION,
+            app_version: self.setup.app_version,
+        }
+    }
+
+    /// Fails if `peer`, which is about to become a voter, has reported versions that may be too low
+    /// to apply the log.
+    ///
+    /// Only the state machine knows which versions the log records, but they cannot exceed those of
+    /// a member that has not halted. The cluster version is not a safe bound: it drops to the
+    /// minimum if the group restarts while a member is down.
+    pub(crate) fn check_new_voter_version(
+        &self,
+        reports: &PeerReports,
+        peer: &PeerId,
+    ) -> Result<(), Reason> {
+        let Some(versions) = reports.reported_versions(peer) else { return Ok(()) };
+        let members = [self.conf.list_peers(), self.conf.list_learners()].concat();
+        let required = members
+            .iter()
+            .filter(|member| reports.halted_at(member).is_none())
+            .filter_map(|member| reports.reported_versions(member))
+            .fold(self.supported_versions(), SupportedVersions::min);
+        if versions.min(required) == required {
+            return Ok(());
+        }
+        Err(Reason::VoterOutdated { peer: peer.clone(), versions, required })
+    }
+
+    /// Records the cluster version announced in a heartbeat.
+    pub(crate) fn record_announced_cluster_version(&mut self, heartbeat: &AppendEntriesRequest) {
+        let has_changed = self.membership.announced_version.versions != heartbeat.versions;
+        self.membership.announced_version =
+            AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
+        if has_changed {
+            self.update_cluster_version();
+        }
+    }
+
+    /// Returns the reports that a new leader assumes for the members until they respond. The last
+    /// announced cluster version applies only to the nodes that were members when it was announced.
+    pub(crate) fn initial_peer_reports(&self) -> PeerReports {
+        // `committed` is the commit index at the time of the announcement.
+        let conf_at_announcement = self.log.conf_at(self.membership.announced_version.committed);
+        let members =
+            [conf_at_announcement.list_peers(), conf_at_announcement.list_learners()].concat();
+        PeerReports::inherited(members, self.membership.announced_version.versions)
+    }
+
+    /// Stores the report that a member attached to its heartbeat response. Also runs the log hash
+    /// check, which compares the member's hash of its applied entries with the leader's.
+    pub(crate) fn record_heartbeat_report(
+        &mut self,
+        sent: &SentRequest,
+        response: &AppendEntriesResponse,
+        step: &mut Step,
+    ) {
+        let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
+        let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
+        if let Some(applied_hash) = response.report.applied
+            && let Some(range) = leadership.log_hash_check.record(
+                &sent.peer,
+                applied_hash,
+                &self.health.applied_hashes,
+            )
+        {
+            step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
+        }
+        let reports = &mut leadership.reports;
+        let has_changed = reports.reported_versions(&sent.peer) != Some(response.report.versions);
+        reports.record(sent.peer.clone(), response.report, sent.at, step.now);
+        if has_changed {
+            self.update_cluster_version();
+        }
+    }
+
+    /// Called when this leader steps down. Keeps the current cluster version in effect until the
+    /// next leader announces one.
+    pub(crate) fn retain_cluster_version(&mut self) {
+        self.membership.announced_version = AnnouncedVersion {
+            versions: self.membership.cluster_version.versions(),
+            committed: self.committed(),
+        };
+        self.update_cluster_version();
+    }
+
+    /// Recomputes the cluster version, after a report or a membership change.
+    pub(crate) fn update_cluster_version(&mut self) {
+        let own_versions = self.supported_versions();
+        let mut version = ClusterVersion::new(
+            self.membership.announced_version.versions.min(own_versions),
+            /* limiting_member */ None,
+        );
+        if let Some(leadership) = &mut self.leadership {
+            let members = [self.conf.list_peers(), self.conf.list_learners()].concat();
+            version = leadership.reports.cluster_version(&members, self.setup.me(), own_versions);
+            // The leader announces these versions in its heartbeats.
+            leadership.outbound.versions = version.versions();
+        }
+        if *self.membership.cluster_version != version {
+            self.membership.cluster_version = Arc::new(version);
+        }
+    }
+
+    pub const fn cluster_version(&self) -> &Arc<ClusterVersion> {
+        &self.membership.cluster_version
+    }
+}

@@ -1,0 +1,335 @@
+//! The cluster ID, which keeps members with different log histories out of one group.
+//!
+//! Raft assumes that two entries with the same index and term are equal, and that every leader has
+//! all committed entries. Neither holds between two groups with the same name, or between a group
+//! and its continuation after a recovery. Each history therefore has a random ID. Its first leader
+//! generates the ID, and every configuration entry records it. A node sends its ID with each
+//! request, and rejects an incompatible request with `ESTALE` before terms are compared.
+//!
+//! # Recovery
+//!
+//! A restore from a backup and a forced configuration *fork* the history, because entries may be
+//! lost. The node persists an ID whose `parent` is the old ID and whose `current` is 0, and rejects
+//! the leaders of the old history from then on. The first leader needs the votes of all members,
+//! which must have the same parent. It generates the new ID, and records its last entry as the
+//! `fork`.
+//!
+//! A node follows a leader of a child history only if its own log does not go beyond the fork, in
+//! the order that elections use. Its entries then have lower terms than all entries of the child,
+//! so the index and term again identify an entry. If such a node has committed an entry that the
+//! leader lacks, the leader's probes reveal a log divergence (see `reject_mismatched_append`). A
+//! node whose log goes beyond the fork rejects the leader, keeps its data, and reports why it has
+//! no leader.
+//!
+//! A node uses the ID in its log even before that entry is committed. No voter can receive a second
+//! ID for the same bootstrap or recovery, because a leader that generates a second ID would need
+//! the vote of the node that has the first ID. Learners do not vote, so a leader replicates to them
+//! only once the entry with its ID is durable.
+//!
+//! # SOFAJRaft
+//!
+//! SOFAJRaft members send no ID, and every node accepts their requests. As leaders, they strip the
+//! ID from the entries that they replicate. A leader of this library whose log has entries but no
+//! ID therefore does not generate an ID, because other members may still have the original one. A
+//! group has no ID if a SOFAJRaft member was the first leader after its bootstrap or recovery.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{ClusterId, LogId, LogIndex, PeerId, Term};
+
+use crate::effect::Step;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::reason::Reason;
+
+/// The reason why a node rejects the requests of another one. Each error text is printed after the
+/// name of the rejecting node, which is the subject of the sentence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HistoryMismatch {
+    /// The sender's history forked from this node's history after this index.
+    #[error(
+        "has entries that the sender's group lost when it was recovered at index {0}, from a \
+         backup or with reset-peers"
+    )]
+    EntriesAfterFork(LogIndex),
+    /// This node's history forked from the sender's history, or from the parent of that history.
+    #[error("was recovered from a backup or with reset-peers, separately from the sender")]
+    Forked,
+    #[error(
+        "has the data directory or a backup of another group, or of this group before or after \
+         another recovery"
+    )]
+    Unrelated,
+}
+
+/// Checks that a node with the ID `own` may process a request from a node with the ID `sender`.
+/// `last` and `committed` describe the log of the receiving node.
+pub(crate) fn check_history(
+    own: ClusterId,
+    last: LogId,
+    committed: LogIndex,
+    sender: ClusterId,
+) -> Result<(), HistoryMismatch> {
+    let is_same = own.current != 0 && own.current == sender.current;
+    if is_same || own.latest() == 0 || sender.latest() == 0 {
+        return Ok(());
+    }
+    if sender.parent == own.latest() {
+        // A recovered candidate has no new cluster ID yet, and its fork point can still change.
+        // Accept the request: the up-to-date check of RequestVote compares the logs.
+        let is_before_fork =
+            sender.current == 0 || (last <= sender.fork && committed <= sender.fork.index);
+        return if is_before_fork {
+            Ok(())
+        } else {
+            Err(HistoryMismatch::EntriesAfterFork(sender.fork.index))
+        };
+    }
+    let has_forked = own.parent != 0 && [sender.current, sender.parent].contains(&own.parent);
+    Err(if has_forked { HistoryMismatch::Forked } else { HistoryMismatch::Unrelated })
+}
+
+/// Returns whether `logged`, an ID from a node's log, replaces the ID in the node's metadata.
+/// Returns `false` if `logged` is unknown or belongs to an ancestor of `stored`.
+pub(crate) fn supersedes(logged: ClusterId, stored: ClusterId) -> bool {
+    // Until a leader generates the new cluster ID, `stored.fork` is provisional: it is this node's
+    // last entry at the time of the recovery. The logged fork point can be lower if the node lost
+    // entries after that.
+    let is_result_of_recovery = stored.current == 0 && logged.parent == stored.parent;
+    logged.current != 0
+        && logged.current != stored.parent
+        && (is_result_of_recovery || logged.fork >= stored.fork)
+}
+
+impl NodeState {
+    /// Checks that this node may process a request from `sender`. Fails in each of these cases:
+    ///
+    /// - This node is inactive.
+    /// - Its log diverges from a leader's log at a committed entry.
+    /// - It generated a new incarnation after a data loss, and has not persisted that incarnation
+    ///   yet.
+    /// - The cluster IDs are incompatible.
+    ///
+    /// Must precede the term check, because another cluster's terms are meaningless here.
+    pub(crate) fn check_sender(
+        &mut self,
+        sender: &PeerId,
+        sender_id: ClusterId,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        self.check_active()?;
+        if self.membership.divergence.is_some() {
+            return Err(Reason::LogDiverged(self.id().clone()));
+        }
+        if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
+            return Err(Reason::RenewingIncarnation);
+        }
+        let Err(mismatch) = self.check_sender_history(sender_id) else { return Ok(()) };
+        self.membership.cluster_id_mismatches += 1;
+        // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
+        if self.membership.cluster_id_mismatches.is_power_of_two() {
+            step.record(LogEvent::ClusterIdMismatch(sender.clone(), mismatch));
+        }
+        Err(Reason::ClusterIdMismatch(self.id().clone(), mismatch))
+    }
+
+    /// Like [`Self::check_sender`], for a request from a leader. If this node rejects that
+    /// leader's history and has no live leader of its own, it reports the rejection as the reason
+    /// for having no leader.
+    pub(crate) fn check_leader(
+        &mut self,
+        sender: &PeerId,
+        sender_id: ClusterId,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        if let Err(mismatch) = self.check_sender_history(sender_id)
+            && self.role.is_active()
+            && self.leadership.is_none()
+            && self.membership.divergence.is_none()
+            && (self.leader.is_none() || !self.is_leader_alive(step.now))
+        {
+            // A learner has no election timer, so it would otherwise remember its leader forever.
+            if let Some(leader) = self.leader.clone() {
+                self.forget_leader(&Reason::LeaderLost(leader), step);
+            }
+            let reason = Reason::ClusterIdMismatch(self.id().clone(), mismatch);
+            self.election.no_leader.on_leader_rejected(sender, &reason.status());
+        }
+        self.check_sender(sender, sender_id, step)
+    }
+
+    fn check_sender_history(&self, sender_id: ClusterId) -> Result<(), HistoryMismatch> {
+        let leader_id = self.membership.leader_cluster_id;
+        // Keep accepting the current leader. While a new member catches up, the latest ID in its
+        // log may be that of any ancestor of the leader's history.
+        if leader_id.current != 0 && leader_id.current == sender_id.current {
+            return Ok(());
+        }
+        // A snapshot that is being installed belongs to the last leader's history, which the ID in
+        // the log does not reflect yet.
+        let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
+        if is_installing && leader_id.conflicts_with(sender_id) {
+            return Err(HistoryMismatch::Unrelated);
+        }
+        check_history(self.cluster_id(), self.log.last(), self.committed(), sender_id)
+    }
+
+    /// Records that this node follows a leader with the cluster ID `leader_id`.
+    pub(crate) fn follow_history(&mut self, leader_id: ClusterId) {
+        self.membership.leader_cluster_id = leader_id;
+        // A node that catches up receives configurations from before the fork. They must not end
+        // its forced configuration, or it could campaign with the members of the old history.
+        if self.has_forced_conf()
+            && let Some(forced_conf) = &mut self.membership.forced_conf
+            && forced_conf.up_to_term < leader_id.fork.term
+        {
+            forced_conf.up_to_term = leader_id.fork.term;
+            self.mark_meta_changed();
+        }
+    }
+
+    /// Returns the cluster ID that this node sends in its requests, and against which it checks
+    /// incoming requests.
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        let (logged, stored) = (self.log.last_conf().cluster_id, self.membership.cluster_id);
+        if supersedes(logged, stored) {
+            return logged;
+        }
+        // If the forced configuration has ended without a new ID, the entry that ended it came from
+        // a SOFAJRaft leader. A data loss also ends a forced configuration, but leaves the history
+        // unchanged.
+        let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
+        if stored.current == 0 && is_stripped { ClusterId::UNKNOWN } else { stored }
+    }
+
+    /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
+    /// generated one.
+    pub(crate) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
+        let known_id = self.cluster_id();
+        if known_id.current != 0 {
+            return known_id;
+        }
+        // Generate an ID only for a new group or a fork. In any other case, the group may already
+        // have an ID, which a SOFAJRaft leader stripped from this node's entries.
+        let may_generate_id = !self.has_log() || known_id.parent != 0;
+        // Incarnation 0 means that there is no data directory. Such a group does not outlive its
+        // processes, and needs no ID.
+        if !may_generate_id || self.membership.incarnation == 0 {
+            return ClusterId::UNKNOWN;
+        }
+        ClusterId { current: self.generate_id(now), parent: known_id.parent, fork: self.log.last() }
+    }
+
+    /// Adopts the cluster ID of the committed configuration. Also drops a forced configuration once
+    /// a configuration from a later term is committed.
+    pub(crate) fn adopt_committed_cluster_id(&mut self) {
+        let committed_conf = self.log.conf_at(self.committed());
+        let committed_id = committed_conf.cluster_id;
+        let term = committed_conf.id.term;
+        if self
+            .membership
+            .forced_conf
+            .take_if(|forced_conf| forced_conf.up_to_term < term)
+            .is_some()
+        {
+            self.persist.membership_changed = true;
+        }
+        let stored = self.membership.cluster_id;
+        if committed_id != stored && supersedes(committed_id, stored) {
+            self.persist.membership_changed = true;
+            self.membership.cluster_id = committed_id;
+        }
+    }
+
+    /// Forks the history: this node continues without members that may have newer entries, and
+    /// rejects them from now on.
+    pub(crate) fn fork_cluster_id(&mut self, step: &mut Step) {
+        self.mark_meta_changed();
+        self.membership.cluster_id = self.cluster_id().child(self.log.last());
+        self.membership.leader_cluster_id = ClusterId::UNKNOWN;
+        self.step_down(self.term.next(), Reason::ResetPeers, step);
+    }
+
+    /// Returns the term of the next election.
+    ///
+    /// After a recovery, the term is at least the wall clock time in microseconds.
+    /// `LogId::fencing_token` needs a term that is higher than the terms of the lost entries, and
+    /// no node knows those terms.
+    pub(crate) fn next_term(&self, step: &Step) -> Term {
+        let epoch = if self.has_forced_conf() { step.wall_ms.saturating_mul(1000) } else { 0 };
+        // Leave room for later terms even if the clock is absurdly wrong.
+        self.term.next().max(Term(epoch.min(Term::MAX.0 / 2)))
+    }
+
+    /// Generates a non-zero pseudorandom ID from the incarnation, the term and the time.
+    pub(crate) fn generate_id(&self, now: MonoTime) -> u64 {
+        mix(self.membership.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
+    }
+}
+
+/// Applies the SplitMix64 finalizer.
+const fn mix(number: u64) -> u64 {
+    let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_spi::Term;
+
+    use super::HistoryMismatch::{EntriesAfterFork, Forked, Unrelated};
+    use super::*;
+
+    fn at(index: u64, term: u64) -> LogId {
+        LogId::new(LogIndex(index), Term(term))
+    }
+
+    #[test]
+    fn accepts_only_same_history_or_child() {
+        let (root, foreign, fork) = (ClusterId::new(1), ClusterId::new(9), at(5, 2));
+        let id = |current, parent| ClusterId { current, parent, fork };
+        let (restored, child, sibling, grandchild) = (id(0, 1), id(2, 1), id(3, 1), id(4, 2));
+        for (own, sender, expected) in [
+            (root, root, Ok(())),
+            (root, ClusterId::UNKNOWN, Ok(())),
+            (ClusterId::UNKNOWN, root, Ok(())),
+            (root, restored, Ok(())),
+            (root, child, Ok(())),
+            (restored, restored, Ok(())),
+            (restored, child, Ok(())),
+            (child, grandchild, Ok(())),
+            (restored, root, Err(Forked)),
+            (child, root, Err(Forked)),
+            (child, restored, Err(Forked)),
+            (child, sibling, Err(Forked)),
+            (root, grandchild, Err(Unrelated)),
+            (restored, grandchild, Err(Unrelated)),
+            (grandchild, root, Err(Unrelated)),
+            (root, foreign, Err(Unrelated)),
+            (restored, foreign, Err(Unrelated)),
+            (root, foreign.child(fork), Err(Unrelated)),
+            (restored, foreign.child(fork), Err(Unrelated)),
+            (foreign.child(fork), child, Err(Unrelated)),
+        ] {
+            let result = check_history(own, fork, fork.index, sender);
+            assert_eq!(result, expected, "{own:?} receives from {sender:?}");
+        }
+    }
+
+    #[test]
+    fn follows_child_only_without_entries_after_fork() {
+        let child = ClusterId { current: 2, parent: 1, fork: at(5, 2) };
+        let rejected = Err(EntriesAfterFork(LogIndex(5)));
+        for (last, committed, expected) in [
+            (at(5, 2), 5, Ok(())),
+            // The last entries are from an earlier term, and are not known to be committed.
+            (at(9, 1), 3, Ok(())),
+            (at(9, 1), 6, rejected),
+            (at(6, 2), 0, rejected),
+            (at(4, 3), 0, rejected),
+        ] {
+            let result = check_history(ClusterId::new(1), last, LogIndex(committed), child);
+            assert_eq!(result, expected, "{last}, committed {committed}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Log divergence: a leader's log conflicts with an entry that is committed on this node.
+//!
+//! The leader and this node may each have committed data that the other lacks, so the operator must
+//! choose which log to keep. Until then this node does not participate in the group. The divergence
+//! is persisted, because a restarted node does not know its commit index: it would not detect the
+//! conflict again, and would let the leader overwrite its entries.
+
+use jraft_spi::storage::LogDivergence;
+use jraft_spi::{Cause, LogIndex, PeerId};
+
+use crate::effect::{ReplyTo, Step};
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::reason::Reason;
+use crate::replication::deferred::Deferred;
+
+impl NodeState {
+    /// Rejects a request that conflicts with the committed entry at `index`. The node enters the
+    /// error state once the divergence is persisted.
+    pub(crate) fn on_log_divergence(
+        &mut self,
+        leader: &PeerId,
+        index: LogIndex,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let divergence = LogDivergence { leader: leader.clone(), index };
+        self.mark_meta_changed();
+        self.membership.divergence = Some(divergence.clone());
+        self.defer_until_persisted(
+            self.persist.writes.meta_write_id(),
+            Deferred::FailOnDivergence(divergence.clone()),
+            step,
+        );
+        step.reject(reply, Reason::CommittedConflict(divergence));
+    }
+
+    /// Reports a persisted divergence at startup. Returns whether there is one.
+    pub(crate) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
+        let Some(divergence) = &self.membership.divergence else { return false };
+        let reason = Reason::CommittedConflict(divergence.clone()).status();
+        self.election.no_leader.set_diagnosis(&reason);
+        step.record(LogEvent::NoLeader(reason, Cause::Unknown));
+        true
+    }
+}

@@ -1,0 +1,114 @@
+//! How a node behaves after it has lost data. `readmission` describes what the leader does.
+//!
+//! Each data directory has a random ID, its *incarnation*. The configuration stores the incarnation
+//! of each voter. A node can lose part of its data and keep its directory: a file is corrupt or
+//! missing (`node/startup/recovery.rs`), or the directory is a stale copy, such as a restored
+//! backup. The node then persists a new incarnation and the flag `lost_data` before it responds to
+//! any request.
+//!
+//! A candidate ignores a vote whose incarnation differs from the recorded one. That is not enough,
+//! because the candidate may lag so far behind that it has no incarnation for the node, or it may
+//! be a SOFAJRaft node. With `lost_data`, the node therefore neither votes nor campaigns until its
+//! own log has a configuration with the new incarnation. A leader appended that entry after the
+//! loss, so by then the node has regained every committed entry that it acknowledged before the
+//! loss. The flag is cleared when the entry is committed and can no longer be truncated.
+//!
+//! The exception is an election that needs the votes of all voters, as after `reset_peers`. The
+//! most up-to-date log wins such an election, whichever members have lost data.
+//!
+//! SOFAJRaft members have no incarnation, and are identified by their peer ID alone.
+
+use jraft_spi::message::{AppendEntriesRequest, AppendKind};
+use jraft_spi::{ConfigurationEntry, PeerId, PeerMap};
+
+use crate::effect::Step;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+
+/// The incarnations reported in one term.
+#[derive(Debug, Default)]
+pub(crate) struct Incarnations(PeerMap<u64>);
+
+impl Incarnations {
+    /// Records a peer's incarnation. Ignores the value 0, which means that the peer has no
+    /// incarnation.
+    pub(crate) fn record(&mut self, peer: &PeerId, incarnation: u64) {
+        if incarnation != 0 {
+            self.0.insert(peer.clone(), incarnation);
+        }
+    }
+
+    /// Returns the incarnation that the peer reported last.
+    pub(crate) fn get(&self, peer: &PeerId) -> Option<u64> {
+        self.0.get(peer).copied()
+    }
+}
+
+impl NodeState {
+    /// Returns whether this node has lost data, or all of its directory, and is excluded from the
+    /// quorum until a leader readmits it.
+    pub(crate) fn has_lost_data(&self) -> bool {
+        // Configurations do not record the incarnations of learners, and a learner is not part of
+        // any quorum. It keeps the flag until it is promoted.
+        (self.is_barred_from_voting() && !self.conf.is_learner(self.me()))
+            || !self.conf.matches_incarnation(self.me(), self.membership.incarnation)
+    }
+
+    /// Returns whether this node knows that it has lost data, and its latest configuration does not
+    /// record its new incarnation.
+    pub(crate) fn is_barred_from_voting(&self) -> bool {
+        self.membership.lost_data && !self.is_recorded_in(&self.conf)
+    }
+
+    /// Clears `lost_data` if the committed configuration records this node's incarnation.
+    pub(crate) fn clear_lost_data_if_readmitted(&mut self, step: &mut Step) {
+        if self.membership.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
+            self.membership.lost_data = false;
+            self.persist.membership_changed = true;
+            step.record(LogEvent::Readmitted);
+        }
+    }
+
+    fn is_recorded_in(&self, conf: &ConfigurationEntry) -> bool {
+        conf.incarnation(self.me()) == Some(self.membership.incarnation)
+    }
+
+    /// Looks up `incarnation` in the configuration, and returns the member that it belongs to,
+    /// unless that member is `node`. It belongs to another member if two data directories were
+    /// swapped, or if a node's address changed.
+    pub(crate) fn directory_owner(&self, node: &PeerId, incarnation: u64) -> Option<PeerId> {
+        let as_owner = |(peer, recorded): (&PeerId, &u64)| {
+            (*recorded == incarnation && peer != node).then(|| peer.clone())
+        };
+        self.conf.incarnations.iter().find_map(as_owner)
+    }
+
+    /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
+    ///
+    /// In this library's heartbeats, `prev` is the last entry that the follower acknowledged. In
+    /// three cases, a log without that entry is not evidence of a stale directory, and the result
+    /// is `false`:
+    ///
+    /// - The heartbeat has no cluster ID, so it is from SOFAJRaft, whose `prev` may be any entry.
+    /// - This node's incarnation already differs from the recorded one, as after losing all its
+    ///   data.
+    /// - The option `sync` is off, so the log is not fsynced, and a power failure is expected to
+    ///   lose acknowledged entries.
+    pub(crate) fn has_lost_acknowledged_entries(&self, request: &AppendEntriesRequest) -> bool {
+        request.kind == AppendKind::Heartbeat
+            && request.cluster_id.current != 0
+            && self.is_recorded_in(&self.conf)
+            && self.setup.options.raft.sync
+            && !self.log.matches(request.prev)
+    }
+
+    /// Generates a new incarnation, so that the leader treats this node as having lost its data: it
+    /// excludes the node from quorums, and later readmits it. This node rejects requests until the
+    /// incarnation is persisted.
+    pub(crate) fn renew_incarnation(&mut self, step: &Step) {
+        self.mark_meta_changed();
+        self.membership.incarnation = self.generate_id(step.now);
+        self.membership.lost_data = true;
+        self.membership.incarnation_write_id = self.persist.writes.meta_write_id();
+    }
+}

@@ -1,0 +1,64 @@
+//! The repair of a node whose state machine is on disk, and whose database is lost or stale.
+//!
+//! The node cannot rebuild the state, because the log before its checkpoint is compacted. Its term,
+//! vote and log are intact, however, so it has not lost data in the sense of `readmission`.
+//!
+//! 1. The node votes and persists entries like any follower, and deletes nothing. It does not
+//!    campaign or advance its commit index. If the database returns, a restart resumes from it.
+//! 2. Its heartbeat responses report the index of its checkpoint.
+//! 3. The leader sends a full snapshot that ends after that index, which the node installs like any
+//!    other. The node receives entries until the download starts.
+//!
+//! Its votes are safe, because they elect only a candidate with all committed entries, and every
+//! candidate has its database.
+
+use jraft_spi::message::AppendEntriesResponse;
+use jraft_spi::{Cause, LogIndex};
+
+use crate::effect::{RequestKind, SentRequest, Step};
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::node_status::Role;
+use crate::reason::Reason;
+
+impl NodeState {
+    /// Returns why this node has no state, if it waits for a leader to repair its database.
+    pub(crate) fn lost_database_reason(&self) -> Option<Reason> {
+        self.membership.lost_database.clone().map(Reason::DatabaseLost)
+    }
+
+    /// Returns the index of the latest checkpoint, if the database that it describes is lost.
+    pub(crate) fn lost_checkpoint(&self) -> Option<LogIndex> {
+        self.membership.lost_database.is_some().then_some(self.snapshots.last.index)
+    }
+
+    /// Reports a lost database at startup.
+    pub(crate) fn report_if_database_lost(&mut self, step: &mut Step) {
+        let Some(reason) = self.lost_database_reason() else { return };
+        self.election.no_leader.set_diagnosis(&reason.status());
+        step.record(LogEvent::NoLeader(reason.status(), Cause::Unknown));
+    }
+
+    /// Schedules a snapshot for a peer whose heartbeat response reports a lost database, and
+    /// cancels it if the database has returned.
+    pub(crate) fn repair_database_of_peer(
+        &mut self,
+        sent: &SentRequest,
+        response: &AppendEntriesResponse,
+        step: &mut Step,
+    ) {
+        let checkpoint = response.report.lost_checkpoint;
+        if self.role == Role::Leader && checkpoint == Some(self.log.last().index) {
+            // A snapshot must be newer than the checkpoint that it replaces.
+            self.append_no_op(step);
+        }
+        let Some(leadership) = &mut self.leadership else { return };
+        let Some(replicator) = leadership.replicators.get_mut(&sent.peer) else { return };
+        // A heartbeat with an older version may precede the end of the install.
+        if sent.kind == (RequestKind::Heartbeat { version: replicator.version() }) {
+            let can_save = leadership.outbound.can_save_snapshot;
+            let committed = self.log.committed();
+            replicator.set_lost_checkpoint(checkpoint.filter(|&last| can_save && last < committed));
+        }
+    }
+}

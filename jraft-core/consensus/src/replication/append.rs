@@ -1,0 +1,318 @@
+//! The follower's side of AppendEntries (Raft thesis 3.5).
+//!
+//! Corresponds to `NodeImpl#handleAppendEntriesRequest` in SOFAJRaft.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendEntriesResponse, AppendKind, ApplyProgress, MemberReport,
+    RaftResponse,
+};
+use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
+
+use super::deferred::{AppendAck, Deferred};
+use crate::effect::{Effect, LogChange, ReplyTo, Step, Write};
+use crate::log::EntrySlice;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::node_status::Role;
+use crate::reason::Reason;
+
+/// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
+/// computed under the node lock.
+pub fn validate_append_entries(
+    request: &AppendEntriesRequest,
+    verify_checksums: bool,
+) -> Result<(), Status> {
+    let invalid_request = |message: String| Err(Status::new(RaftError::EINVAL, message));
+    let mut index = request.prev.index;
+    let mut term = request.prev.term;
+    for entry in request.entries.entries() {
+        index = index.next();
+        let LogEntry { id, .. } = entry;
+        if id.index != index {
+            return invalid_request(format!(
+                "non-contiguous entries: expected index {index}, got {}",
+                id.index
+            ));
+        }
+        if id.term < term || id.term > request.term {
+            let min_term = term;
+            let max_term = request.term;
+            return invalid_request(format!(
+                "invalid term in entry {index}: expected {min_term} to {max_term}, got {}",
+                id.term
+            ));
+        }
+        term = id.term;
+        if verify_checksums {
+            entry.verify_checksum().or_else(|mismatch| invalid_request(mismatch.to_string()))?;
+        }
+    }
+    Ok(())
+}
+
+impl NodeState {
+    /// Handles an AppendEntries request: a heartbeat, a probe for the match index, or a batch of
+    /// entries. The request has passed [`validate_append_entries`].
+    pub(crate) fn on_append_entries(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        arrived_at: MonoTime,
+        step: &mut Step,
+    ) {
+        if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
+        if let Err(reason) = self.check_start_method(request) {
+            return step.reject(reply, reason);
+        }
+        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
+            return self.reject_append(request, reply, /* last_log_index */ None, step);
+        }
+        self.follow_history(request.cluster_id);
+        self.election.last_leader_contact = step.now;
+        self.election.last_leader_request_arrival = arrived_at;
+        if request.kind == AppendKind::Heartbeat {
+            self.record_health_from_heartbeat(request, step.now);
+            self.record_announced_cluster_version(request);
+        }
+        self.follow_group_time(request, step.now);
+        if self.has_lost_acknowledged_entries(request) {
+            // This node has lost data, so it generates a new incarnation. When the leader sees the
+            // new ID, it excludes this node from quorums until the node is readmitted.
+            self.renew_incarnation(step);
+            step.record(LogEvent::StaleDirectory);
+            return step.reject(reply, Reason::RenewingIncarnation);
+        }
+        if !self.log.matches(request.prev) {
+            return self.reject_mismatched_append(request, reply, step);
+        }
+        match request.kind {
+            AppendKind::Heartbeat | AppendKind::Probe => {
+                self.accept_heartbeat_or_probe(request, reply, step)
+            }
+            AppendKind::Entries => self.accept_entries(request, reply, step),
+        }
+    }
+
+    /// Fails if this node could not apply the leader's entries. It must not store them either, so
+    /// that it can be restarted with the right method.
+    fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
+        let (own, leader) = (self.setup.start_method, request.start_method);
+        if own == leader {
+            return Ok(());
+        }
+        let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
+        if self.leader.is_none() {
+            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
+        }
+        Err(reason)
+    }
+
+    /// Rejects a request whose `prev` entry is not in the log.
+    ///
+    /// A compacted entry is assumed to match the leader's entry, but that assumption holds only
+    /// within one history. A leader of another history is therefore directed to probe at the commit
+    /// index next. If the logs differ there too, the divergence is detected before the leader
+    /// probes a compacted entry.
+    fn reject_mismatched_append(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let (prev, last, committed) = (request.prev.index, self.log.last().index, self.committed());
+        if prev <= committed {
+            return self.on_log_divergence(&request.server, prev, reply, step);
+        }
+        let is_other_history = request.cluster_id.parent != 0
+            && request.cluster_id.current != self.cluster_id().current;
+        let hint = if is_other_history && prev <= last { committed } else { last };
+        self.reject_append(request, reply, Some(hint), step);
+    }
+
+    /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a
+    /// hint for the leader's next attempt.
+    fn reject_append(
+        &self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        last_log_index: Option<LogIndex>,
+        step: &mut Step,
+    ) {
+        let response = AppendEntriesResponse {
+            term: self.term,
+            success: false,
+            last_log_index,
+            incarnation: self.membership.incarnation,
+            // This field echoes the number of an accepted lease request. 0 means none.
+            lease: 0,
+            report: MemberReport::default(),
+            state_machine: ApplyProgress::Unknown,
+        };
+        self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
+    }
+
+    /// Makes this node a follower of `server`, the sender of a request in `term`, and returns
+    /// `true`. If this node already knows a different leader in that term, returns `false` and
+    /// moves to the next term instead, which makes both leaders step down.
+    pub(crate) fn check_step_down(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
+        let is_newer_term = term > self.term;
+        if let Some(leader) =
+            self.leader.as_ref().filter(|leader| !is_newer_term && *leader != server)
+        {
+            let reason = Reason::LeaderConflict(leader.clone(), server.clone());
+            self.step_down(term.next(), reason, step);
+            return false;
+        }
+        if is_newer_term || self.role != Role::Follower {
+            self.step_down(term, Reason::NewLeader(server.clone()), step);
+        }
+        if self.leader.is_none() {
+            self.follow_leader(server.clone(), step);
+        }
+        true
+    }
+
+    /// Accepts a heartbeat or a probe. The response confirms that the log matches at
+    /// `request.prev`, but acknowledges no entries.
+    fn accept_heartbeat_or_probe(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let ack = AppendAck {
+            term: request.term,
+            commit: request.committed.min(request.prev.index),
+            last_log_index: Some(self.log.last().index),
+            is_heartbeat: request.kind == AppendKind::Heartbeat,
+            lease: self.grant_lease(request, step.now),
+            reply,
+        };
+        self.defer_until_persisted(
+            self.persist.writes.meta_write_id(),
+            Deferred::AcknowledgeAppend(ack),
+            step,
+        );
+    }
+
+    fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
+        if self.is_log_full() {
+            return step.reject(reply, self.log_full_reason());
+        }
+        let entries = EntrySlice::new(request.entries.clone());
+        if let Err(index) = self.merge_entries(&entries, &request.server, step) {
+            return self.on_log_divergence(&request.server, index, reply, step);
+        }
+        let ack = AppendAck {
+            term: request.term,
+            commit: request.committed.min(entries.last()),
+            last_log_index: None,
+            is_heartbeat: false,
+            lease: self.grant_lease(request, step.now),
+            reply,
+        };
+        // Delay the response until all earlier writes are durable, even if every entry was a
+        // duplicate, because the first copy may not be durable yet.
+        self.defer_until_persisted(
+            self.persist.writes.last_write_id(),
+            Deferred::AcknowledgeAppend(ack),
+            step,
+        );
+    }
+
+    /// Skips duplicate entries, truncates the local log at the first conflict, and appends the
+    /// remaining entries. If the conflicting local entry is committed, changes nothing and returns
+    /// that entry's index as the error.
+    fn merge_entries(
+        &mut self,
+        entries: &EntrySlice,
+        leader: &PeerId,
+        step: &mut Step,
+    ) -> Result<(), LogIndex> {
+        let last = self.log.last().index;
+        let committed = self.committed();
+        let is_new_or_conflicting = |entry: &&LogEntry| {
+            // Compacted entries were committed, so they match.
+            entry.id.index >= self.log.first()
+                && self.log.term_at(entry.id.index) != Some(entry.id.term)
+        };
+        let Some(first_new) =
+            entries.entries().iter().find(is_new_or_conflicting).map(|entry| entry.id.index)
+        else {
+            return Ok(());
+        };
+        if first_new <= committed {
+            return Err(first_new);
+        }
+        if first_new <= last {
+            let first = LogId::new(first_new, self.log.term_at(first_new).unwrap_or_default());
+            let last = self.log.last();
+            let leader = leader.clone();
+            step.record(LogEvent::LogTruncated { first, last, leader });
+            let last_kept = first_new.prev();
+            self.log.truncate_suffix(last_kept);
+            let change = LogChange::TruncateSuffix(last_kept);
+            self.persist_log_change(Write::Log(change), last_kept, step);
+        }
+        if let Some(new_entries) = entries.between(first_new, entries.last()) {
+            self.log.append(new_entries);
+            self.persist_new_entries(step);
+        }
+        self.activate_latest_conf(step);
+        Ok(())
+    }
+
+    /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
+    /// rejects proposals and a follower rejects entries, which applies backpressure to their
+    /// senders.
+    pub(crate) fn is_log_full(&self) -> bool {
+        let budget = self.setup.options.raft.max_logs_in_memory_bytes;
+        let mut limits = usize::try_from(budget).into_iter().chain(self.health.memory_share);
+        limits.any(|limit| self.bytes_in_memory() > limit) || self.disk_full_status().is_some()
+    }
+
+    /// Returns the estimated size of the entries in memory.
+    pub const fn bytes_in_memory(&self) -> usize {
+        self.log.bytes_in_memory()
+    }
+
+    /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
+    /// log, and the bytes that it keeps for lagging peers.
+    pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
+        (self.health.memory_share, self.health.retention_share) = (log, retained);
+    }
+
+    /// Advances the commit index to `index`, up to which the log is known to match the leader's.
+    pub(crate) fn commit_as_follower(&mut self, index: LogIndex, step: &mut Step) {
+        let index = self.committable(index.min(self.log.last().index));
+        if index > self.committed() {
+            self.commit(index, step);
+        }
+    }
+
+    /// Responds to AppendEntries. A heartbeat response also carries this member's report.
+    pub(crate) fn respond_to_append(
+        &self,
+        reply: ReplyTo,
+        mut response: AppendEntriesResponse,
+        is_heartbeat: bool,
+        step: &mut Step,
+    ) {
+        if !is_heartbeat {
+            return step.reply(reply, RaftResponse::AppendEntries(response));
+        }
+        let applied_hash = self.health.applied_hashes.latest();
+        let is_unready = !self.is_ready(step.now);
+        response.report = MemberReport {
+            applied: applied_hash,
+            is_unready,
+            is_low_on_space: self.health.disk.is_low_on_space,
+            lost_checkpoint: self.lost_checkpoint(),
+            ..self.member_report(step)
+        };
+        step.push(Effect::ReplyHeartbeat { to: reply, response });
+    }
+}

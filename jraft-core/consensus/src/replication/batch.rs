@@ -1,0 +1,236 @@
+//! Appends batches of commands from the members of a forwarding group, and commits them on the
+//! member that sent them.
+//!
+//! The leader responds to a batch once it is committed. The sender uses that response as a commit
+//! index, so it applies its commands without waiting for the next AppendEntries request.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use jraft_spi::env::MonoTime;
+use jraft_spi::{ClusterId, LogEntry, LogId, PeerId, Status, Term};
+
+use crate::effect::{Effect, Step};
+use crate::leadership::LeaderOnly;
+use crate::log::BatchSizer;
+use crate::node_state::NodeState;
+use crate::node_status::Role;
+use crate::reason::Reason;
+
+/// The maximum number of origins that a leader tracks. Every restart of a member adds one.
+const MAX_ORIGINS: usize = 4096;
+
+/// Identifies a batch and its sender.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BatchHeader {
+    /// The batch is appended in this term or not at all.
+    pub term: Term,
+    pub cluster_id: ClusterId,
+    pub sender: PeerId,
+    /// The random ID that the sender generated at startup.
+    pub origin: u64,
+    /// The sender starts a new epoch after a failure, which invalidates its earlier batches.
+    pub epoch: u64,
+    /// The position of the batch in its epoch, from 0.
+    pub sequence: u64,
+}
+
+/// Entries that the leader appends together or not at all.
+#[derive(Debug)]
+pub struct CommandBatch {
+    pub header: BatchHeader,
+    /// The payload of each entry, and its checksum if checksums are enabled. Never empty.
+    pub payloads: Vec<(Bytes, Option<u64>)>,
+    /// When the first command was queued on this node. Used for latency metrics.
+    pub queued_at: MonoTime,
+    pub responder: BatchResponder,
+}
+
+/// The outcome of a [`CommandBatch`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum BatchOutcome {
+    /// All entries are committed. Holds the ID of the last one.
+    Committed(LogId),
+    /// No entry was appended.
+    Rejected(Status),
+    /// Any prefix of the entries may commit.
+    Unknown(Status),
+}
+
+/// Why a leader rejects a batch although it accepts proposals.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BatchError {
+    #[error("an earlier batch of commands was lost or rejected")]
+    OutOfOrder,
+    #[error("{0} is not a member of the leader's group")]
+    NotMember(PeerId),
+    #[error("{0} is catching up with the leader's log; retry later or on another member")]
+    CatchingUp(PeerId),
+}
+
+/// Receives a [`BatchOutcome`] on the event loop. It runs transport code, so handlers must move it
+/// into an effect.
+pub struct BatchResponder(pub Box<dyn FnOnce(BatchOutcome) + Send + Sync>);
+
+impl BatchResponder {
+    pub fn send(self, outcome: BatchOutcome) {
+        (self.0)(outcome);
+    }
+}
+
+impl fmt::Debug for BatchResponder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BatchResponder")
+    }
+}
+
+/// A batch that is appended but not yet committed.
+#[derive(Debug)]
+pub struct AppendedBatch {
+    pub last: LogId,
+    pub len: u64,
+    pub queued_at: MonoTime,
+    pub responder: BatchResponder,
+}
+
+/// The last batch that a leader accepted from each origin in its term.
+#[derive(Debug, Default)]
+pub(crate) struct BatchOrder(BTreeMap<u64, LastBatch>);
+
+#[derive(Debug)]
+struct LastBatch {
+    epoch: u64,
+    sequence: u64,
+    accepted_at: MonoTime,
+}
+
+impl BatchOrder {
+    /// Accepts a batch if it directly follows the last one of its origin, or starts a later epoch.
+    pub(crate) fn try_accept(&mut self, header: &BatchHeader, now: MonoTime) -> bool {
+        let BatchHeader { origin, epoch, sequence, .. } = *header;
+        let is_next = match self.0.get(&origin) {
+            Some(last) if epoch < last.epoch => false,
+            Some(last) if epoch == last.epoch => sequence == last.sequence + 1,
+            _ => sequence == 0,
+        };
+        if is_next {
+            self.0.insert(origin, LastBatch { epoch, sequence, accepted_at: now });
+            self.evict_least_recent();
+        }
+        is_next
+    }
+
+    /// Forgetting an origin is unsafe only if one of its requests is still in transit after
+    /// [`MAX_ORIGINS`] other processes have started.
+    fn evict_least_recent(&mut self) {
+        if self.0.len() > MAX_ORIGINS
+            && let Some((&origin, _)) = self.0.iter().min_by_key(|(_, last)| last.accepted_at)
+        {
+            self.0.remove(&origin);
+        }
+    }
+}
+
+impl NodeState {
+    /// Appends all entries of a batch, or none.
+    pub(crate) fn on_batch(&mut self, batch: CommandBatch, step: &mut Step) {
+        let CommandBatch { header, payloads, queued_at, responder } = batch;
+        let len = payloads.len() as u64;
+        if let Err(reason) = self.admit_batch(&header, step) {
+            return step.push(Effect::BatchRejected { responder, reason });
+        }
+        let limit = self.leadership.required().batch_limit();
+        let mut sizer = BatchSizer::new(limit);
+        let mut id = LogId::new(self.log.last().index, self.term);
+        let mut entries = Vec::with_capacity(payloads.len());
+        for (data, data_checksum) in payloads {
+            id.index = id.index.next();
+            let mut entry = LogEntry::data(id, data);
+            entry.checksum = data_checksum.map(|checksum| entry.checksum_with(checksum));
+            if !sizer.try_add(&entry) {
+                self.append_as_leader(std::mem::take(&mut entries), step);
+                sizer = BatchSizer::new(limit);
+                sizer.try_add(&entry);
+            }
+            entries.push(entry);
+        }
+        self.append_as_leader(entries, step);
+        step.push(Effect::BatchAppended(AppendedBatch { last: id, len, queued_at, responder }));
+    }
+
+    fn admit_batch(&mut self, header: &BatchHeader, step: &Step) -> Result<(), Reason> {
+        if let Some(reason) = self.proposal_rejection_reason() {
+            return Err(reason);
+        }
+        if header.term != self.term {
+            return Err(Reason::TermMismatch { expected: header.term, current: self.term });
+        }
+        if header.sender != *self.setup.me() {
+            self.check_batch_sender(header).map_err(Reason::Batch)?;
+        }
+        let leadership = self.leadership.required_mut();
+        let is_in_order = leadership.batch_order.try_accept(header, step.now);
+        if is_in_order { Ok(()) } else { Err(Reason::Batch(BatchError::OutOfOrder)) }
+    }
+
+    /// Rejects a sender that would not apply the new entries soon. Its callers then get a rejection
+    /// and can retry on another member, instead of an unknown outcome.
+    fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), BatchError> {
+        let leadership = self.leadership.required();
+        let is_same_group = !header.cluster_id.conflicts_with(leadership.outbound.cluster_id);
+        match leadership.replicators.get(&header.sender).filter(|_| is_same_group) {
+            None => Err(BatchError::NotMember(header.sender.clone())),
+            Some(replicator)
+                if replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index) =>
+            {
+                Err(BatchError::CatchingUp(header.sender.clone()))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Commits up to the last entry that the leader has confirmed in the response to a batch.
+    /// Called in every iteration, because the response can overtake the entries.
+    pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
+        let confirmed = self.last_confirmed_batch;
+        // A log that ends in an entry of this term is a prefix of the log of this term's leader.
+        if confirmed.index > self.committed()
+            && self.role == Role::Follower
+            && self.leader.is_some()
+            && confirmed.term == self.term
+            && self.log.last().term == confirmed.term
+        {
+            self.commit_as_follower(confirmed.index, step);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accepts(order: &mut BatchOrder, origin: u64, (epoch, sequence): (u64, u64)) -> bool {
+        let (term, cluster_id, sender) = (Term(1), ClusterId::UNKNOWN, "a:1".parse().unwrap());
+        let header = BatchHeader { term, cluster_id, sender, origin, epoch, sequence };
+        order.try_accept(&header, MonoTime::from_nanos(origin))
+    }
+
+    #[test]
+    fn accepts_only_consecutive_batches_of_latest_epoch() {
+        let mut order = BatchOrder::default();
+        let batches = [(1, 1), (1, 0), (1, 0), (1, 2), (1, 1), (3, 1), (3, 0), (1, 2), (2, 0)];
+        let accepted: Vec<_> =
+            batches.into_iter().filter(|batch| accepts(&mut order, 7, *batch)).collect();
+        assert_eq!(accepted, [(1, 0), (1, 1), (3, 0)]);
+        assert!(accepts(&mut order, 8, (1, 0)), "origins must be independent");
+    }
+
+    #[test]
+    fn evicts_least_recent_origin() {
+        let mut order = BatchOrder::default();
+        assert!((0..=MAX_ORIGINS as u64).all(|origin| accepts(&mut order, origin, (1, 0))));
+        assert_eq!(order.0.len(), MAX_ORIGINS);
+        assert!(!accepts(&mut order, 0, (1, 1)) && accepts(&mut order, 1, (1, 1)));
+    }
+}

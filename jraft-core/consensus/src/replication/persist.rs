@@ -1,0 +1,120 @@
+//! Issues the writes that persist the term, the vote and the log, in the order in which the node
+//! made the changes.
+
+use jraft_spi::storage::RaftMeta;
+use jraft_spi::{LogIndex, PeerId, Term};
+
+use super::deferred::Deferred;
+use crate::effect::{Effect, LogChange, Step, Write};
+use crate::ids::JobId;
+use crate::node_state::NodeState;
+use crate::snapshot::InterruptedInstall;
+
+impl NodeState {
+    /// Sets the term and the vote. No other function may change them. They are persisted before any
+    /// later write.
+    pub(crate) fn set_term_and_vote(&mut self, term: Term, voted_for: Option<PeerId>) {
+        assert!(term >= self.term, "term must not decrease: {term} after {}", self.term);
+        let keeps_vote = self.voted_for.is_none() || self.voted_for == voted_for;
+        assert!(term > self.term || keeps_vote, "a node must not vote twice in one term");
+        self.mark_meta_changed();
+        self.term = term;
+        self.voted_for = voted_for;
+    }
+
+    /// Persists `duration_ms` as the duration of the longest lease that this node has granted, if
+    /// it exceeds the persisted value. The node sends its next response only after that write is
+    /// durable.
+    pub(crate) fn persist_lease_duration(&mut self, duration_ms: u64) {
+        if duration_ms > self.read.persisted_lease_ms {
+            self.mark_meta_changed();
+            self.read.persisted_lease_ms = duration_ms;
+        }
+    }
+
+    /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but its ID is allocated
+    /// now, which lets outgoing messages be held back until that write is durable.
+    pub(crate) fn mark_meta_changed(&mut self) {
+        if !self.persist.meta_changed {
+            self.persist.meta_changed = true;
+            self.persist.writes.allocate_meta_write_id();
+        }
+    }
+
+    /// Persists `RaftMeta` if it has changed.
+    pub(crate) fn persist_meta(&mut self, step: &mut Step) {
+        // A change of the cluster ID or of the forced configuration (set by `reset_peers`) must
+        // also be written. No message waits for such a change, so its write has no ID yet.
+        let membership_changed = std::mem::take(&mut self.persist.membership_changed);
+        let write_id = if std::mem::take(&mut self.persist.meta_changed) {
+            self.persist.writes.meta_write_id()
+        } else if membership_changed {
+            self.persist.writes.allocate_write_id()
+        } else {
+            return;
+        };
+        // Once the leases granted before the restart have expired, the persisted duration can be
+        // lowered to that of the longest lease granted since.
+        if !self.read.lease.is_active_from_before_restart(step.now) {
+            self.read.persisted_lease_ms = self.read.lease.longest_ms;
+        }
+        // The incarnation is the ID by which other members detect that this node has lost data. It
+        // is stored as 0 if it equals the ID of the data directory.
+        let is_directory_id = self.membership.incarnation == self.membership.directory_id;
+        let incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
+        let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
+        meta.longest_lease_ms = self.read.persisted_lease_ms;
+        meta.cluster_id = self.membership.cluster_id;
+        meta.forced_conf = self.membership.forced_conf.clone();
+        meta.incarnation = incarnation;
+        meta.lost_data = self.membership.lost_data;
+        meta.start_method = Some(self.setup.start_method);
+        meta.divergence = self.membership.divergence.clone();
+        self.health.disk.start_timing(write_id, step.now);
+        step.push(Effect::Write { write: Write::Meta(meta), write_id });
+    }
+
+    /// Issues a log write, after which the log ends at `last`. If `RaftMeta` has changed, its write
+    /// is issued first.
+    pub(crate) fn persist_log_change(&mut self, write: Write, last: LogIndex, step: &mut Step) {
+        if let Some(next) = self.persist.pending_log_reset.take() {
+            self.persist_log_change(Write::Log(LogChange::Reset(next)), next.prev(), step);
+        }
+        self.persist_meta(step);
+        let write_id = self.persist.writes.allocate_write_id();
+        self.log.record_write(write_id, last);
+        self.health.disk.start_timing(write_id, step.now);
+        step.push(Effect::Write { write, write_id });
+    }
+
+    /// Issues the writes for the entries that were appended since the last call.
+    pub(crate) fn persist_new_entries(&mut self, step: &mut Step) {
+        for slice in self.log.take_unwritten() {
+            let last = slice.last();
+            self.persist_log_change(Write::Log(LogChange::Append(slice)), last, step);
+        }
+    }
+
+    /// Completes a snapshot install that a crash interrupted.
+    pub(crate) fn finish_interrupted_install(&mut self, step: &mut Step) {
+        let Some(install) = self.snapshots.interrupted_install.take() else { return };
+        if install == InterruptedInstall::LogNeedsReset {
+            let last_index = self.log.last().index;
+            self.persist_log_change(
+                Write::Log(LogChange::Reset(last_index.next())),
+                last_index,
+                step,
+            );
+        }
+        // The job that began the install ended with the crash, so the job ID is a placeholder.
+        // The install marker is the record on disk that an install is unfinished.
+        let deferred = Deferred::ClearInstallMarker(JobId::default());
+        self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
+    }
+
+    /// Discards the changes for which no write has been issued yet.
+    pub(crate) fn discard_unwritten_changes(&mut self) {
+        (self.persist.meta_changed, self.persist.membership_changed) = (false, false);
+        self.log.discard_unwritten_changes();
+    }
+}

@@ -1,0 +1,294 @@
+//! A node's health and metrics at one point in time.
+//!
+//! The Prometheus metrics, the status page and `jraft-admin` are all derived from these. Counters
+//! start at 0 when the node starts. Durations carry their unit as a suffix: `_ms`, `_us`.
+//!
+//! Nodes and tools of different releases exchange these types, so a field that is added after a
+//! release needs a default.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::{LogIndex, PeerId};
+use serde::{Deserialize, Serialize};
+
+use crate::node_status::NodeStatus;
+
+/// A node's status and health, as returned by `Node::report` and `CliService::list_groups`.
+#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// The node's identity, role, term, leader and configuration.
+    pub status: NodeStatus,
+    /// The version of this library.
+    pub version: String,
+    /// The application's `App::VERSION`.
+    pub app_version: u32,
+    /// The node's wall clock, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
+    /// The node's estimate of the group time at the moment of `wall_ms`. `None` if
+    /// the node has not received it yet, or if the group has no group time.
+    pub group_time_ms: Option<u64>,
+    /// Time since the known leader last changed, including a change to no leader.
+    pub leader_age_ms: u64,
+    /// The last index included in the backup that the node keeps, or else in its newest snapshot
+    /// that is not a checkpoint. 0 if it has neither.
+    pub full_snapshot: LogIndex,
+    /// The number of additional voters that can fail before the group loses its quorum. Only voters
+    /// that are [ready](Self::is_ready) and not low on space count. Set only on the leader.
+    pub failure_tolerance: Option<u64>,
+    /// Problems that need the operator's attention.
+    pub warnings: Vec<String>,
+    /// A description of the mismatch, if the members' hashes of their applied entries or of their
+    /// state differ. Set only on the leader, which compares the hashes.
+    pub state_divergence: Option<String>,
+    /// Whether the node has lost data, and is excluded from the quorum until a leader readmits it.
+    pub lost_data: bool,
+    /// Whether the node has its log but not its database, and waits for a snapshot from a leader.
+    pub lost_database: bool,
+    /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
+    pub low_on_space: bool,
+    /// Whether the node was removed from its group. It is then not ready, but does not affect the
+    /// readiness of its process.
+    pub removed: bool,
+    /// The readiness checks that fail, each with the reason.
+    pub failed_checks: BTreeMap<Check, String>,
+    /// The replication progress of each other member. Empty except on the leader.
+    pub peers: BTreeMap<PeerId, PeerReport>,
+}
+
+impl NodeReport {
+    /// Returns whether the node passes all readiness checks, as `/readyz` does.
+    ///
+    /// A ready node counts toward the quorum, can vote, and has persisted and applied the entries
+    /// that were committed three election timeouts ago. Stop a voter only if the other ready voters
+    /// form a quorum.
+    pub fn is_ready(&self) -> bool {
+        self.failed_checks.is_empty()
+    }
+
+    /// Returns the members that do not respond, lag or are not ready. Empty except on the leader.
+    pub fn unhealthy_peers(&self) -> impl Iterator<Item = &PeerId> {
+        let unhealthy = self.peers.iter().filter(|(_, peer)| !peer.ready || peer.problem.is_some());
+        unhealthy.map(|(id, _)| id)
+    }
+
+    /// Returns a warning if the node's wall clock differs from the group time by more than 10 s.
+    ///
+    /// Such a node is still ready, because the group time does not depend on its wall clock.
+    pub fn clock_warning(&self) -> Option<String> {
+        const MAX_DIFFERENCE_MS: u64 = 10_000;
+        let group_time_ms = self.group_time_ms?;
+        let difference_ms = self.wall_ms.abs_diff(group_time_ms);
+        let direction = if self.wall_ms < group_time_ms { "behind" } else { "ahead of" };
+        (difference_ms > MAX_DIFFERENCE_MS).then(|| {
+            format!(
+                "wall clock is {} s {direction} the group time; see \"Wrong clocks\" in \
+                 docs/operations.md",
+                difference_ms.saturating_add(500) / 1000
+            )
+        })
+    }
+}
+
+/// A readiness check.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Check {
+    /// The node is an active member that has its data, and its state machine has not halted.
+    Member,
+    /// The node is in contact with a leader.
+    Leader,
+    /// The disk is not full.
+    Disk,
+    /// The node has caught up with the leader's log.
+    Log,
+    /// The node can vote.
+    Votes,
+    /// The node knows the group time, if its group has one.
+    Time,
+    /// A check that this version of the library does not know, reported by a newer node.
+    #[serde(other)]
+    Unknown,
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A node's counters, gauges and histograms, as returned by `Node::metrics`. Corresponds to
+/// SOFAJRaft's `NodeMetrics`.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeMetrics {
+    /// Time since the node started.
+    pub uptime_ms: u64,
+    /// Time since the last message from the leader. `None` on a leader, or if there is no leader.
+    pub leader_last_contact_ms: Option<u64>,
+    /// The number of leader changes that this node has observed.
+    pub leader_changes: u64,
+    /// Log, snapshot and disk metrics.
+    pub log: LogMetrics,
+    /// Proposal counts and latencies.
+    pub proposals: ProposalMetrics,
+    /// Linearizable read counts.
+    pub reads: ReadMetrics,
+    /// Election and step-down counts.
+    pub elections: ElectionMetrics,
+    /// The options that differ from their defaults, by name.
+    pub options: BTreeMap<String, String>,
+}
+
+/// Log, snapshot and disk metrics of a node.
+///
+/// `written_entries` and the fields after it are measured per log engine (the storage backend that
+/// writes the log). If several groups share an engine, these fields cover all of them.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogMetrics {
+    /// The index of the first entry that has not been compacted.
+    pub first: LogIndex,
+    /// The number of snapshots saved or installed.
+    pub snapshots: u64,
+    /// The number of snapshots that failed.
+    pub snapshots_failed: u64,
+    /// The duration of the last snapshot save.
+    pub snapshot_save_ms: Option<u64>,
+    /// The time taken to download and load the last snapshot from a leader.
+    pub snapshot_install_ms: Option<u64>,
+    /// The estimated size of the entries in memory.
+    pub memory_bytes: u64,
+    /// The estimated size of the entries on disk.
+    pub disk_bytes: u64,
+    /// The age of the oldest entry in the log. For entries recovered from disk, the age is measured
+    /// from startup.
+    pub oldest_entry_age_ms: u64,
+    /// The number of entries written.
+    pub written_entries: u64,
+    /// The total payload size of the entries written.
+    pub written_bytes: u64,
+    /// The disk space of all databases in the directory of a `StoredApp`.
+    pub database_bytes: u64,
+    /// The free space on the disk of those databases, or 0 if there are none.
+    pub disk_free_bytes: u64,
+    /// Whether that is less than the option `min_free_disk_bytes`.
+    pub is_low_on_space: bool,
+    /// The number of fsyncs of the log and the Raft metadata.
+    pub fsyncs: u64,
+    /// The latency of log fsyncs.
+    pub fsync: HistogramSnapshot,
+    /// The latency of persisting the term and vote.
+    pub meta_fsync: HistogramSnapshot,
+    /// The age of the oldest write in flight. This reveals a stalled disk, which the histograms do
+    /// not, because they record only completed writes.
+    pub disk_stall_ms: u64,
+}
+
+/// Proposal outcomes, and the latency of each stage of a proposal.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProposalMetrics {
+    /// The number of commands that were proposed on this node and have been committed and applied.
+    pub committed: u64,
+    /// The number of rejected proposals, by reason.
+    pub rejected: BTreeMap<String, u64>,
+    /// The number of proposals with an unknown outcome.
+    pub unknown: u64,
+    /// The current length of the proposal queue. In a forwarding group, this counts the member's
+    /// commands until they have a result.
+    pub queued: u64,
+    /// Time spent in the proposal queue.
+    pub queue: HistogramSnapshot,
+    /// Time from leaving the queue until commit.
+    pub commit: HistogramSnapshot,
+    /// Time from commit until the state machine receives the batch.
+    pub apply_wait: HistogramSnapshot,
+    /// The duration of one `on_apply` call, which applies a batch.
+    pub apply: HistogramSnapshot,
+    /// End-to-end latency.
+    pub total: HistogramSnapshot,
+}
+
+/// Counts of the linearizable reads requested on a node.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReadMetrics {
+    /// Reads whose read index was confirmed by a quorum or obtained from the leader.
+    pub by_index: u64,
+    /// Reads served immediately under this node's leader lease.
+    pub by_lease: u64,
+    /// Reads that failed.
+    pub failed: u64,
+}
+
+/// Counts of a node's campaigns and step-downs.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ElectionMetrics {
+    /// Campaigns that this node won.
+    pub won: u64,
+    /// Campaigns that this node lost.
+    pub lost: u64,
+    /// The number of times that this node stepped down, by [`Cause`](jraft_spi::Cause).
+    pub step_downs: BTreeMap<String, u64>,
+}
+
+/// The leader's view of replication to another member.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerReport {
+    /// The state of its replicator.
+    pub state: ReplicationState,
+    /// The number of entries by which the member lags the leader's log. `None` if the leader does
+    /// not know the member's log, for example because the member has been down since the election.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+    /// Why the leader considers the member unhealthy, if it does. The member's own
+    /// [checks](NodeReport::failed_checks) can show further problems.
+    pub problem: Option<String>,
+    /// Whether the member passed its own readiness checks at its last response.
+    pub ready: bool,
+    /// Time since the member's last response.
+    pub last_contact_ms: u64,
+    /// Whether the member has responded within the election timeout.
+    pub reachable: bool,
+    /// The minimum recent heartbeat round-trip time.
+    pub round_trip_us: Option<u64>,
+    /// The size of the entries in flight.
+    pub inflight_bytes: u64,
+    /// The flow control limit on `inflight_bytes`.
+    pub window_bytes: u64,
+    /// The number of failed requests since the member last accepted entries.
+    pub errors: u64,
+    /// The error of the last request, if it failed.
+    pub error: Option<String>,
+}
+
+/// The state of the leader's replicator for one member.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationState {
+    /// Searching for the last index at which the logs match.
+    Probe,
+    /// Streaming entries.
+    Replicate,
+    /// The member needs a snapshot, because the entries that it lacks have been compacted.
+    NeedsSnapshot,
+    /// The member is installing a snapshot.
+    InstallingSnapshot,
+    /// A state that this version of the library does not know, reported by a newer node.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}

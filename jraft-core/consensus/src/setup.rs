@@ -1,0 +1,85 @@
+//! The immutable settings of a node, and the values derived from them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::message::StartMethod;
+use jraft_spi::{NodeId, NodeOptions, PeerId};
+
+/// Upper bound on the size of a request in bytes, excluding its entries, group name and peer IDs.
+const REQUEST_OVERHEAD_BYTES: usize = 512;
+
+/// The identity and options of a node.
+#[derive(Debug)]
+pub struct Setup {
+    pub id: NodeId,
+    pub options: Arc<NodeOptions>,
+    pub timing: Timing,
+    /// The highest application version that this member supports.
+    pub app_version: u32,
+    pub start_method: StartMethod,
+    /// A hash of the group's name. Breaks ties that would otherwise favor one peer in all groups.
+    pub group_hash: u64,
+    /// Maximum total size of the entries in one request, so that it fits into a frame.
+    pub max_entry_bytes_per_request: usize,
+}
+
+impl Setup {
+    pub fn new(id: NodeId, options: Arc<NodeOptions>) -> Self {
+        // A request contains the group name and two peer IDs. This estimate counts the group name
+        // twice, and assumes that the other peer's ID is as long as this node's.
+        let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
+        let frame_bytes = options.runtime.max_frame_bytes as usize;
+        let max_entry_bytes_per_request =
+            frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
+        Self {
+            max_entry_bytes_per_request,
+            timing: Timing::new(&options),
+            app_version: 1,
+            start_method: StartMethod::Start,
+            group_hash: 0,
+            id,
+            options,
+        }
+    }
+
+    /// Returns whether the group maintains a group time, as forwarding groups do.
+    pub(crate) const fn has_group_time(&self) -> bool {
+        !matches!(self.start_method, StartMethod::Start)
+    }
+
+    pub(crate) const fn me(&self) -> &PeerId {
+        &self.id.peer
+    }
+}
+
+/// Durations derived from the options.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    pub election_timeout: Duration,
+    pub heartbeat_interval: Duration,
+    pub leader_lease: Duration,
+    pub(crate) rpc_timeout: Duration,
+    /// Timeout for a linearizable read. It is the same as in SOFAJRaft.
+    pub(crate) read_timeout: Duration,
+    /// Delay before the commit index is broadcast to idle followers.
+    pub commit_broadcast_delay: Duration,
+}
+
+impl Timing {
+    pub fn new(options: &NodeOptions) -> Self {
+        let election_ms = options.election_timeout_ms;
+        let heartbeat_ms =
+            (election_ms / u64::from(options.raft.election_heartbeat_factor.max(1))).max(10);
+        Self {
+            election_timeout: Duration::from_millis(election_ms),
+            heartbeat_interval: Duration::from_millis(heartbeat_ms),
+            leader_lease: Duration::from_millis(
+                election_ms * u64::from(options.leader_lease_time_ratio) / 100,
+            ),
+            rpc_timeout: Duration::from_millis(options.rpc_default_timeout),
+            read_timeout: Duration::from_secs(2),
+            commit_broadcast_delay: Duration::from_millis(10),
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! Runs snapshot jobs: saves a snapshot, or installs one from the leader.
+//!
+//! The stages are described in the [parent module](super). Corresponds to `SnapshotExecutorImpl` in
+//! SOFAJRaft.
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftResponse};
+use jraft_spi::{ConfigurationEntry, Endpoint, LogId, LogIndex, RaftError, Status, Term};
+
+use super::checkpoint::SnapshotKind;
+use super::{Install, Job, Stage};
+use crate::effect::{Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotWork, Step, Write};
+use crate::ids::JobId;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::reason::Reason;
+use crate::replication::deferred::Deferred;
+
+/// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
+/// would fail to restart, because its log would be newer than its term.
+pub fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Result<(), Status> {
+    // `request.last` holds the ID of the snapshot's last entry, and the configuration at that
+    // entry.
+    let last = request.last.id;
+    let term = request.term;
+    if last.term <= term {
+        return Ok(());
+    }
+    let last_term = last.term;
+    let message = format!("the snapshot's last term {last_term} exceeds the leader's term {term}");
+    Err(Status::new(RaftError::EINVAL, message))
+}
+
+impl NodeState {
+    pub(crate) fn save_snapshot(&mut self, kind: SnapshotKind, step: &mut Step) {
+        self.snapshots.suspended = self.snapshots.job.take().map(|job| (job, None));
+        let job_id = self.snapshots.start_job(kind, /* install */ None, step.now);
+        step.push(match self.snapshots.suspended {
+            Some(_) => Effect::SaveSnapshotForTransfer(job_id, kind),
+            None => Effect::SaveSnapshot(job_id, kind),
+        });
+    }
+
+    pub(crate) fn save_snapshot_for_transfer(&mut self, step: &mut Step) {
+        let job_id =
+            self.snapshots.start_job(SnapshotKind::Full, /* install */ None, step.now);
+        if let Some(job) = &mut self.snapshots.job {
+            job.retains_after = Some(self.snapshots.last.index);
+        }
+        step.push(Effect::SaveSnapshotForTransfer(job_id, SnapshotKind::Full));
+    }
+
+    fn complete_save(&mut self, kind: SnapshotKind, last: LogId, step: &mut Step) {
+        self.snapshots.finish_job(step.now);
+        step.record(match kind {
+            SnapshotKind::Full => LogEvent::SnapshotSaved(last),
+            SnapshotKind::Checkpoint => LogEvent::CheckpointSaved(last),
+        });
+        if !self.resume_suspended_save(step) {
+            self.retry_snapshot_requests(kind, step);
+        }
+    }
+
+    /// Continues the save that the finished job had suspended. Returns `false` if there is none.
+    fn resume_suspended_save(&mut self, step: &mut Step) -> bool {
+        let Some((job, event)) = self.snapshots.suspended.take() else { return false };
+        let job_id = self.snapshots.job.insert(job).job_id;
+        if let Some(event) = event {
+            self.on_snapshot_event(job_id, event, step);
+        }
+        true
+    }
+
+    /// Advances the current job. Events of earlier jobs are ignored.
+    pub(crate) fn on_snapshot_event(
+        &mut self,
+        job_id: JobId,
+        event: SnapshotEvent,
+        step: &mut Step,
+    ) {
+        if !self.role.is_active() {
+            return;
+        }
+        if let Some((job, pending_event)) = &mut self.snapshots.suspended
+            && job.job_id == job_id
+        {
+            *pending_event = Some(event);
+            return;
+        }
+        let Some(job) = self.snapshots.current_job(job_id) else { return };
+        match event {
+            SnapshotEvent::Written(last_index) => {
+                job.stage = Stage::Publishing;
+                let is_install = job.install.is_some();
+                if is_install && !self.is_beyond_commit(last_index) {
+                    // While the snapshot was being fetched, this node committed all the entries
+                    // that it covers, so the snapshot is no longer needed.
+                    step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
+                    return self.complete_install(step);
+                }
+                // An installed snapshot may be published once the node's term is durable, and a
+                // saved one once its entries are. Wait only for that write: on a full disk, later
+                // writes may be blocked until this snapshot lets compaction free some space.
+                let write_id = if is_install {
+                    self.persist.writes.meta_write_id()
+                } else {
+                    self.log.write_id_for(last_index)
+                };
+                let deferred = Deferred::PublishSnapshot { job_id, is_from_leader: is_install };
+                self.defer_until_persisted(write_id, deferred, step);
+            }
+            SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),
+            SnapshotEvent::Loaded => self.complete_install(step),
+            SnapshotEvent::NotSupported => {
+                self.snapshots.supported = false;
+                self.on_snapshot_failed(Reason::SnapshotsUnsupported, step);
+            }
+            SnapshotEvent::Failed(status) => {
+                self.on_snapshot_failed(Reason::SnapshotFailed(status), step)
+            }
+        }
+    }
+
+    /// Continues the job after its snapshot is published, which makes it the latest snapshot on
+    /// disk. A save is then complete. An install still adjusts the log and loads the snapshot.
+    fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
+        let id = last.id;
+        self.snapshots.push(id, bytes);
+        (self.snapshots.last_completed_at, self.snapshots.no_save_before) = (step.now, step.now);
+        let Some(job) = &mut self.snapshots.job else { return };
+        if job.install.is_none() {
+            let kind = job.kind;
+            return self.complete_save(kind, id, step);
+        }
+        let job_id = job.job_id;
+        job.stage = Stage::Loading;
+        let needs_loading = self.is_beyond_commit(id.index);
+        self.align_log_with_snapshot(last, step);
+        // A marker on disk identifies an unfinished install after a crash. It can be cleared once
+        // the log changes are durable.
+        self.defer_until_persisted(
+            self.persist.writes.last_write_id(),
+            Deferred::ClearInstallMarker(job_id),
+            step,
+        );
+        if needs_loading {
+            // The snapshot replaces the database, even one that is further ahead.
+            if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+                checkpoints.replay_until = LogIndex::ZERO;
+            }
+            self.membership.lost_database = None;
+            step.push(Effect::LoadSnapshot(job_id));
+        } else {
+            self.complete_install(step);
+        }
+    }
+
+    /// Returns whether a snapshot that ends at `last` includes entries not yet committed locally.
+    fn is_beyond_commit(&self, last: LogIndex) -> bool {
+        last > self.committed()
+    }
+
+    /// Adjusts the log so that it follows an installed snapshot without a gap. Later entries are
+    /// retained only if the log contains the snapshot's last entry.
+    fn align_log_with_snapshot(&mut self, last: ConfigurationEntry, step: &mut Step) {
+        let id = last.id;
+        let is_log_retained = self.log.install_snapshot(id, last);
+        if !is_log_retained {
+            self.persist_log_change(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
+        }
+        self.activate_latest_conf(step);
+        self.adopt_committed_cluster_id();
+        self.clear_lost_data_if_readmitted(step);
+    }
+
+    fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
+        step.record(LogEvent::SnapshotFailed(reason.status()));
+        let is_full = self.snapshots.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+        let retry_at = match &mut self.snapshots.checkpoints {
+            Some(checkpoints) if is_full => &mut checkpoints.no_full_before,
+            _ => &mut self.snapshots.no_save_before,
+        };
+        *retry_at = step.now + SNAPSHOT_RETRY_DELAY;
+        match self.snapshots.job.take().and_then(|job| job.install) {
+            Some(install) => step.reject(install.reply, reason),
+            None if self.resume_suspended_save(step) => {}
+            None => self.reject_snapshot_requests(&reason, step),
+        }
+    }
+
+    /// Handles InstallSnapshot. The checks and their order follow SOFAJRaft.
+    pub(crate) fn on_install_snapshot(
+        &mut self,
+        request: InstallSnapshotRequest,
+        reply: ReplyTo,
+        arrived_at: MonoTime,
+        step: &mut Step,
+    ) {
+        if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
+        // `check_step_down` makes this node follow the sender. It returns `false` if the node
+        // already knows another leader in that term.
+        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
+            return self.respond_to_install(reply, /* success */ false, step);
+        }
+        self.follow_history(request.cluster_id);
+        self.election.last_leader_contact = step.now;
+        self.election.last_leader_request_arrival = arrived_at;
+        if request.is_reservation {
+            return self.on_reservation(request.uri.endpoint, reply, step);
+        }
+        let last = request.last.id;
+        if last.index <= self.committed()
+            && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)
+        {
+            return self.on_log_divergence(&request.server, last.index, reply, step);
+        }
+        if !self.is_beyond_commit(last.index) {
+            let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
+            return self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
+        }
+        if !self.snapshots.supported {
+            return step.reject(reply, Reason::SnapshotsUnsupported);
+        }
+        if let Some(reply) = self.admit_install_request(last, reply, step) {
+            step.record(LogEvent::SnapshotFetching { last, from: request.server });
+            let install = Some(Install { last, reply });
+            let job_id = self.snapshots.start_job(SnapshotKind::Full, install, step.now);
+            let work = SnapshotWork::Fetch { last: request.last, uri: request.uri };
+            step.push(Effect::Snapshot(job_id, work));
+        }
+    }
+
+    /// Reserves a slot for a download, unless the install would be rejected. The leader then saves
+    /// no snapshot in vain.
+    fn on_reservation(&self, leader: Endpoint, reply: ReplyTo, step: &mut Step) {
+        match &self.snapshots.job {
+            _ if !self.snapshots.supported => step.reject(reply, Reason::SnapshotsUnsupported),
+            Some(job) if job.install.is_some() => step.reject(reply, Reason::InstallingSnapshot),
+            Some(job) => reject_install_during_save(job, reply, step),
+            None => {
+                let response = InstallSnapshotResponse { term: self.term, success: true };
+                step.push(Effect::ReserveFetchSlot { leader, reply, response });
+            }
+        }
+    }
+
+    /// Returns `reply` if no job is running, so that the caller can start an install. If the same
+    /// snapshot is already being installed, attaches `reply` to that install. Otherwise rejects the
+    /// request.
+    fn admit_install_request(
+        &mut self,
+        last: LogId,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) -> Option<ReplyTo> {
+        let Some(job) = &mut self.snapshots.job else { return Some(reply) };
+        let job_id = job.job_id;
+        let stage = job.stage;
+        let Some(install) = &mut job.install else {
+            reject_install_during_save(job, reply, step);
+            return None;
+        };
+        if install.last == last {
+            // The leader has retried. Only the latest request gets the result.
+            let old_reply = std::mem::replace(&mut install.reply, reply);
+            step.reject(old_reply, Reason::InstallRetried);
+        } else if install.last.index > last.index {
+            step.reject(reply, Reason::InstallingNewerSnapshot);
+        } else {
+            step.reject(reply, Reason::InstallingSnapshot);
+            // Cancel the download of the outdated snapshot, so that the leader's retry can succeed.
+            if stage == Stage::WritingFiles {
+                step.push(Effect::CancelSnapshot(job_id));
+            }
+        }
+        None
+    }
+
+    /// Stops fetching from the previous leader after a term change. The next leader sends its own
+    /// snapshot if necessary.
+    pub(crate) fn cancel_snapshot_fetch(&self, step: &mut Step) {
+        let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::WritingFiles;
+        if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id)
+        {
+            step.push(Effect::CancelSnapshot(job_id));
+        }
+    }
+
+    /// Completes the install. The response is sent once the log changes are durable.
+    fn complete_install(&mut self, step: &mut Step) {
+        let Some(Install { last, reply }) = self.snapshots.finish_job(step.now) else { return };
+        step.record(LogEvent::SnapshotInstalled(last));
+        let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
+        self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
+    }
+
+    /// Sends a deferred InstallSnapshot response. It reports failure if the term is no longer
+    /// `term`, or if the node is no longer active.
+    pub(crate) fn send_deferred_install_response(
+        &self,
+        term: Term,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        self.respond_to_install(reply, self.term == term && self.role.is_active(), step);
+    }
+
+    fn respond_to_install(&self, reply: ReplyTo, success: bool, step: &mut Step) {
+        let response = InstallSnapshotResponse { term: self.term, success };
+        step.reply(reply, RaftResponse::InstallSnapshot(response));
+    }
+
+    /// Abandons the current job, because the node has failed or is shutting down.
+    pub(crate) fn abandon_snapshot_job(&mut self, step: &mut Step) {
+        if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
+            step.reject(install.reply, Reason::Stopped);
+        }
+        self.snapshots.suspended = None;
+        self.reject_snapshot_requests(&Reason::Stopped, step);
+    }
+}
+
+fn reject_install_during_save(save: &Job, reply: ReplyTo, step: &mut Step) {
+    step.reject(reply, Reason::SavingSnapshot);
+    // A save that has not started is obsolete, and would delay the leader's retry.
+    if save.stage == Stage::WritingFiles {
+        step.push(Effect::CancelSnapshot(save.job_id));
+    }
+}
+
+/// Delay before the next automatic snapshot after a failure. Explicit requests are not delayed.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);

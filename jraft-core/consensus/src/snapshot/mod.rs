@@ -1,0 +1,352 @@
+//! Snapshots and log compaction (Raft paper, section 7).
+//!
+//! A node runs one snapshot job at a time (module `job`): it either saves its own state, or
+//! installs a snapshot from the leader. The module `send` implements the leader's side of an
+//! installation, and `request` serves the callers that wait for a snapshot.
+//!
+//! | stage | save | install |
+//! | --- | --- | --- |
+//! | draft | capture the state between two apply batches | fetch the leader's files into `temp/` |
+//! | publish | fsync, and rename `temp/` to `snapshot_N` | the same, after writing a marker |
+//! | load | | reset the log if needed, load the state |
+//!
+//! **A saved snapshot is published only once the log is durable up to the snapshot's last index.**
+//! Entries can be applied before they are durable locally, and a snapshot ahead of the log would
+//! leave a gap after a crash. Publishing therefore waits for the log write, in the same way that an
+//! AppendEntries response does.
+//!
+//! An installed snapshot is expected to be ahead of the log, and a marker file records that the gap
+//! is legitimate. The marker is removed once the durable log follows the snapshot without a gap. If
+//! startup (`node/startup/recovery.rs`) finds a gap and the marker exists, it resets the log. A gap
+//! without the marker means that the node has lost data.
+//!
+//! A leader verifies its snapshot while a peer downloads it (`node/snapshot/served.rs`), and saves
+//! another one if it is corrupt.
+//!
+//! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
+//! followers. It also retains the entries needed by a peer that is catching up or installing a
+//! snapshot, so the peer does not need a second snapshot right after the first. A transfer may wait
+//! long for its slots (`node/snapshot/slots.rs`), so its snapshot is chosen, and retention begins,
+//! only when it starts. On a full disk, compaction runs ahead of earlier log writes, because those
+//! writes need the space that it frees.
+//!
+//! # State machines on disk
+//!
+//! A database needs no copy to survive a restart, so its log is compacted after a *checkpoint*: a
+//! snapshot without the application's files, which is written after the database has been fsynced.
+//! It takes the same path as any other saved snapshot, but is never sent.
+//!
+//! A full snapshot is saved only for a peer or on request. Whether it was saved or installed, a
+//! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed
+//! (module `checkpoint`). After a crash before that checkpoint, the node loads the snapshot again.
+//!
+//! Saving a large database for a peer takes long, and must not lengthen what a restart replays. A
+//! checkpoint that becomes due meanwhile therefore *suspends* that job: its files continue to be
+//! written, but it is published only after the checkpoint.
+
+pub mod checkpoint;
+pub(crate) mod compaction;
+pub mod job;
+pub(crate) mod request;
+pub(crate) mod send;
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::snapshot::SnapshotTable;
+use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
+
+use self::checkpoint::{Checkpoints, Database, DatabaseState, KeptSnapshot, SnapshotKind};
+use super::effect::{ReplyTo, SentRequest, SnapshotEvent, SnapshotResponder};
+use super::ids::JobId;
+use super::log::{LogShare, Retention};
+use crate::node_status::SnapshotProgress;
+
+/// What the snapshot storage contained at startup.
+#[derive(Debug, Default)]
+pub struct OpenedSnapshot {
+    /// Whether the node has snapshot storage.
+    pub(crate) supported: bool,
+    /// The group's configuration as of the latest snapshot. Its `id` is the ID of the last entry
+    /// that the snapshot includes.
+    pub last: ConfigurationEntry,
+    /// The size of the latest snapshot.
+    pub(crate) bytes: u64,
+    /// Whether the latest snapshot is still marked as being installed, which means that a crash
+    /// interrupted the install, possibly before the log was adjusted to the snapshot.
+    pub is_install_interrupted: bool,
+    /// `Some` if the state machine is on disk.
+    pub database: Option<Database>,
+}
+
+impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
+    fn from(opened: jraft_spi::snapshot::OpenedSnapshot) -> Self {
+        let table = opened.newest.as_ref().map(|snapshot| snapshot.table());
+        Self {
+            supported: true,
+            last: table.map(|table| table.last.clone()).unwrap_or_default(),
+            bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
+            is_install_interrupted: opened.is_install_pending,
+            database: None,
+        }
+    }
+}
+
+impl OpenedSnapshot {
+    /// Describes the database if it is lost.
+    pub(crate) fn lost_database(&self) -> Option<String> {
+        match &self.database.as_ref()?.state {
+            DatabaseState::Lost(description) => Some(description.clone()),
+            _ => None,
+        }
+    }
+}
+
+/// The snapshot state of a node.
+#[derive(Debug)]
+pub(crate) struct Snapshots {
+    /// The last entry of the latest published snapshot, which may be a checkpoint.
+    pub(crate) last: LogId,
+    /// The size of that snapshot.
+    pub(crate) bytes: u64,
+    /// Whether that snapshot was found to be corrupt while it was sent to a peer.
+    pub(crate) is_corrupt: bool,
+    /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
+    pub(crate) supported: bool,
+    /// `Some` if the state machine is on disk.
+    pub(crate) checkpoints: Option<Checkpoints>,
+    /// The snapshot that was last requested by the application or an operator, while it is kept.
+    pub(crate) backup: Option<KeptSnapshot>,
+    pub(crate) job: Option<Job>,
+    /// The save for a peer that `job` has suspended, and its event if one has arrived since.
+    pub(crate) suspended: Option<(Job, Option<SnapshotEvent>)>,
+    job_count: u64,
+    /// A checkpoint is due until one covers this index, so that stored replies can be deleted.
+    pub(crate) min_checkpoint_index: LogIndex,
+    /// Callers that requested a snapshot and are waiting for the result.
+    pub(crate) requests: Vec<SnapshotRequest>,
+    /// No automatic snapshot is saved before this time.
+    pub(crate) no_save_before: MonoTime,
+    /// When the last snapshot was saved or installed, or the node started.
+    pub(crate) last_completed_at: MonoTime,
+    /// The duration of the last save.
+    pub(crate) save_duration: Option<Duration>,
+    /// The duration of the last install, from download to load.
+    pub(crate) install_duration: Option<Duration>,
+    /// Tracks the size and age of the log's entries. Compaction uses both to decide which entries
+    /// to keep.
+    pub(crate) retention: Retention,
+    /// Set while the log that this group shares with others is over budget.
+    pub(crate) log_share: Option<LogShare>,
+    /// The last entry that the log engine has reported as corrupt, or zero.
+    pub(crate) corrupt_entry: LogIndex,
+    /// When to check next whether a snapshot or a compaction is due.
+    pub(crate) next_check: MonoTime,
+    /// An install that a crash interrupted, and that must be completed at startup.
+    pub(crate) interrupted_install: Option<InterruptedInstall>,
+}
+
+/// The state of the log after an interrupted install: the snapshot was published, but the node
+/// crashed before it marked the install as finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum InterruptedInstall {
+    /// The log already follows the snapshot without a gap.
+    LogMatches,
+    /// The log ends before the snapshot, or conflicts with it.
+    LogNeedsReset,
+}
+
+/// Why a snapshot is requested.
+#[derive(Debug)]
+pub enum SnapshotPurpose {
+    /// The application or an operator has requested it.
+    Backup,
+    /// This queued transfer has acquired its slots.
+    Transfer(Box<SentRequest>),
+    /// The node is shutting down, and the state is on disk.
+    Shutdown,
+}
+
+/// A caller that waits for a snapshot.
+#[derive(Debug)]
+pub(crate) struct SnapshotRequest {
+    pub(crate) purpose: SnapshotPurpose,
+    /// The applied index at the time of the request.
+    pub(crate) applied: LogIndex,
+    pub(crate) responder: SnapshotResponder,
+}
+
+/// A save or an install in progress.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) job_id: JobId,
+    pub(crate) started_at: MonoTime,
+    pub(crate) stage: Stage,
+    pub(crate) kind: SnapshotKind,
+    /// `None` for a save.
+    pub(crate) install: Option<Install>,
+    /// Set in a save for a peer, which may need the entries after this index.
+    pub(crate) retains_after: Option<LogIndex>,
+}
+
+/// The stage of a [`Job`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The files are being written or downloaded.
+    WritingFiles,
+    /// All files are written, and the storage is making them the latest snapshot.
+    Publishing,
+    /// The state machine is loading the snapshot.
+    Loading,
+}
+
+/// An InstallSnapshot request in progress: the snapshot's last entry, and where to respond.
+#[derive(Debug)]
+pub(crate) struct Install {
+    pub(crate) last: LogId,
+    pub(crate) reply: ReplyTo,
+}
+
+impl Snapshots {
+    pub(crate) fn new(
+        opened: OpenedSnapshot,
+        retention: Retention,
+        interrupted_install: Option<InterruptedInstall>,
+        now: MonoTime,
+    ) -> Self {
+        let checkpoints = |database| Checkpoints::new(database, opened.last.id, opened.bytes, now);
+        Self {
+            checkpoints: opened.database.as_ref().map(checkpoints),
+            last: opened.last.id,
+            bytes: opened.bytes,
+            is_corrupt: false,
+            supported: opened.supported,
+            backup: None,
+            job: None,
+            suspended: None,
+            job_count: 0,
+            min_checkpoint_index: LogIndex::ZERO,
+            requests: Vec::new(),
+            no_save_before: now,
+            last_completed_at: now,
+            save_duration: None,
+            install_duration: None,
+            retention,
+            log_share: None,
+            corrupt_entry: LogIndex::ZERO,
+            next_check: now,
+            interrupted_install,
+        }
+    }
+
+    /// Records the snapshot that the running job has published.
+    pub(crate) fn push(&mut self, last: LogId, bytes: u64) {
+        if let Some(checkpoints) = &mut self.checkpoints {
+            let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+            assert!(is_full || last.index >= self.last.index, "checkpoints must be in order");
+            if is_full {
+                checkpoints.full = Some(KeptSnapshot { last, keep_until: MonoTime::ZERO });
+                checkpoints.full_bytes = bytes;
+            }
+            // At the same index, the checkpoint counts as the latest.
+            if !is_full || last.index > self.last.index {
+                (self.last, self.bytes, checkpoints.is_due) = (last, bytes, is_full);
+            }
+            return;
+        }
+        assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
+        (self.last, self.bytes, self.is_corrupt) = (last, bytes, false);
+    }
+
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.job.is_none()
+    }
+
+    /// Returns whether the running job is one that a checkpoint may suspend.
+    fn can_suspend(&self) -> bool {
+        self.job
+            .as_ref()
+            .is_some_and(|job| job.retains_after.is_some() && job.stage == Stage::WritingFiles)
+    }
+
+    /// Returns the index up to which snapshots allow the log to be compacted.
+    pub(crate) fn covered(&self) -> LogIndex {
+        self.retained_by_save().unwrap_or(self.last.index)
+    }
+
+    fn retained_by_save(&self) -> Option<LogIndex> {
+        self.suspended.as_ref().map(|(job, _)| job).or(self.job.as_ref())?.retains_after
+    }
+
+    /// Returns whether a copy of the database other than the backup exists or is being saved.
+    pub(crate) fn has_copy_for_peers(&self) -> bool {
+        let full = self.checkpoints.as_ref().and_then(|checkpoints| checkpoints.full);
+        self.retained_by_save().is_some()
+            || full.is_some_and(|full| self.backup.is_none_or(|backup| backup.last != full.last))
+    }
+
+    pub(crate) fn is_installing(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| job.install.is_some())
+    }
+
+    /// Returns the running job, for the node status.
+    pub(crate) fn progress(&self) -> Option<SnapshotProgress> {
+        self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
+    }
+
+    /// Returns the last entry of the latest full snapshot that the node still has.
+    pub(crate) fn last_full(&self) -> LogId {
+        let Some(checkpoints) = &self.checkpoints else { return self.last };
+        checkpoints.full.map_or(LogId::NONE, |full| full.last)
+    }
+
+    /// Returns the size of the last full snapshot.
+    pub(crate) fn full_bytes(&self) -> u64 {
+        self.checkpoints.as_ref().map_or(self.bytes, |checkpoints| checkpoints.full_bytes)
+    }
+
+    /// Returns whether the state at `applied` can be captured. A database can be ahead of the
+    /// applied index after a restart, and behind the latest snapshot during an install.
+    pub(crate) fn can_capture(&self, applied: LogIndex) -> bool {
+        self.checkpoints.as_ref().is_none_or(|checkpoints| {
+            applied >= checkpoints.replay_until && applied >= self.last.index
+        })
+    }
+
+    pub(crate) fn start_job(
+        &mut self,
+        kind: SnapshotKind,
+        install: Option<Install>,
+        now: MonoTime,
+    ) -> JobId {
+        self.job_count += 1;
+        let job_id = JobId(self.job_count);
+        self.job = Some(Job {
+            job_id,
+            started_at: now,
+            stage: Stage::WritingFiles,
+            kind,
+            install,
+            retains_after: None,
+        });
+        job_id
+    }
+
+    /// Completes the running job and records its duration. Returns its `Install`, or `None` for a
+    /// save.
+    pub(crate) fn finish_job(&mut self, now: MonoTime) -> Option<Install> {
+        let job = self.job.take()?;
+        let duration = if job.install.is_some() {
+            &mut self.install_duration
+        } else {
+            &mut self.save_duration
+        };
+        *duration = Some(now.since(job.started_at));
+        job.install
+    }
+
+    /// Returns the running job, if its ID is `job_id`.
+    pub(crate) fn current_job(&mut self, job_id: JobId) -> Option<&mut Job> {
+        self.job.as_mut().filter(|job| job.job_id == job_id)
+    }
+}

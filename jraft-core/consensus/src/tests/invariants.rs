@@ -1,0 +1,400 @@
+//! Checks the safety invariants of the group after every *step* (one call of a node's event
+//! handler) and whenever a message is sent.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse, RequestVoteRequest,
+};
+use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, Term};
+
+use super::support::Member;
+use crate::node_state::NodeState;
+use crate::node_status::Role;
+
+/// Event counts. Randomized tests use them to verify that the checks were exercised.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stats {
+    pub(super) elections: u64,
+    pub(super) commits: u64,
+    pub(super) truncations: u64,
+    /// Votes that were granted, excluding pre-votes.
+    pub(super) granted_votes: u64,
+    /// Successful AppendEntries responses.
+    pub(super) accepted_appends: u64,
+    pub(super) log_reads: u64,
+    /// ReadIndex requests that succeeded.
+    pub(super) read_indexes: u64,
+    pub(super) restarts: u64,
+    /// Simulated losses of a node's disk.
+    pub(super) wipes: u64,
+    pub(super) unknown_outcomes: u64,
+    /// Joint configurations that were committed.
+    pub(super) joint_commits: u64,
+    /// Steps after which the node was a leader with a valid lease.
+    pub(super) steps_with_lease: u64,
+}
+
+impl Stats {
+    pub(super) const fn plus(self, other: Self) -> Self {
+        Self {
+            elections: self.elections + other.elections,
+            commits: self.commits + other.commits,
+            truncations: self.truncations + other.truncations,
+            granted_votes: self.granted_votes + other.granted_votes,
+            accepted_appends: self.accepted_appends + other.accepted_appends,
+            log_reads: self.log_reads + other.log_reads,
+            read_indexes: self.read_indexes + other.read_indexes,
+            restarts: self.restarts + other.restarts,
+            wipes: self.wipes + other.wipes,
+            unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
+            joint_commits: self.joint_commits + other.joint_commits,
+            steps_with_lease: self.steps_with_lease + other.steps_with_lease,
+        }
+    }
+}
+
+/// The state of a node just before a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StateBeforeStep {
+    role: Role,
+    term: Term,
+    last: LogIndex,
+    committed: LogIndex,
+}
+
+impl StateBeforeStep {
+    pub(super) fn capture(state: &NodeState) -> Self {
+        let (role, term) = (state.role(), state.term());
+        Self { role, term, last: state.last_log().index, committed: state.committed() }
+    }
+}
+
+/// Records the history of a group and checks new events against it.
+#[derive(Debug, Default)]
+pub(super) struct InvariantChecker {
+    leaders: BTreeMap<Term, usize>,
+    /// The committed entries in index order, each with the term in which it was committed.
+    pub(super) committed: Vec<(LogId, Term)>,
+    votes: BTreeMap<(usize, Term), PeerId>,
+    /// For every entry seen so far, the term of the preceding entry and the entry's own payload.
+    entries: BTreeMap<LogId, (Term, Bytes)>,
+    pub(super) stats: Stats,
+    /// Set once a configuration has been forced without a quorum. That can split the members into
+    /// two independent groups, between which the invariants do not hold.
+    pub(super) has_several_groups: bool,
+}
+
+impl InvariantChecker {
+    /// Checks the safety invariants after a step of node `i`: election safety (`election_safety`),
+    /// append-only leaders (`append_only`), leader completeness (`leader_completeness`), state
+    /// machine safety (`state_machine_safety`), monotonicity (`monotonic_state`), replication
+    /// progress (`match_index`), the commit rule (`commit_rule`) and leases (`lease_safety`).
+    pub(super) fn after_step(
+        &mut self,
+        i: usize,
+        now: MonoTime,
+        before: StateBeforeStep,
+        members: &[Member],
+    ) {
+        let Some(state) = &members[i].state else { return };
+        if self.has_several_groups {
+            return;
+        }
+        let (role, term, last) = (state.role(), state.term(), state.last_log().index);
+        assert!(term >= before.term, "monotonic_state: the term of {i} decreased");
+        assert!(
+            state.committed() >= before.committed,
+            "monotonic_state: the commit index of {i} decreased"
+        );
+        assert!(state.committed() <= last, "monotonic_state: {i} committed beyond its log");
+        // `is_leader_like` also covers a leader that is transferring leadership.
+        let was_leader =
+            before.role.is_leader_like() && term == before.term && role.is_leader_like();
+        assert!(!was_leader || last >= before.last, "append_only: leader {i} shortened its log");
+        if role.is_leader_like() {
+            self.check_leader(i, was_leader, state, members);
+            self.check_leases(i, now, state, members);
+        }
+        if state.committed() > before.committed {
+            self.check_commit(before, state, members);
+        }
+    }
+
+    /// `was_leader` is set if node `i` was already the leader of this term before the step.
+    fn check_leader(&mut self, i: usize, was_leader: bool, state: &NodeState, members: &[Member]) {
+        let recorded_leader = *self.leaders.entry(state.term()).or_insert(i);
+        assert_eq!(recorded_leader, i, "election_safety: two leaders in term {}", state.term());
+        if !was_leader {
+            self.stats.elections += 1;
+            for &(id, commit_term) in &self.committed {
+                let has_entry =
+                    commit_term >= state.term() || state.log.term_at(id.index) == Some(id.term);
+                assert!(
+                    has_entry,
+                    "leader_completeness: leader {i} of {} lacks {id}, committed in {commit_term}",
+                    state.term()
+                );
+            }
+        }
+        for replicator in state.replicators() {
+            let (matched, next) = (replicator.matched(), replicator.next_index());
+            let is_ordered = matched < next && next <= state.last_log().index.next();
+            assert!(
+                is_ordered,
+                "match_index: {} has the inconsistent match index {matched} and next index {next}",
+                replicator.peer
+            );
+            let Some(peer_member) = members.iter().find(|member| member.id == replicator.peer)
+            else {
+                continue;
+            };
+            if !peer_member.has_lost_data && peer_member.disk.durable.meta.term <= state.term() {
+                let durable_term = peer_member.disk.durable.term_at(matched);
+                assert_eq!(
+                    durable_term,
+                    state.log.term_at(matched),
+                    "match_index: {} differs from the leader at its match index {matched}",
+                    replicator.peer
+                );
+            }
+        }
+    }
+
+    /// Checks that no node holds a lease in a term older than that of leader `i` (`lease_safety`).
+    fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
+        for (j, member) in members.iter().enumerate() {
+            let Some(other) = &member.state else { continue };
+            let is_leased = other.lease_read_index(now).is_some();
+            self.stats.steps_with_lease += u64::from(is_leased && j == i);
+            let is_in_older_term = other.term() < state.term();
+            assert!(
+                !is_leased || !is_in_older_term,
+                "lease_safety: {j} has a lease in term {} while {i} leads term {}",
+                other.term(),
+                state.term()
+            );
+        }
+    }
+
+    fn check_commit(&mut self, before: StateBeforeStep, state: &NodeState, members: &[Member]) {
+        // Also consider the role before the step, because a leader that is removed from the group
+        // steps down in the same step that commits its removal.
+        let is_leader = before.role.is_leader_like() || state.role().is_leader_like();
+        for index in before.committed.next().0..=state.committed().0 {
+            let index = LogIndex(index);
+            let id = LogId::new(
+                index,
+                state.log.term_at(index).expect("a committed entry must be in the log"),
+            );
+            match self.committed.get(index.0 as usize - 1) {
+                Some(&(committed_id, _)) => {
+                    assert_eq!(
+                        committed_id, id,
+                        "state_machine_safety: two entries are committed at one index"
+                    )
+                }
+                None => {
+                    assert!(is_leader, "commit_rule: {id} was committed by a non-leader");
+                    self.committed.push((id, state.term()));
+                    self.stats.commits += 1;
+                    let conf = state.log.conf_at(index);
+                    self.stats.joint_commits += u64::from(conf.id == id && !conf.is_stable());
+                }
+            }
+        }
+        if state.role().is_leader_like() {
+            Self::check_quorum(state, members);
+        }
+    }
+
+    /// Checks that the entry at the commit index is from the leader's term and durable on a quorum
+    /// (`commit_rule`).
+    fn check_quorum(state: &NodeState, members: &[Member]) {
+        let index = state.committed();
+        assert_eq!(
+            state.log.term_at(index),
+            Some(state.term()),
+            "commit_rule: an entry of an older term was committed by counting replicas"
+        );
+        let conf = state.log.conf_at(index);
+        for voters in [&conf.conf, &conf.old_conf].into_iter().filter(|voters| !voters.is_empty()) {
+            let has_entry = |peer: &&PeerId| {
+                let member = members.iter().find(|member| member.id == **peer);
+                member.is_some_and(|member| {
+                    member.disk.durable.term_at(index) == Some(state.term()) || member.has_lost_data
+                })
+            };
+            let count = voters.peers().iter().filter(has_entry).count();
+            assert!(
+                count >= voters.quorum(),
+                "commit_rule: {index} is durable on {count} of {voters}"
+            );
+        }
+    }
+
+    /// Checks log matching (`log_matching`): if two entries have the same index and term, their
+    /// payloads are equal, and so are the terms of their preceding entries.
+    pub(super) fn check_log_matching(&mut self, prev_term: Term, entries: &[LogEntry]) {
+        if self.has_several_groups {
+            return;
+        }
+        let mut prev_term = prev_term;
+        for entry in entries {
+            let known_entry =
+                self.entries.entry(entry.id).or_insert_with(|| (prev_term, entry.data.clone()));
+            assert_eq!(
+                *known_entry,
+                (prev_term, entry.data.clone()),
+                "log_matching: two different entries have the ID {}",
+                entry.id
+            );
+            prev_term = entry.id.term;
+        }
+    }
+
+    /// Checks that only committed entries are applied (`state_machine_safety`).
+    pub(super) fn check_apply(&self, entry: &LogEntry) {
+        let committed_id = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
+        let is_committed = self.has_several_groups || committed_id == Some(entry.id);
+        assert!(is_committed, "state_machine_safety: an uncommitted entry was applied");
+    }
+
+    /// Checks that applied entries are never truncated (`truncation`).
+    pub(super) fn check_truncation(&mut self, member: &Member, last_kept: LogIndex) {
+        assert!(last_kept >= member.applied, "truncation: {} truncates applied entries", member.id);
+        self.stats.truncations += 1;
+    }
+
+    /// Checks an outgoing request: vote durability (`durable_vote`), log matching (`log_matching`),
+    /// and the conditions for TimeoutNow (`leader_transfer`).
+    pub(super) fn check_request(&mut self, i: usize, members: &[Member], request: &RaftRequest) {
+        let member = &members[i];
+        match request {
+            RaftRequest::RequestVote(request) if !request.pre_vote => {
+                self.check_vote(i, member, request, "a candidacy");
+            }
+            RaftRequest::AppendEntries(request) => {
+                self.check_log_matching(request.prev.term, request.entries.entries());
+                let last_id = request.entries.entries().last().map_or(request.prev, |last| last.id);
+                assert!(
+                    last_id.term <= request.term,
+                    "an entry's term must not exceed its request's term"
+                );
+            }
+            RaftRequest::TimeoutNow(request) => {
+                Self::check_timeout_now(member, &request.peer, members)
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that the target of TimeoutNow has persisted the leader's whole log, and that the
+    /// whole log is committed (`leader_transfer`).
+    fn check_timeout_now(leader: &Member, target: &PeerId, members: &[Member]) {
+        let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
+        else {
+            return;
+        };
+        let last = state.last_log();
+        assert_eq!(
+            state.committed(),
+            last.index,
+            "leader_transfer: the leader has uncommitted entries"
+        );
+        let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
+        let has_entry = successor.has_lost_data
+            || successor.disk.durable.term_at(last.index) == Some(last.term);
+        assert!(has_entry, "leader_transfer: {target} lacks {last}");
+    }
+
+    /// Checks that the entries (`durable_ack`) or the vote (`durable_vote`) in an outgoing response
+    /// are durable.
+    pub(super) fn check_response(
+        &mut self,
+        i: usize,
+        member: &Member,
+        request: &RaftRequest,
+        response: &RaftResponse,
+    ) {
+        match (request, response) {
+            (RaftRequest::RequestVote(request), RaftResponse::RequestVote(response))
+                if response.granted && !request.pre_vote =>
+            {
+                self.stats.granted_votes += 1;
+                assert_eq!(response.term, request.term, "a grant must carry the request's term");
+                self.check_vote(i, member, request, "a grant");
+            }
+            (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response))
+                if response.success =>
+            {
+                self.stats.accepted_appends += 1;
+                Self::check_acknowledgement(member, request, response);
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that node `i` has persisted its vote for the candidate `request.server`
+    /// (`durable_vote`), and has not voted for another candidate in that term (`single_vote`).
+    /// `kind` describes the outgoing message, for the assertion text.
+    fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
+        let meta = &member.disk.durable.meta;
+        let recorded = member.state.as_ref().and_then(|state| state.conf().incarnation(&member.id));
+        let may_vote = !meta.lost_data || recorded == Some(meta.incarnation);
+        assert!(
+            may_vote || request.needs_all_votes,
+            "readmission: {i} sent {kind} after losing data"
+        );
+        let is_durable =
+            meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
+        assert!(
+            is_durable,
+            "durable_vote: {kind} was sent by {} in term {}, but its disk has {meta:?}",
+            i, request.term
+        );
+        if member.has_lost_data {
+            return;
+        }
+        let first_vote =
+            self.votes.entry((i, request.term)).or_insert_with(|| request.server.clone());
+        assert_eq!(
+            *first_vote, request.server,
+            "single_vote: {i} votes twice in term {}",
+            request.term
+        );
+    }
+
+    fn check_acknowledgement(
+        member: &Member,
+        request: &AppendEntriesRequest,
+        response: &AppendEntriesResponse,
+    ) {
+        let (me, durable) = (&member.id, &member.disk.durable);
+        assert_eq!(response.term, request.term, "an acknowledgement must carry the leader's term");
+        assert!(
+            durable.meta.term >= response.term,
+            "durable_ack: {me} acknowledges in a term that is not durable"
+        );
+        for entry in request.entries.entries() {
+            let durable_term = durable.term_at(entry.id.index);
+            assert_eq!(
+                durable_term,
+                Some(entry.id.term),
+                "durable_ack: {me} may lose {}",
+                entry.id
+            );
+        }
+        if !request.entries.is_empty() {
+            let durable_term = durable.term_at(request.prev.index);
+            assert_eq!(
+                durable_term,
+                Some(request.prev.term),
+                "durable_ack: {me} may lose {}",
+                request.prev
+            );
+        }
+    }
+}
