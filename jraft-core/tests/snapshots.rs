@@ -1,15 +1,22 @@
 //! Saving, restoring and installing snapshots. Follows SOFAJRaft's `NodeTest`.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use crate::support::cluster::{ALL, Cluster, Members, Typed};
 use crate::support::disk::Disk;
-use crate::support::{in_virtual_time, runtime, sleep_ms};
+use crate::support::transport::TestTransport;
+use crate::support::{in_virtual_time, network, runtime, sleep_ms};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, TABLE_NAME};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, SharedLogEngine};
 use jraft_core::{
     App, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, StateMachine,
 };
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
+use parking_lot::Mutex;
 
 /// The sum of all amounts, and the list of these amounts, which makes the snapshot grow.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -31,7 +38,11 @@ type Group = Cluster<Typed<Sum>>;
 
 impl Group {
     async fn start_three(configure: Configure) -> Self {
-        let mut group = Self::new();
+        Self::new().start_all(configure).await
+    }
+
+    async fn start_all(self, configure: Configure) -> Self {
+        let mut group = self;
         group.group = "sum";
         (group.options.election_timeout_ms, group.options.raft.log_retention_bytes) = (300, 0);
         configure(&mut group.options);
@@ -65,8 +76,8 @@ impl Group {
     }
 
     /// Two members compact their logs twice while the third is down, so it must install a snapshot.
-    async fn assert_installs_snapshot(configure: Configure) {
-        let mut group = Self::start_three(configure).await;
+    async fn assert_installs_snapshot(self, configure: Configure) {
+        let mut group = self.start_all(configure).await;
         assert_eq!(group.add(0, 20).await, 20);
         group.stop(2).await;
         for _ in 0..2 {
@@ -119,23 +130,55 @@ fn restores_snapshot_on_restart() {
 
 #[test]
 fn installs_snapshot_with_throttle() {
-    in_virtual_time(Group::assert_installs_snapshot(|options| {
-        options.raft.snapshot_bytes_per_sec = 1000
-    }));
+    in_virtual_time(async {
+        let throttle: Configure = |options| options.raft.snapshot_bytes_per_sec = 1000;
+        Group::new().assert_installs_snapshot(throttle).await;
+    });
 }
 
 // SOFAJRaft: NodeTest.testInstallLargeSnapshot, FileServiceTest.testGetLargeFileData
 #[test]
 fn installs_large_snapshot_in_small_chunks() {
-    in_virtual_time(Group::assert_installs_snapshot(|options| {
-        options.raft.max_byte_count_per_rpc = 16
-    }));
+    in_virtual_time(async {
+        let network: Arc<dyn RaftRpcFactory> = Arc::new(network());
+        let group = Group::new().with_faults(Arc::clone(&network));
+        let chunk_lengths = record_chunks(&group.transport, network.client());
+        group.assert_installs_snapshot(|options| options.raft.max_byte_count_per_rpc = 16).await;
+
+        // The state has one byte for each of the 220 or more commands in the snapshot.
+        let chunk_lengths = chunk_lengths.lock();
+        assert!(chunk_lengths.iter().sum::<usize>() >= 220, "{chunk_lengths:?}");
+        assert_eq!(chunk_lengths.iter().max(), Some(&16), "{chunk_lengths:?}");
+    });
+}
+
+/// Passes the requests of `transport` to `client`, and records the length of each chunk of a
+/// snapshot's files. The table of the files is not limited by the chunk size.
+fn record_chunks(
+    transport: &TestTransport,
+    client: Arc<dyn RaftClientService>,
+) -> Arc<Mutex<Vec<usize>>> {
+    let chunk_lengths = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&chunk_lengths);
+    transport.set_handler(move |to, request| {
+        let is_file = matches!(&request, RaftRequest::GetFile(get) if get.name != TABLE_NAME);
+        let response = client.call(to, request, Duration::from_secs(5));
+        let recorded = Arc::clone(&recorded);
+        Box::pin(async move {
+            let response = response.await?;
+            if is_file && let RaftResponse::GetFile(chunk) = &response {
+                recorded.lock().push(chunk.data.len());
+            }
+            Ok(response)
+        })
+    });
+    chunk_lengths
 }
 
 // SOFAJRaft: LocalSnapshotCopierTest.testStartJoinFinishOK
 #[test]
 fn installs_snapshot_on_lagging_follower() {
-    in_virtual_time(Group::assert_installs_snapshot(|_| {}));
+    in_virtual_time(async { Group::new().assert_installs_snapshot(|_| {}).await });
 }
 
 // SOFAJRaft: NodeTest.testAutoSnapshot

@@ -1,4 +1,4 @@
-//! Tests that run real `jraft-kv` processes. `JRAFT_KV_BIN` selects another build of the program.
+//! Tests that run real `jraft-kv` processes. `JRAFT_KV_BIN` selects a release build of the program.
 #![expect(clippy::unwrap_used, reason = "a helper fails its test by panicking")]
 
 mod backup;

@@ -6,10 +6,11 @@ use jraft_core::admin::CliService;
 use jraft_core::block_on;
 
 use crate::support::client::{call, check, check_all, read_until_closed, send_raw};
-use crate::support::{Cluster, wait_for, wait_until};
+use crate::support::{Cluster, is_release_build, wait_for, wait_until};
 
 const INCREMENT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1 \
     redis.call('set', KEYS[1], n) return n";
+const OVERLOADED: &str = "not executed: the shard is overloaded";
 
 #[test]
 fn scripts_convert_values_and_share_no_state() {
@@ -44,9 +45,10 @@ fn hundred_clients_increment_one_key_by_script_beside_plain_writes() {
         let mut connection = cluster[client % 3].connect();
         let (line, count) =
             if client < 100 { (format!("EVALSHA {sha} 1 n"), 10) } else { ("INCR n".into(), 100) };
-        // On busy CPUs the shard sheds load. The sums show that a rejected command had no effect.
+        // A debug build can be so slow that the shard sheds load. The sums show that a rejected
+        // command had no effect. A release build must reject nothing.
         let mut increment = move || match call(&mut connection, &line) {
-            reply if reply.contains("not executed: the shard is overloaded") => Err(reply),
+            reply if !is_release_build() && reply.contains(OVERLOADED) => Err(reply),
             reply => Ok(reply),
         };
         thread::spawn(move || Vec::from_iter((0..count).map(|_| wait_for("a sum", &mut increment))))

@@ -12,6 +12,9 @@ use tempfile::TempDir;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_jraft-bench");
 
+/// The length of a measurement. Unlike a duration, it does not depend on the speed of the machine.
+const COMMITS: u64 = 500;
+
 fn free_addresses<const N: usize>() -> [String; N] {
     let ports: [u16; N] = reserve_ports(N).unwrap().try_into().unwrap();
     ports.map(|port| format!("127.0.0.1:{port}"))
@@ -41,8 +44,10 @@ impl Process {
         let name = me.replace(':', "-");
         let [data, out, log] =
             ["data", "out", "log"].map(|extension| dir.join(format!("{name}.{extension}")));
+        // A new group elects its first leader at once. With this timeout, no other follows, even
+        // if the processes are starved of CPU time.
         let child = Command::new(PROGRAM)
-            .args(["--self", me, "--peers", peers, "--set", "election_timeout_ms=300"])
+            .args(["--self", me, "--peers", peers, "--set", "election_timeout_ms=60000"])
             .args(["--set", "max_election_delay_ms=200", "--set", "wal_segment_bytes=1048576"])
             .args(["--warmup", "0", "--progress-ms", "100"])
             .arg("--data")
@@ -93,38 +98,27 @@ impl Drop for Process {
     }
 }
 
-/// Runs `N` processes until their leader has printed a report in which all `positive_keys` are
-/// positive.
-///
-/// A measurement has a fixed duration, during which leadership can move or the disk can stall. Such
-/// a run is repeated with new processes.
-fn measure<const N: usize>(extra_args: &[&str], positive_keys: &[&str]) -> ([Process; N], TempDir) {
-    let mut rejected_runs = Vec::new();
-    for _ in 0..20 {
-        let dir = tempfile::tempdir().unwrap();
-        let peers: [String; N] = free_addresses();
-        let start = |me: &String| Process::start(dir.path(), me, &peers.join(","), extra_args);
-        let processes = peers.each_ref().map(start);
-        let changes = || processes.iter().map(Process::leadership_changes).sum::<usize>();
-        let report = || processes.iter().flat_map(Process::json_lines).next();
-        wait_until("the leader prints its report", || changes() > 1 || report().is_some());
-        let report = report().unwrap_or_default();
-        if changes() == 1 && positive_keys.iter().all(|key| report[key].as_u64() > Some(0)) {
-            return (processes, dir);
-        }
-        rejected_runs.push(format!("{} leadership changes, report {report}", changes()));
-    }
-    panic!("expected one leader and positive {positive_keys:?}:\n{}", rejected_runs.join("\n"));
+/// Runs `N` processes until their leader has measured [`COMMITS`] commits and printed its report.
+fn measure<const N: usize>(extra_args: &[&str]) -> ([Process; N], TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let peers: [String; N] = free_addresses();
+    let commits = COMMITS.to_string();
+    let args = [extra_args, &["--commits", &commits]].concat();
+    let start = |me: &String| Process::start(dir.path(), me, &peers.join(","), &args);
+    let processes = peers.each_ref().map(start);
+    let report = || processes.iter().flat_map(Process::json_lines).next();
+    wait_until("the leader prints its report", || report().is_some());
+    let report = report().unwrap();
+    assert!(report["commits"].as_u64() >= Some(COMMITS), "{report}");
+    assert_eq!(processes.iter().map(Process::leadership_changes).sum::<usize>(), 1);
+    (processes, dir)
 }
 
 /// Runs a three-node benchmark and checks its output. The arguments are the values of the options
 /// `--sync` and `--payload` (a size in bytes).
 fn check_benchmark(sync: &str, payload: &str) {
-    let load = ["--sync", sync, "--payload", payload, "--seconds", "1"];
-    let extra_args = [&load[..], &["--inflight", "16"]].concat();
-    let positive_keys: &[_] =
-        if sync == "true" { &["ops_per_s", "fsyncs"] } else { &["ops_per_s"] };
-    let (mut processes, _dir) = measure::<3>(&extra_args, positive_keys);
+    let (mut processes, _dir) =
+        measure::<3>(&["--sync", sync, "--payload", payload, "--inflight", "16"]);
     let has_applied = |process: &Process| process.applied_counts().last() > Some(&0);
     wait_until("all members report progress", || processes.iter().all(has_applied));
     processes.iter().for_each(Process::terminate);
@@ -136,7 +130,8 @@ fn check_benchmark(sync: &str, payload: &str) {
         lines.into_iter().partition(|line| line.get("digest").is_some());
     assert_eq!((load_reports.len(), exit_lines.len()), (1, 3), "{load_reports:?} {exit_lines:?}");
     let load = &load_reports[0];
-    let numeric_keys = "p50_us p99_us p999_us failed rss_kib peak_rss_kib inflight payload fsyncs";
+    let numeric_keys =
+        "ops_per_s p50_us p99_us p999_us failed rss_kib peak_rss_kib inflight payload fsyncs";
     for key in numeric_keys.split(' ') {
         assert!(load[key].is_u64(), "{key} of {load}");
     }
@@ -145,7 +140,7 @@ fn check_benchmark(sync: &str, payload: &str) {
     // A follower that exits before the next heartbeat has applied fewer entries than the leader, so
     // the digests may differ. Compare each with the expected digest for its own applied count.
     let max = exit_lines.iter().map(|line| check_exit_line(line, payload.parse().unwrap())).max();
-    assert!(max.unwrap() >= load["ops_per_s"].as_u64().unwrap(), "{load} {exit_lines:?}");
+    assert!(max.unwrap() >= load["commits"].as_u64().unwrap(), "{load} {exit_lines:?}");
 }
 
 /// Checks that the digest in an exit line matches its applied count, and returns that count.
@@ -163,14 +158,10 @@ fn check_exit_line(line: &Value, payload_length: usize) -> u64 {
 fn digest_resumes_from_snapshot() {
     // The defaults of `--payload` and `--inflight`.
     let (payload_length, max_in_flight) = (16, 64);
-    let extra_args = |seconds| {
-        let snapshots = ["--snapshot-secs", "1", "--snapshot-margin", "10", "--state-mib", "3"];
-        let load =
-            ["--sync", "true", "--rate", "200", "--set", "log_retention_bytes=0", "--seconds"];
-        [&snapshots[..], &load, &[seconds]].concat()
-    };
-    // `p99_saving_us` is the latency of the proposals that committed while a snapshot was saved.
-    let ([mut first], dir) = measure(&extra_args("3"), &["ops_per_s", "p99_saving_us"]);
+    let snapshots = ["--snapshot-secs", "1", "--snapshot-margin", "10", "--state-mib", "3"];
+    let load = ["--sync", "true", "--rate", "200", "--set", "log_retention_bytes=0"];
+    let extra_args = [snapshots, load].concat();
+    let ([mut first], dir) = measure(&extra_args);
     let me = first.address.clone();
     // A shutdown cancels a save that is in progress.
     wait_until("a snapshot is saved", || {
@@ -180,6 +171,8 @@ fn digest_resumes_from_snapshot() {
     let lines = first.wait_for_exit();
     let [load, exit_line] = &lines[..] else { panic!("{lines:?}") };
     assert!(load["ops_per_s"].as_u64().unwrap() <= 1000, "{load}");
+    // The latency of the proposals that committed while a snapshot was saved.
+    assert!(load["p99_saving_us"].as_u64() > Some(0), "{load}");
     let applied_before = check_exit_line(exit_line, payload_length);
 
     let data = dir.path().join(format!("{}.data", me.replace(':', "-")));
@@ -191,7 +184,8 @@ fn digest_resumes_from_snapshot() {
     let (applied, digest) = text.split_once(' ').unwrap();
     assert_eq!(digest, expected_digest(applied.parse().unwrap(), payload_length));
 
-    let mut restarted = Process::start(dir.path(), &me, &me, &extra_args("0"));
+    let without_load = [&extra_args[..], &["--seconds", "0"]].concat();
+    let mut restarted = Process::start(dir.path(), &me, &me, &without_load);
     wait_until("the entries are applied again", || {
         restarted.applied_counts().last() >= Some(&applied_before)
     });

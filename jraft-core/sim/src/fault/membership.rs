@@ -11,13 +11,17 @@ use jraft_core::{Configuration, LogIndex};
 use crate::checks::confs::has_same_members;
 use crate::group::SimGroup;
 use crate::plan::CrashMode;
+use crate::run::convergence::catch_up_nanos;
 use crate::storage::database::Contents;
 use crate::workload::state::MachineState;
 use crate::world::World;
 
-/// The time limit, in election timeouts, for making all nodes members. It allows for retries,
-/// because the leader aborts a change if a new voter is unresponsive for five election timeouts.
-const MAX_ELECTION_TIMEOUTS: u64 = 120;
+/// How long a member tries to catch up while the clients keep writing, in election timeouts.
+const ELECTION_TIMEOUTS_UNDER_LOAD: u64 = 30;
+/// The time that a member gets after that, in addition to the time for its lag. It allows for
+/// retries, because the leader aborts a change if a new voter is unresponsive for five election
+/// timeouts, and delays the readmission of a member that loses its data repeatedly.
+const ELECTION_TIMEOUTS_FOR_RETRIES: u64 = 60;
 /// The interval at which the membership change is retried.
 const RETRY_NANOS: u64 = 100_000_000;
 
@@ -94,26 +98,37 @@ impl World {
 
     /// Returns whether `group` tolerates that its member on `node` loses its data. The other voters
     /// can detect the loss only if each has persisted the member's incarnation, which is the random
-    /// ID of its data. Any member that has lost data earlier must have been readmitted.
+    /// ID of its data. The readmission of any member that has lost data earlier must be committed,
+    /// but that member need not have received it yet.
     fn is_expendable(&self, group: &SimGroup, node: usize) -> bool {
         let knows_incarnation =
             |other| persisted_conf(group, other).incarnation(&self.peers()[node]).is_some();
-        self.is_wiped_member_readmitted(group)
+        self.is_readmission_committed(group)
             && (0..self.voter_count()).filter(|&other| other != node).all(knows_incarnation)
             && self.committed_incarnation(group, node).is_some()
     }
 
     /// Returns whether the last member that lost its disk or database counts towards the quorum
-    /// again, and votes. Also returns `true` if there is no such member.
-    pub(crate) fn is_wiped_member_readmitted(&self, group: &SimGroup) -> bool {
+    /// again. Also returns `true` if there is no such member.
+    fn is_readmission_committed(&self, group: &SimGroup) -> bool {
         let wiped = *group.last_wiped.lock();
-        wiped.is_none_or(|(node, old_incarnation)| {
+        let is_committed = wiped.is_none_or(|(node, old_incarnation)| {
             let new_incarnation = self.committed_incarnation(group, node);
             new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
                 && group.members[node].removal.lock().is_none()
-                // The readmission can commit before the member receives it.
-                && persisted_conf(group, node).incarnation(&self.peers()[node]) == new_incarnation
-        }) && self.are_databases_repaired(group)
+        });
+        is_committed && self.are_databases_repaired(group)
+    }
+
+    /// Like [`Self::is_readmission_committed`], but the member must also have persisted its
+    /// readmission, which can commit long before the member receives it.
+    pub(crate) fn is_wiped_member_readmitted(&self, group: &SimGroup) -> bool {
+        let wiped = *group.last_wiped.lock();
+        let has_received_readmission = wiped.is_none_or(|(node, _)| {
+            let persisted = persisted_conf(group, node).incarnation(&self.peers()[node]);
+            persisted == self.committed_incarnation(group, node)
+        });
+        has_received_readmission && self.is_readmission_committed(group)
     }
 
     /// Returns the incarnation of a member in the latest committed configuration, or `None` if that
@@ -184,16 +199,22 @@ impl World {
         mut is_done: impl FnMut() -> bool,
         violation: &str,
     ) {
-        let timeout = MAX_ELECTION_TIMEOUTS * self.max_election_timeout().as_nanos() as u64;
-        // With some options, the leader sends only one small entry at a time, so a member cannot
-        // catch up while clients keep writing. Pause them after a quarter of the time limit.
-        let pause_at = self.executor.now() + timeout / 4;
-        let poll = |world: &Arc<Self>| {
-            world.set_clients_paused(world.executor.now() >= pause_at);
+        let mut poll = |world: &Arc<Self>| {
             let was_done = is_done();
             world.restart_down_nodes();
             was_done
         };
+        let election_timeout = self.max_election_timeout().as_nanos() as u64;
+        let end_of_load = self.executor.now() + ELECTION_TIMEOUTS_UNDER_LOAD * election_timeout;
+        self.set_clients_paused(false);
+        if !self.is_ok() || self.run_until(end_of_load, &mut poll) {
+            return;
+        }
+
+        // With some options, the leader sends only one small entry at a time, so a member cannot
+        // catch up while clients keep writing. Once they are paused, the lag limits the time.
+        self.set_clients_paused(true);
+        let timeout = ELECTION_TIMEOUTS_FOR_RETRIES * election_timeout + catch_up_nanos(self);
         self.await_or_fail(timeout, poll, || violation.to_owned());
         self.set_clients_paused(false);
     }

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use jraft_core::LogIndex;
-use jraft_core::status::Role;
+use jraft_core::status::{NodeStatus, Role};
 
 use crate::checks::disk_log::DiskLog;
 use crate::group::SimGroup;
 use crate::world::World;
 
-/// Runs until all groups have converged. Returns `false` after a violation, or if `timeout`
-/// nanoseconds elapse without any member applying an entry.
+/// The time allowed for one AppendEntries request on a healed network: a round trip of at most
+/// 2 ms, an fsync, and a margin for the scheduler.
+const NANOS_PER_REQUEST: u64 = 5_000_000;
+/// An upper bound for the size of an entry without its padding, in bytes.
+const ENTRY_OVERHEAD_BYTES: u64 = 128;
+
+/// Runs until all groups have converged. Returns `false` after a violation, or if they need more
+/// than `timeout` nanoseconds in addition to the time for their lag.
 pub fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
-    let applied_sum = || {
-        let members =
-            world.groups.iter().flat_map(|it| (0..world.nodes.len()).map(|node| it.node(node)));
-        members.flatten().map(|node| node.status().applied.0).sum::<u64>()
-    };
     // A node can apply committed entries before it has persisted them itself. Therefore, also wait
     // until the logs on disk are equal.
     let is_done = |world: &Arc<World>| {
@@ -27,16 +28,37 @@ pub fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
         world.restart_down_nodes();
         was_idle
     };
-    while world.is_ok() {
-        let applied_before = applied_sum();
-        if world.run_until(world.executor.now() + timeout, is_done) {
-            return true;
-        }
-        if applied_sum() <= applied_before {
-            break;
-        }
-    }
-    false
+    let deadline = world.executor.now() + timeout + catch_up_nanos(world);
+    world.is_ok() && world.run_until(deadline, is_done)
+}
+
+/// Returns the time in which the members must receive the entries that they lack now, in
+/// nanoseconds. It assumes that the faults have ended, and that one request is in flight at a time.
+pub(crate) fn catch_up_nanos(world: &World) -> u64 {
+    let plan = world.plan();
+    let options = &world.options().raft;
+    let entry_bytes = ENTRY_OVERHEAD_BYTES + plan.load.payload;
+    let entries_per_body = u64::from(options.max_body_size) / entry_bytes;
+    let entries_per_request = entries_per_body.clamp(1, options.max_entries_size.into());
+
+    let entries: u64 = world.groups.iter().map(|group| missing_entries(world, group)).sum();
+    let round_trips = entries.div_ceil(entries_per_request) * NANOS_PER_REQUEST;
+    // A bandwidth of 0 is unlimited.
+    let transmission = (entries * entry_bytes * 1_000_000_000).checked_div(plan.net.uplink);
+    round_trips + transmission.unwrap_or(0)
+}
+
+/// Returns how many entries the members of `group` have yet to apply, in total. A member that is
+/// down may lack all of them.
+fn missing_entries(world: &World, group: &SimGroup) -> u64 {
+    let statuses: Vec<Option<NodeStatus>> =
+        (0..world.nodes.len()).map(|node| group.node(node).map(|member| member.status())).collect();
+    let committed = group.checker.lock().facts.committed.len() as u64;
+    let last_indexes = statuses.iter().flatten().map(|status| status.last_log.index.0);
+    let last_index = last_indexes.fold(committed, u64::max);
+    let applied_indexes =
+        statuses.iter().map(|status| status.as_ref().map_or(0, |status| status.applied.0));
+    applied_indexes.map(|applied| last_index.saturating_sub(applied)).sum()
 }
 
 /// Returns whether there is one leader, and all nodes have committed and applied the same log.

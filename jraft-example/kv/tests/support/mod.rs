@@ -38,6 +38,11 @@ pub(crate) fn program() -> Command {
     command
 }
 
+/// Returns whether [`program`] is optimized. `JRAFT_KV_BIN` must name a release build.
+pub(crate) fn is_release_build() -> bool {
+    !cfg!(debug_assertions) || std::env::var_os("JRAFT_KV_BIN").is_some()
+}
+
 /// Polls until `poll` succeeds. After [`TIMEOUT`], panics with its last error.
 #[track_caller]
 pub(crate) fn wait_for<T, E: Display>(what: &str, mut poll: impl FnMut() -> Result<T, E>) -> T {

@@ -30,6 +30,8 @@ pub(crate) struct Load {
 pub(crate) struct LoadReport {
     /// The name of the Raft implementation, which distinguishes this report from SOFAJRaft's.
     peer: &'static str,
+    /// Number of commits during the measurement.
+    commits: u64,
     ops_per_s: u64,
     p50_us: u64,
     p99_us: u64,
@@ -71,7 +73,7 @@ impl Load {
         real_time::sleep(Duration::from_secs(args.warmup)).await;
         let (started, fsyncs_before) = (real_time::now(), node.metrics().log.fsyncs);
         measurements.is_recording.store(true, Ordering::SeqCst);
-        real_time::sleep(Duration::from_secs(args.seconds)).await;
+        measurements.wait_for_end(args).await;
         measurements.is_recording.store(false, Ordering::SeqCst);
         let (seconds, fsyncs) =
             (started.elapsed().as_secs_f64(), node.metrics().log.fsyncs - fsyncs_before);
@@ -79,6 +81,7 @@ impl Load {
         let (latency, saving) = (&measurements.latency, &measurements.latency_during_snapshot);
         Ok(LoadReport {
             peer: IMPLEMENTATION,
+            commits: latency.count(),
             ops_per_s: (latency.count() as f64 / seconds).round() as u64,
             p50_us: latency.quantile_us(0.5),
             p99_us: latency.quantile_us(0.99),
@@ -138,6 +141,19 @@ fn submit(
 }
 
 impl Measurements {
+    /// Waits for the duration or the number of commits that `args` specifies.
+    async fn wait_for_end(&self, args: &BenchArgs) {
+        let Some(commits) = args.commits else {
+            return real_time::sleep(Duration::from_secs(args.seconds)).await;
+        };
+        let saves_snapshots = args.snapshot_secs.is_some_and(|seconds| seconds > 0);
+        while self.latency.count() < commits
+            || (saves_snapshots && self.latency_during_snapshot.count() == 0)
+        {
+            real_time::sleep(COMMIT_POLL_INTERVAL).await;
+        }
+    }
+
     fn record(&self, outcome: &Outcome, submitted: Instant, is_saving: bool) {
         match outcome {
             Outcome::Committed(_) if self.is_recording.load(Ordering::Relaxed) => {
@@ -158,6 +174,9 @@ impl Measurements {
         }
     }
 }
+
+/// How often the commits are counted, if the measurement ends after a number of them.
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The pause after a rejected operation. Rejections return immediately, so without a pause the
 /// submitting thread of a former leader would spin and starve the other processes of CPU time.
