@@ -21,6 +21,8 @@
 //!
 //! Integers are big-endian.
 //! ```
+//!
+//! The tests `envelope_encoding_is_stable` and `rejects_unknown_version_and_kind` check the format.
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::SupportedVersions;
@@ -121,6 +123,9 @@ pub(super) struct TableSizes {
 }
 
 impl TableSizes {
+    /// The size of a table that a trim entry does not shrink.
+    pub(super) const UNLIMITED: u32 = u32::MAX;
+
     pub(super) fn encode(self) -> Vec<u8> {
         [self.ids, self.calls].map(u32::to_be_bytes).concat()
     }
@@ -143,6 +148,7 @@ impl Envelope {
             let forward_id = take_forward_id(&mut rest).ok_or(length_error)?;
             return Ok(Self::without_fields(Content::Fence(forward_id)));
         }
+
         let has = |flag: u8| flags & flag != 0;
         if has(!(FORWARDED | REQUEST_ID | TIME | SESSION | OWNER | CONTROL))
             || (has(REQUEST_ID) && has(SESSION))
@@ -158,14 +164,16 @@ impl Envelope {
             Some((time, forward_id, key, owner))
         };
         let (time, forward_id, key, owner) = read_fields().ok_or_else(|| length_error.clone())?;
+
         let content = match rest {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
             [HASH_CHECK] => Content::HashCheck,
-            [RAISE_VERSIONS, a, b, c, d, e, f, g, h] => Content::RaiseVersion(SupportedVersions {
-                app_version: u32::from_be_bytes([*a, *b, *c, *d]),
-                protocol_version: u32::from_be_bytes([*e, *f, *g, *h]),
-            }),
+            [RAISE_VERSIONS, versions @ ..] => {
+                let versions =
+                    decode_versions(versions).ok_or(EnvelopeError::Kind(RAISE_VERSIONS))?;
+                Content::RaiseVersion(versions)
+            }
             [EVICT_IDS, time @ ..] => {
                 let time = time.try_into().map_err(|_| length_error)?;
                 Content::EvictIds(GroupTime(u64::from_be_bytes(time)))
@@ -195,6 +203,12 @@ pub(super) fn extract_command(payload: Bytes) -> Result<Option<Bytes>, String> {
     }
 }
 
+fn decode_versions(mut bytes: &[u8]) -> Option<SupportedVersions> {
+    let app_version = u32::from_be_bytes(take(&mut bytes)?);
+    let protocol_version = u32::from_be_bytes(bytes.try_into().ok()?);
+    Some(SupportedVersions { protocol_version, app_version })
+}
+
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
@@ -210,7 +224,8 @@ fn take_key(bytes: &mut &[u8], flags: u8) -> Option<RequestKey> {
     if flags & SESSION == 0 {
         return Some(RequestKey::Id(id));
     }
-    let (sequence, first_pending) = (take_u64(bytes)?, take_u64(bytes)?);
+    let sequence = take_u64(bytes)?;
+    let first_pending = take_u64(bytes)?;
     Some(RequestKey::Call(SessionCall { session: id, sequence, first_pending }))
 }
 

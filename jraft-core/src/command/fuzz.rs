@@ -22,7 +22,7 @@ pub fn fuzz_forwarding(input: &[u8]) {
         let mut encoded = Vec::new();
         envelope::put_with_leader_fields(&mut encoded, &command, time, forward_id);
         assert_eq!(
-            Envelope::decode(&encoded).map(|it| (it.key, it.owner)),
+            Envelope::decode(&encoded).map(|envelope| (envelope.key, envelope.owner)),
             Ok((decoded.key, decoded.owner))
         );
         assert!(encoded.ends_with(&input[command_offset..]));

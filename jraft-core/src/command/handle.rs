@@ -145,6 +145,10 @@ impl RawHandle {
     /// observes the state.
     pub(crate) fn begin_read(&self) -> impl FnOnce() + Send + use<> {
         let on_read = self.interceptor.as_ref().map(|interceptor| interceptor.read());
-        move || on_read.into_iter().for_each(|on_read| on_read())
+        move || {
+            if let Some(on_read) = on_read {
+                on_read();
+            }
+        }
     }
 }

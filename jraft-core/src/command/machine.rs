@@ -6,6 +6,8 @@
 //!
 //! It also owns the library's part of the replicated state: the group time (the latest timestamp in
 //! the log), the recorded versions, the dedup table and the session table.
+//! The simulator checks that this state is the same on all members, and that the group time never
+//! decreases (the invariants `state_machine_safety`, `snapshot_content` and `monotonic_time`).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -19,7 +21,7 @@ use super::dedup::budget::TableCharges;
 use super::dedup::request_table::{DedupTable, fingerprint};
 use super::dedup::sessions::SessionTable;
 use super::envelope::{Content, Envelope, RequestKey};
-use super::forward::tracker::Applied;
+use super::forward::tracker::{Applied, AppliedCommand};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
@@ -79,7 +81,7 @@ impl EnvelopeMachine {
     fn apply_internal(&mut self, index: LogIndex, content: Content) -> Result<(), ApplyError> {
         match content {
             Content::Fence(fence) if fence.origin == self.forwarding.tracker.origin() => {
-                self.applied.fence_epoch = self.applied.fence_epoch.max(fence.number);
+                self.applied.fence_epoch = self.applied.fence_epoch.max(Some(fence.number));
             }
             Content::EvictIds(expired_by) => {
                 self.dedup.evict_expired(expired_by);
@@ -108,12 +110,16 @@ impl EnvelopeMachine {
         };
         // These reasons appear in the hash check report, where "it" is this member.
         if self.is_replaying || !self.forwarding.is_recent(self.time) {
-            return mark_unavailable("it applied the entry too late");
+            mark_unavailable("it applied the entry too late");
+            return;
         }
+
         let encode = || self.inner.on_snapshot_save();
         let Some(save) = self.forwarding.measure_snapshot_encoding(encode) else {
-            return mark_unavailable("its state machine does not support snapshots");
+            mark_unavailable("its state machine does not support snapshots");
+            return;
         };
+
         let mut metadata = self.time.0.to_be_bytes().to_vec();
         let with_replies = false; // Members may store different replies.
         self.dedup.encode(&mut metadata, with_replies);
@@ -133,7 +139,9 @@ impl EnvelopeMachine {
             if envelope.time > Some(self.time) {
                 break;
             }
-            let (owner, index) = (envelope.owner, entry.id.index);
+
+            let owner = envelope.owner;
+            let index = entry.id.index;
             let fingerprint = || fingerprint(&entry.data[start..]);
             let admission = match envelope.key {
                 None => Ok(()),
@@ -146,6 +154,7 @@ impl EnvelopeMachine {
                 // The result of a later duplicate may depend on a reply of this batch.
                 return self.infos.is_empty().then_some(result);
             }
+
             let is_local = self.local_number(&envelope).is_some();
             let can_be_retried = envelope.key.is_some();
             self.infos.push(CommandInfo { start, can_be_retried, is_local });
@@ -168,6 +177,7 @@ impl EnvelopeMachine {
         if let Some(time) = envelope.time {
             catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
+
         if matches!(envelope.content, Content::Command(_)) {
             match self.gather_batch(remaining) {
                 Some(result) => self.deliver_result(&envelope, result),
@@ -178,11 +188,8 @@ impl EnvelopeMachine {
         if let Content::RaiseVersion(versions) = envelope.content {
             self.check_supported(versions)?;
             if versions.app_version > self.version && !self.is_replaying {
-                self.inner.on_version(&ApplyContext::new(
-                    first.id,
-                    self.time,
-                    versions.app_version,
-                ));
+                let context = ApplyContext::new(first.id, self.time, versions.app_version);
+                self.inner.on_version(&context);
                 has_changes = true;
             }
         }
@@ -190,6 +197,7 @@ impl EnvelopeMachine {
             // A database stores the changes of `on_time` and `on_version` with the next batch.
             apply_all(&mut *self.inner, &mut entries.empty_batch())?;
         }
+
         self.apply_internal(first.id.index, envelope.content)?;
         entries.skip_applied(1);
         Ok(())
@@ -201,8 +209,8 @@ impl EnvelopeMachine {
         remaining: &[LogEntry],
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
-        for (i, entry) in remaining.iter().enumerate().take(self.envelopes.len()) {
-            if let Some(key) = self.envelopes[i].key
+        for (position, entry) in remaining.iter().enumerate().take(self.envelopes.len()) {
+            if let Some(key) = self.envelopes[position].key
                 && let Some(reply) =
                     catch_panic("stored_reply", || self.inner.stored_reply(entry.id.index))?
             {
@@ -226,9 +234,12 @@ impl EnvelopeMachine {
         remaining: &[LogEntry],
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
+        assert_eq!(self.infos.len(), self.envelopes.len(), "each command must have an envelope");
+
         let commands = Commands { infos: &self.infos, time: self.time, version: self.version };
         let mut unwrapped = entries.without_envelopes(commands);
         let result = apply_all(&mut *self.inner, &mut unwrapped);
+
         let consumed = self.infos.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, |error| unwrapped.rolled_back(error));
         let result = result.map_err(|error| ApplyError::new(unwrapped.describe(&error)));
@@ -262,7 +273,7 @@ impl EnvelopeMachine {
     /// Collects `result` for the caller, if the command was proposed on this member.
     fn deliver_result(&mut self, envelope: &Envelope, result: CommandResult) {
         if let Some(number) = self.local_number(envelope) {
-            self.applied.results.push((number, result));
+            self.applied.commands.push(AppliedCommand { number, result });
         }
     }
 
@@ -275,7 +286,7 @@ impl EnvelopeMachine {
     /// Publishes the applied index, and then wakes the local callers of the applied commands.
     fn complete_local_commands(&mut self, entries: &mut Entries<'_>) {
         let forwarding = &self.forwarding;
-        if !self.applied.results.is_empty()
+        if !self.applied.commands.is_empty()
             && let Some(Member { node, .. }) = forwarding.member()
         {
             entries.commit();
@@ -336,8 +347,12 @@ impl EnvelopeMachine {
         self.check_supported(versions)?;
         self.inner.on_version(&ApplyContext::new(snapshot.last(), time, versions.app_version));
         load_application(&mut *self.inner)?;
+
         self.raise_version(versions);
-        (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
+        self.time = time;
+        self.dedup = dedup;
+        self.sessions = sessions;
+
         self.forwarding.tracker.on_snapshot_loaded();
         self.charge_tables();
         self.set_alarm();

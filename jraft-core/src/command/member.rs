@@ -131,7 +131,9 @@ impl ForwardingState {
     /// check starts, because the leader will report the new result.
     pub(super) fn clear_state_divergence(&self) {
         let node = self.node.lock().clone();
-        if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
+        if let Some(node) = node
+            && !node.status().role.is_leader_like()
+        {
             node.inner().record_state_divergence(None);
         }
     }
@@ -155,7 +157,8 @@ impl ForwardingState {
         let needs_alarm_task = self.clock.set_alarm(wake_at, id_expiry);
         if needs_alarm_task {
             let node = self.node.lock().clone();
-            node.inspect(|node| self.clock.spawn_alarm_task(node));
+            let Some(node) = node else { return };
+            self.clock.spawn_alarm_task(&node);
         }
     }
 }

@@ -43,11 +43,10 @@ pub(super) fn encode(
 pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
     // The file is missing from a backup of a group that was started with `start`.
     if !snapshot.names().any(|name| name == file) {
-        let (versions, dedup) = (SupportedVersions::MIN, DedupTable::default());
         return Ok(Metadata {
             time: GroupTime(0),
-            versions,
-            dedup,
+            versions: SupportedVersions::MIN,
+            dedup: DedupTable::default(),
             sessions: SessionTable::default(),
         });
     }
@@ -59,9 +58,11 @@ fn decode(bytes: &[u8]) -> Option<Metadata> {
     let mut bytes = bytes.strip_prefix(&[FORMAT])?;
     let time = GroupTime(bytes.try_get_u64().ok()?);
     let app_version = bytes.try_get_u32().ok()?;
-    let versions = SupportedVersions { app_version, protocol_version: bytes.try_get_u32().ok()? };
+    let protocol_version = bytes.try_get_u32().ok()?;
+    let versions = SupportedVersions { app_version, protocol_version };
     let sessions = SessionTable::decode(&mut bytes)?;
-    Some(Metadata { time, versions, dedup: DedupTable::decode(bytes, time)?, sessions })
+    let dedup = DedupTable::decode(bytes, time)?;
+    Some(Metadata { time, versions, dedup, sessions })
 }
 
 #[cfg(test)]

@@ -33,6 +33,10 @@
 //!   unknown unless the command has a request ID or session, which makes it safe to resend.
 //!
 //! The sender then starts a new epoch and resends the remaining commands before any newer ones.
+//!
+//! The simulator checks these guarantees as the invariants `call_order` and `at_most_once`. So do
+//! the tests `commands_apply_once_and_in_call_order_despite_lost_requests_and_transfers` and
+//! `only_idempotent_commands_are_resent_after_snapshot`.
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
 
 mod backoff;

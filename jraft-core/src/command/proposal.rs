@@ -25,8 +25,14 @@ use crate::worker::fsm::shutdown_status;
 /// The future of a command in the queue of a member.
 pub(crate) struct ReplyFuture {
     result: oneshot::Receiver<ProposeResult>,
-    /// The queue and the command's number in it, if the command had to wait for capacity.
-    blocked_in: Option<(Arc<ForwardingState>, u64)>,
+    /// Set if the command had to wait for capacity.
+    blocked_in: Option<BlockedIn>,
+}
+
+/// Where a command waits for capacity, so that dropping its future can withdraw it.
+struct BlockedIn {
+    forwarding: Arc<ForwardingState>,
+    number: u64,
 }
 
 impl fmt::Debug for ReplyFuture {
@@ -52,30 +58,18 @@ impl ReplyFuture {
         if let Err(error) = node.check_size(&envelope) {
             return reject(error);
         }
+
         let (sender, result) = oneshot::channel();
         let mut command = Command::new(envelope, requirements, node.env.clock.now(), sender);
         command.retry_until = retry_until;
         match member.forwarding.queue.push(command, mode, node) {
             Pushed::Queued => Self { result, blocked_in: None },
             Pushed::Blocked(number) => {
-                Self { result, blocked_in: Some((Arc::clone(&member.forwarding), number)) }
+                let forwarding = Arc::clone(&member.forwarding);
+                Self { result, blocked_in: Some(BlockedIn { forwarding, number }) }
             }
             Pushed::Closed => reject(rejection::shutting_down()),
-            Pushed::Full => {
-                let (max_bytes, origin) = match node.event_loop.limits.memory.share() {
-                    Some(share) if share < MAX_PENDING_BYTES => {
-                        (share, ", which is its share of the runtime's `log_memory_bytes`")
-                    }
-                    _ => (MAX_PENDING_BYTES, ""),
-                };
-                let message = format!(
-                    "{} has too many pending commands (limits: {} commands, which is option \
-                     `disruptor_buffer_size`, and {max_bytes} bytes{origin})",
-                    member.node.id(),
-                    node.options.raft.disruptor_buffer_size
-                );
-                reject(Rejection::Busy(Status::new(RaftError::EBUSY, message)))
-            }
+            Pushed::Full => reject(full_queue_rejection(member)),
         }
     }
 
@@ -98,6 +92,24 @@ impl ReplyFuture {
     }
 }
 
+/// Returns the rejection for a full queue, which names the limits that apply.
+fn full_queue_rejection(member: &Member) -> Rejection {
+    let node = member.node.inner();
+    let (max_bytes, origin) = match node.event_loop.limits.memory.share() {
+        Some(share) if share < MAX_PENDING_BYTES => {
+            (share, ", which is its share of the runtime's `log_memory_bytes`")
+        }
+        _ => (MAX_PENDING_BYTES, ""),
+    };
+    let message = format!(
+        "{} has too many pending commands (limits: {} commands, which is option \
+         `disruptor_buffer_size`, and {max_bytes} bytes{origin})",
+        member.node.id(),
+        node.options.raft.disruptor_buffer_size
+    );
+    Rejection::Busy(Status::new(RaftError::EBUSY, message))
+}
+
 impl Future for ReplyFuture {
     type Output = ProposeResult;
 
@@ -110,7 +122,7 @@ impl Future for ReplyFuture {
 
 impl Drop for ReplyFuture {
     fn drop(&mut self) {
-        if let Some((forwarding, number)) = &self.blocked_in {
+        if let Some(BlockedIn { forwarding, number }) = &self.blocked_in {
             forwarding.queue.cancel_if_blocked(*number);
         }
     }

@@ -50,9 +50,11 @@ impl CommandResult {
             Self::ReplyEvicted(index) => put(REPLY_EVICTED, &index.0.to_be_bytes(), &[]),
             Self::IdReused(index) => put(ID_REUSED, &index.0.to_be_bytes(), &[]),
             Self::InvalidReply(index) => put(INVALID_REPLY, &index.0.to_be_bytes(), &[]),
-            Self::Rejected(status) | Self::Unknown(status) => {
-                let kind = if matches!(self, Self::Rejected(_)) { REJECTED } else { UNKNOWN };
-                put(kind, &status.code().to_be_bytes(), truncated_message(status));
+            Self::Rejected(status) => {
+                put(REJECTED, &status.code().to_be_bytes(), truncated_message(status));
+            }
+            Self::Unknown(status) => {
+                put(UNKNOWN, &status.code().to_be_bytes(), truncated_message(status));
             }
         }
     }
@@ -86,7 +88,10 @@ impl CommandResult {
 
 /// Takes the reply that the state machine has set for a command.
 pub(super) fn take_reply(slot: &mut Slot) -> Result<Bytes, Status> {
-    slot.encoded_reply.take().map_or_else(|| reply_bytes(slot.reply.take()), Ok)
+    match slot.encoded_reply.take() {
+        Some(reply) => Ok(reply),
+        None => reply_bytes(slot.reply.take()),
+    }
 }
 
 /// Extracts the state machine's reply. In a group that forwards proposals to the leader, the reply

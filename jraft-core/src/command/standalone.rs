@@ -31,12 +31,15 @@ pub fn apply_standalone(
     // has none, so it starts at offset 0.
     let infos = [CommandInfo { start: 0, can_be_retried: true, is_local: false }];
     let commands = Commands { infos: &infos, time: context.time, version: context.version };
-    let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
+    let mut on_commit = |_: LogIndex| {};
+    let is_past_shutdown_deadline = || false;
     let positions = Positions::like(position);
     let mut entries =
         Entries::new(&entry, &mut slots, &positions, &mut on_commit, &is_past_shutdown_deadline);
+
     if !has_command {
-        return machine.on_apply(&mut entries.empty_batch()).map(|()| Bytes::new());
+        machine.on_apply(&mut entries.empty_batch())?;
+        return Ok(Bytes::new());
     }
     machine.on_apply(&mut entries.without_envelopes(commands))?;
     Ok(take_reply(&mut slots[0])?)
@@ -44,8 +47,13 @@ pub fn apply_standalone(
 
 /// Returns the hash of the state, or `None` if the state machine does not support snapshots.
 pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
+    let save = machine.on_snapshot_save()?;
     // The state consists of the application's files only: there is no metadata from the forwarding
     // layer.
-    let (app_version, has_store, metadata) = (1, false, &[]);
-    Some(compute_hash(machine.on_snapshot_save()?, app_version, has_store, metadata))
+    Some(compute_hash(
+        save,
+        /* app_version */ 1,
+        /* has_store */ false,
+        /* metadata */ &[],
+    ))
 }

@@ -8,6 +8,8 @@
 //! The *alarm* is the time returned by `wake_at`. If the alarm is due and no command has delivered
 //! a timestamp to trigger it, the leader appends a *tick*: an entry that contains only a timestamp.
 //! The task that waits for the alarm also appends the entries that evict expired request IDs.
+//!
+//! The simulator checks that the group time never decreases (the invariant `monotonic_time`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,16 +29,14 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 /// The interval between ticks if the alarm is *stuck*: still set to the same past time after a tick
 /// was applied. It is longer than [`TICK_INTERVAL`], because each tick adds a log entry.
 const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
-/// The value of `alarm` when no alarm is set.
-const NO_ALARM: u64 = u64::MAX;
 
 /// The leader's timestamp and alarm state.
 #[derive(Debug)]
 pub(super) struct LeaderClock {
     /// The group time at which the state machine wants to be woken.
-    alarm: AtomicU64,
-    /// The time at which the oldest request ID expires, or [`NO_ALARM`].
-    id_expiry: AtomicU64,
+    alarm: AtomicDeadline,
+    /// The time at which the oldest request ID expires.
+    id_expiry: AtomicDeadline,
     /// Notified when `alarm` moves earlier.
     alarm_moved: Notify,
     /// Whether a task is waiting for the alarm.
@@ -48,8 +48,8 @@ pub(super) struct LeaderClock {
 impl LeaderClock {
     pub(super) fn new() -> Self {
         Self {
-            alarm: AtomicU64::new(NO_ALARM),
-            id_expiry: AtomicU64::new(NO_ALARM),
+            alarm: AtomicDeadline::unset(),
+            id_expiry: AtomicDeadline::unset(),
             alarm_moved: Notify::new(),
             has_alarm_task: AtomicBool::new(false),
             has_warned_of_stuck_alarm: AtomicBool::new(false),
@@ -63,9 +63,9 @@ impl LeaderClock {
         wake_at: Option<GroupTime>,
         id_expiry: Option<GroupTime>,
     ) -> bool {
-        self.id_expiry.store(id_expiry.map_or(NO_ALARM, |expiry| expiry.0), Ordering::Release);
-        let alarm = wake_at.map_or(NO_ALARM, |wake_at| wake_at.0);
-        if alarm < self.alarm.swap(alarm, Ordering::AcqRel) {
+        self.id_expiry.store(id_expiry);
+        let has_moved_earlier = self.alarm.update(wake_at);
+        if has_moved_earlier {
             self.alarm_moved.notify_one();
         }
         wake_at.or(id_expiry).is_some() && !self.has_alarm_task.load(Ordering::Acquire)
@@ -91,15 +91,17 @@ impl LeaderClock {
     /// Returns whether the alarm task should continue. If not, this clears `has_alarm_task`, so
     /// that a new task is spawned for the next alarm.
     fn should_keep_waiting(&self, node: &Node) -> bool {
-        let is_set = |time: &AtomicU64| time.load(Ordering::Acquire) != NO_ALARM;
-        let is_needed = || (is_set(&self.alarm) || is_set(&self.id_expiry)) && node.is_leader();
-        if is_needed() {
+        if self.needs_alarm_task(node) {
             return true;
         }
         self.has_alarm_task.store(false, Ordering::Release);
         // If an alarm was set just before the flag was cleared, no task was spawned for it, so
         // check again.
-        is_needed() && !self.has_alarm_task.swap(true, Ordering::AcqRel)
+        self.needs_alarm_task(node) && !self.has_alarm_task.swap(true, Ordering::AcqRel)
+    }
+
+    fn needs_alarm_task(&self, node: &Node) -> bool {
+        (self.alarm.load().is_some() || self.id_expiry.load().is_some()) && node.is_leader()
     }
 
     /// Appends an entry that evicts request IDs, if any have expired by both the group time and the
@@ -110,7 +112,7 @@ impl LeaderClock {
     async fn evict_expired_ids(&self, node: &Node) {
         let Some(now) = node.inner().group_time() else { return };
         let expired_by = now.min(GroupTime(node.inner().env.wall_ms()));
-        if self.id_expiry.load(Ordering::Acquire) <= expired_by.0 {
+        if self.id_expiry.load().is_some_and(|expiry| expiry <= expired_by) {
             // If the entry is rejected or lost, the next call retries.
             drop(node.submit(envelope::evict_ids(expired_by, now).into()).await);
         }
@@ -131,19 +133,24 @@ impl LeaderClock {
     /// expires.
     async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
-        let Some(now) = node.inner().group_time() else { return env.sleep(TICK_INTERVAL).await };
-        let alarm = self.alarm.load(Ordering::Acquire);
-        let remaining = GroupTime(alarm) - now;
-        if !remaining.is_zero() {
-            let wall_clock = now.min(GroupTime(env.wall_ms()));
-            let until_expiry = GroupTime(self.id_expiry.load(Ordering::Acquire)) - wall_clock;
-            let duration = remaining.min(until_expiry.clamp(TICK_INTERVAL, MAX_SLEEP));
-            return self.sleep(node, duration).await;
+        let Some(now) = node.inner().group_time() else {
+            env.sleep(TICK_INTERVAL).await;
+            return;
+        };
+        let alarm = self.alarm.load();
+        let until_alarm = alarm.map_or(Duration::MAX, |alarm| alarm - now);
+        if !until_alarm.is_zero() {
+            let expired_by = now.min(GroupTime(env.wall_ms()));
+            let until_expiry =
+                self.id_expiry.load().map_or(MAX_SLEEP, |expiry| expiry - expired_by);
+            let duration = until_alarm.min(until_expiry.clamp(TICK_INTERVAL, MAX_SLEEP));
+            self.sleep(node, duration).await;
+            return;
         }
+
         // If the tick is rejected or lost, the alarm stays set and the next call retries.
         let outcome = node.submit(envelope::tick(now).into()).await;
-        let is_stuck =
-            matches!(outcome, Outcome::Committed(_)) && self.alarm.load(Ordering::Acquire) == alarm;
+        let is_stuck = matches!(outcome, Outcome::Committed(_)) && self.alarm.load() == alarm;
         if is_stuck && !self.has_warned_of_stuck_alarm.swap(true, Ordering::Relaxed) {
             slog::warn!(
                 env.log,
@@ -152,5 +159,37 @@ impl LeaderClock {
             );
         }
         env.sleep(if is_stuck { STUCK_ALARM_INTERVAL } else { TICK_INTERVAL }).await;
+    }
+}
+
+/// An `Option<GroupTime>` that the FSM worker sets after each batch, without taking a lock.
+#[derive(Debug)]
+struct AtomicDeadline(AtomicU64);
+
+impl AtomicDeadline {
+    /// The encoding of `None`. It is later than any deadline.
+    const UNSET: u64 = u64::MAX;
+
+    fn unset() -> Self {
+        Self(AtomicU64::new(Self::UNSET))
+    }
+
+    fn load(&self) -> Option<GroupTime> {
+        let millis = self.0.load(Ordering::Acquire);
+        (millis != Self::UNSET).then_some(GroupTime(millis))
+    }
+
+    fn store(&self, deadline: Option<GroupTime>) {
+        self.0.store(Self::encode(deadline), Ordering::Release);
+    }
+
+    /// Stores `deadline`, and returns whether it is earlier than the previous one.
+    fn update(&self, deadline: Option<GroupTime>) -> bool {
+        let millis = Self::encode(deadline);
+        millis < self.0.swap(millis, Ordering::AcqRel)
+    }
+
+    fn encode(deadline: Option<GroupTime>) -> u64 {
+        deadline.map_or(Self::UNSET, |GroupTime(millis)| millis)
     }
 }

@@ -1,7 +1,9 @@
 //! Version checks for rolling upgrades.
 //!
 //! The leader appends a command only if every member can decode and apply it. It also records in
-//! the log which versions all members support.
+//! the log which versions all members support. The tests
+//! `stopped_old_member_blocks_version_until_removed` and
+//! `recorded_version_persists_while_member_is_down` check this.
 
 use std::time::Duration;
 

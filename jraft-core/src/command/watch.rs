@@ -5,6 +5,9 @@
 //! the committed log. The member's status does not show that reliably: a lagging member still
 //! receives heartbeats, and an isolated learner keeps its leader. The member therefore repeats the
 //! read barrier while it has watches.
+//!
+//! The tests `watch_on_restarted_member_waits_for_replay` and
+//! `watch_fails_on_isolated_learner_and_on_lagging_member` check these two guarantees.
 
 use std::time::Duration;
 
@@ -36,7 +39,10 @@ impl RawHandle {
             if let Some(value) = value {
                 return Ok(value);
             }
-            (check, index, limit) = (returned_check, applied.next(), Limit::WhileUpToDate);
+
+            check = returned_check;
+            index = applied.next();
+            limit = Limit::WhileUpToDate;
         }
     }
 

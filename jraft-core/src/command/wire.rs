@@ -39,7 +39,8 @@ pub(crate) fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {
 }
 
 pub(crate) fn get_bytes<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], TryGetError> {
-    let (requested, available) = (bytes.try_get_u32()? as usize, bytes.len());
+    let requested = bytes.try_get_u32()? as usize;
+    let available = bytes.len();
     bytes.split_off(..requested).ok_or(TryGetError { requested, available })
 }
 
@@ -54,5 +55,7 @@ pub(super) fn truncated_message(status: &Status) -> &[u8] {
 }
 
 pub(crate) fn get_status(bytes: &mut &[u8]) -> Result<Status, TryGetError> {
-    Ok(Status::from_wire(bytes.try_get_i32()?, String::from_utf8_lossy(get_bytes(bytes)?)))
+    let code = bytes.try_get_i32()?;
+    let message = String::from_utf8_lossy(get_bytes(bytes)?);
+    Ok(Status::from_wire(code, message))
 }

@@ -10,6 +10,9 @@
 //!   keys. The member with the least memory thus determines the size of a group's tables.
 //!
 //! An evicted key is never accepted again, so a trim only shortens the time for retries.
+//!
+//! The tests `idle_group_evicts_replies_when_another_group_needs_budget` and
+//! `request_ids_of_all_groups_share_budget` check the two budgets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +49,8 @@ pub(crate) struct TableCharges {
 impl TableCharges {
     pub(crate) fn new(member: &Member) -> Self {
         let limits = Arc::clone(&member.node.inner().event_loop.limits);
-        let (replies, keys) = (limits.replies.charge(), limits.request_keys.charge());
+        let replies = limits.replies.charge();
+        let keys = limits.request_keys.charge();
         let reply_shortages = limits.reply_shortages.load(Ordering::Relaxed);
         Self { limits, replies, reply_shortages, keys, is_trim_in_flight: Arc::default() }
     }
@@ -58,14 +62,30 @@ impl TableCharges {
         dedup: &mut DedupTable,
         sessions: &mut SessionTable,
     ) {
+        self.charge_replies(dedup, sessions);
+        self.charge_keys(forwarding, dedup, sessions);
+    }
+
+    /// Charges the replies, and evicts some if any group has found the budget exhausted.
+    fn charge_replies(&mut self, dedup: &mut DedupTable, sessions: &mut SessionTable) {
         self.replies.set(dedup.reply_bytes() + sessions.reply_bytes());
         if self.limits.replies.share().is_some() {
             self.limits.reply_shortages.fetch_add(1, Ordering::Relaxed);
         }
         let shortages = self.limits.reply_shortages.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.reply_shortages, shortages) != shortages {
+        if shortages != self.reply_shortages {
+            self.reply_shortages = shortages;
             self.evict_replies(dedup, sessions);
         }
+    }
+
+    /// Charges the keys, and requests a trim if they exceed this group's share.
+    fn charge_keys(
+        &mut self,
+        forwarding: &Arc<ForwardingState>,
+        dedup: &DedupTable,
+        sessions: &SessionTable,
+    ) {
         let bytes = dedup.key_bytes() + sessions.key_bytes();
         self.keys.set(bytes);
         if let Some(share) = self.limits.request_keys.share()
@@ -123,7 +143,10 @@ impl TableCharges {
 fn trimmed_len(len: usize, bytes: usize, other_bytes: usize, target: usize) -> u32 {
     let limit = target.saturating_sub(other_bytes).max(target / 2);
     // A table within its limit also keeps the keys that it gets before the trim is applied.
-    if bytes <= limit { u32::MAX } else { (len as u64 * limit as u64 / bytes as u64) as u32 }
+    if bytes <= limit {
+        return TableSizes::UNLIMITED;
+    }
+    (len as u64 * limit as u64 / bytes as u64) as u32
 }
 
 /// Appends a trim entry, and waits for its outcome.
@@ -165,9 +188,11 @@ impl UserProcessor for TrimProcessor {
     fn handle(&self, request: UserRequest, reply: Replier) {
         let Some(sizes) = TableSizes::decode(&request.body) else {
             let message = format!("malformed trim request of {} bytes", request.body.len());
-            return reply.send(Err(Status::new(RaftError::EINVAL, message)));
+            reply.send(Err(Status::new(RaftError::EINVAL, message)));
+            return;
         };
-        let (leader, name) = (self.member.clone(), self.name.clone());
+        let leader = self.member.clone();
+        let name = self.name.clone();
         self.member.node.inner().env.spawn_on_loop("trim", async move {
             append_trim(&leader, sizes).await;
             reply.send(Ok(UserMessage::new(name, Bytes::new())));

@@ -1,4 +1,6 @@
 //! The owner of a session or request ID. Only its commands get the stored replies.
+//!
+//! The test `stored_reply_belongs_to_one_sender_and_one_command` checks this.
 
 use bytes::Buf;
 use jraft_spi::identity::Identity;

@@ -18,6 +18,11 @@
 //!
 //! Replies determine only the response to a duplicate, which is never applied. They may therefore
 //! differ between members.
+//!
+//! The test `evicted_request_is_never_accepted_again` checks the horizon,
+//! `idle_group_forgets_old_ids` the retention, and `future_ids_do_not_lock_out_other_clients` the
+//! limit of future IDs. The simulator checks that all members have the same table (the invariant
+//! `state_machine_safety`). [`DedupTable::encode`] asserts that the counters match the contents.
 
 use std::time::Duration;
 
@@ -123,7 +128,9 @@ impl DedupTable {
 
     /// Returns the result of a request that must not be applied, or `None` if it may be applied.
     fn lookup(&self, id: RequestId, fingerprint: Fingerprint) -> Option<CommandResult> {
-        if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
+        if let Some(horizon) = self.horizon
+            && id <= horizon
+        {
             return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
         let Some(entry) = self.requests.get(id) else {
@@ -143,7 +150,9 @@ impl DedupTable {
     /// is full.
     fn insert(&mut self, id: RequestId, index: LogIndex, fingerprint: Fingerprint) {
         self.requests.insert(id, DedupEntry { index, fingerprint, reply: None });
-        self.future_ids += usize::from(self.is_future(id));
+        if self.is_future(id) {
+            self.future_ids += 1;
+        }
         if self.requests.len() > max_requests() {
             self.evict_oldest();
         }
@@ -172,6 +181,7 @@ impl DedupTable {
             }
         }
         if self.future_ids == 0 {
+            assert_eq!(self.future_reply_bytes, 0, "only future IDs may count as future replies");
             self.trimmed_future_limit = None;
         }
     }
@@ -239,6 +249,7 @@ impl DedupTable {
         if is_evicted || !has_room || reply.len() > MAX_REPLY_LEN {
             return;
         }
+
         let Some(entry) = self.requests.get_mut(id) else { return };
         entry.reply = Some(StoredReply::from_slice(reply));
         self.reply_bytes += reply.len();
@@ -255,12 +266,15 @@ impl DedupTable {
     /// Evicts the oldest replies until the rest fit into `limit` bytes.
     pub(crate) fn evict_replies(&mut self, limit: usize) {
         // `last_evicted_reply` must not reach a future ID, or no smaller ID could store a reply.
+        let first_future_id = self.first_future_id();
         if self.future_reply_bytes > limit / 4 {
-            for (_, entry) in self.requests.iter_mut_from(self.first_future_id()) {
+            for (_, entry) in self.requests.iter_mut_from(first_future_id) {
                 entry.reply = None;
             }
-            self.reply_bytes -= std::mem::take(&mut self.future_reply_bytes);
+            self.reply_bytes -= self.future_reply_bytes;
+            self.future_reply_bytes = 0;
         }
+
         let Some(start) = self.last_evicted_reply.or_else(|| self.requests.first_key()) else {
             return;
         };
@@ -268,6 +282,7 @@ impl DedupTable {
             if self.reply_bytes <= limit {
                 return;
             }
+            assert!(id < first_future_id, "the eviction of replies must not reach a future ID");
             self.last_evicted_reply = Some(id);
             self.reply_bytes -= entry.reply.take().map_or(0, |reply| reply.len());
         }
@@ -280,6 +295,8 @@ impl DedupTable {
     /// `with_replies` is `false` when the table is hashed to compare the members' states.
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         const MAX_ENTRY_HEADER_LEN: usize = 16 + 8 + 8 + 4;
+        debug_assert!(self.counters_match_contents(), "the counters must match the requests");
+
         bytes.reserve(20 + self.requests.len() * MAX_ENTRY_HEADER_LEN + self.reply_bytes);
         bytes.extend_from_slice(&self.horizon.map_or([0; 16], RequestId::to_bytes));
         bytes.extend_from_slice(&self.trimmed_future_limit.unwrap_or(u32::MAX).to_be_bytes());
@@ -294,6 +311,24 @@ impl DedupTable {
         }
     }
 
+    /// Recounts the future IDs and the sizes of the replies. This scans the whole table.
+    fn counters_match_contents(&self) -> bool {
+        let first_future_id = self.first_future_id();
+        let mut reply_bytes = 0;
+        let mut future_ids = 0;
+        let mut future_reply_bytes = 0;
+        for (id, entry) in self.requests.iter() {
+            reply_bytes += entry.reply_len();
+            if *id >= first_future_id {
+                future_ids += 1;
+                future_reply_bytes += entry.reply_len();
+            }
+        }
+        self.reply_bytes == reply_bytes
+            && self.future_ids == future_ids
+            && self.future_reply_bytes == future_reply_bytes
+    }
+
     /// Decodes a table that was encoded with replies at group time `time`. Returns `None` if
     /// `bytes` is truncated or its IDs are not in ascending order.
     pub(crate) fn decode(mut bytes: &[u8], time: GroupTime) -> Option<Self> {
@@ -302,11 +337,13 @@ impl DedupTable {
             *bytes = rest;
             Some(*first)
         }
+
         let horizon = take(&mut bytes)?;
         let horizon = (horizon != [0; 16]).then(|| RequestId::from_bytes(horizon));
         let limit = u32::from_be_bytes(take(&mut bytes)?);
         let trimmed_future_limit = (limit != u32::MAX).then_some(limit);
         let mut dedup = Self { horizon, time, trimmed_future_limit, ..Self::default() };
+
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
             if dedup.requests.last_key() >= Some(id) {

@@ -13,6 +13,11 @@
 //! session is at or below either horizon is never applied.
 //!
 //! The table is part of the replicated state, so its decisions depend only on the log.
+//!
+//! The tests `keeps_results_from_first_pending_call`, `evicted_session_is_never_accepted_again` and
+//! `flood_of_one_owner_evicts_only_its_own_sessions_and_replies` check these rules. The simulator
+//! checks that all members have the same table (the invariant `state_machine_safety`).
+//! [`SessionTable::encode`] asserts that the counters match the contents.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -114,7 +119,8 @@ impl SessionTable {
         fingerprint: Fingerprint,
     ) -> Result<(), CommandResult> {
         let SessionCall { session: id, sequence, first_pending } = call;
-        let horizon = self.horizon.max(self.owners.get(&owner).and_then(|usage| usage.horizon));
+        let owner_horizon = self.owners.get(&owner).and_then(|usage| usage.horizon);
+        let horizon = self.horizon.max(owner_horizon);
         if horizon >= Some(id) {
             return Err(stale(call, "the group no longer stores its session"));
         }
@@ -131,6 +137,7 @@ impl SessionTable {
             Ok(position) => return Err(session.calls[position].result_for(fingerprint)),
             Err(position) => position,
         };
+
         let usage = self.owners.entry(owner).or_default();
         if session.calls.is_empty() {
             usage.sessions.insert(id);
@@ -138,6 +145,8 @@ impl SessionTable {
         session.calls.insert(position, AppliedCall { sequence, index, fingerprint, reply: None });
         self.len += 1;
         usage.len += 1;
+
+        // Discard the results that the client no longer needs.
         session.first_pending = session.first_pending.max(first_pending.min(sequence));
         while let Some(done) =
             session.calls.pop_front_if(|call| call.sequence < session.first_pending)
@@ -146,6 +155,8 @@ impl SessionTable {
             usage.len -= 1;
             self.reply_bytes -= done.reply_len();
         }
+        assert!(!session.calls.is_empty(), "a session must keep the call that it has admitted");
+
         // Without this, each session could keep the memory of its largest window.
         if session.calls.capacity() > 4 * session.calls.len().max(4) {
             session.calls.shrink_to(2 * session.calls.len());
@@ -162,7 +173,9 @@ impl SessionTable {
             && let Some(session) = self.sessions.get_mut(&call.session)
             && let Ok(position) = session.find(call.sequence)
         {
-            session.calls[position].reply = Some(StoredReply::from_slice(reply));
+            let applied = &mut session.calls[position];
+            self.reply_bytes -= applied.reply_len();
+            applied.reply = Some(StoredReply::from_slice(reply));
             self.reply_bytes += reply.len();
         }
         if self.reply_bytes > max_reply_bytes() {
@@ -202,6 +215,12 @@ impl SessionTable {
         for session in self.sessions.values() {
             *bytes_by_owner.entry(session.owner).or_default() += session.reply_bytes();
         }
+        debug_assert_eq!(
+            bytes_by_owner.values().sum::<usize>(),
+            self.reply_bytes,
+            "`reply_bytes` must be the size of the stored replies"
+        );
+
         let share = limit / bytes_by_owner.len().max(1);
         for session in self.sessions.values_mut() {
             let owner_bytes = bytes_by_owner.entry(session.owner).or_default();
@@ -230,18 +249,28 @@ impl SessionTable {
         let usage = self.owners.entry(session.owner).or_default();
         usage.sessions.remove(&id);
         usage.len -= session.calls.len();
+        assert!(
+            !self.sessions.is_empty() || (self.len == 0 && self.reply_bytes == 0),
+            "a table without sessions must count no calls and no replies"
+        );
     }
 
     /// Evicts the sessions that have expired by `time`.
     pub(crate) fn evict_expired(&mut self, time: GroupTime) {
-        while let Some(id) = self.sessions.keys().next().copied().filter(|id| expiry(*id) <= time) {
+        while let Some(id) = self.sessions.keys().next().copied()
+            && expiry(id) <= time
+        {
             self.remove(id);
             self.horizon = Some(id);
         }
-        self.owners.retain(|_, usage| {
-            usage.horizon.take_if(|horizon| Some(*horizon) <= self.horizon);
-            *usage != OwnerUsage::default()
-        });
+
+        // An owner needs no horizon that the horizon of the table covers.
+        for usage in self.owners.values_mut() {
+            if usage.horizon <= self.horizon {
+                usage.horizon = None;
+            }
+        }
+        self.owners.retain(|_, usage| *usage != OwnerUsage::default());
     }
 
     /// Returns the time at which the oldest session expires.
@@ -262,13 +291,17 @@ impl SessionTable {
     ///
     /// `with_replies` is `false` when the table is hashed to compare the members' states.
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
+        debug_assert!(self.counters_match_contents(), "the counters must match the sessions");
+
         bytes.put_u128(self.horizon.map_or(0, u128::from));
-        let horizons = self.owners.iter().filter_map(|(owner, it)| Some((owner, it.horizon?)));
+        let horizons =
+            self.owners.iter().filter_map(|(owner, usage)| Some((owner, usage.horizon?)));
         bytes.put_u32(horizons.clone().count() as u32);
         for (owner, horizon) in horizons {
             bytes.put_u64(owner.0);
             bytes.put_u128(horizon.into());
         }
+
         bytes.put_u32(self.sessions.len() as u32);
         for (id, session) in &self.sessions {
             bytes.put_u128((*id).into());
@@ -288,17 +321,28 @@ impl SessionTable {
         }
     }
 
+    /// Recounts the calls and the sizes of the replies. This scans the whole table.
+    fn counters_match_contents(&self) -> bool {
+        let calls: usize = self.sessions.values().map(|session| session.calls.len()).sum();
+        let calls_of_owners: usize = self.owners.values().map(|usage| usage.len).sum();
+        let reply_bytes: usize = self.sessions.values().map(Session::reply_bytes).sum();
+        self.len == calls && calls_of_owners == calls && self.reply_bytes == reply_bytes
+    }
+
     /// Decodes a table from the start of `bytes`. Returns `None` if it is truncated or unordered.
     pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let to_id = |number: u128| RequestId::from_bytes(number.to_be_bytes());
         let horizon = Some(bytes.try_get_u128().ok()?).filter(|number| *number != 0).map(to_id);
         let mut table = Self { horizon, ..Self::default() };
         for _ in 0..bytes.try_get_u32().ok()? {
-            let usage = table.owners.entry(Owner(bytes.try_get_u64().ok()?)).or_default();
-            usage.horizon = Some(to_id(bytes.try_get_u128().ok()?));
+            let owner = Owner(bytes.try_get_u64().ok()?);
+            let horizon = to_id(bytes.try_get_u128().ok()?);
+            table.owners.entry(owner).or_default().horizon = Some(horizon);
         }
+
         for _ in 0..bytes.try_get_u32().ok()? {
-            let (id, session) = (to_id(bytes.try_get_u128().ok()?), decode_session(bytes)?);
+            let id = to_id(bytes.try_get_u128().ok()?);
+            let session = decode_session(bytes)?;
             if table.sessions.last_key_value().is_some_and(|(last, _)| id <= *last) {
                 return None;
             }
@@ -315,19 +359,18 @@ impl SessionTable {
 
 fn decode_session(bytes: &mut &[u8]) -> Option<Session> {
     let owner = Owner(bytes.try_get_u64().ok()?);
-    let (first_pending, mut calls) = (bytes.try_get_u64().ok()?, VecDeque::new());
+    let first_pending = bytes.try_get_u64().ok()?;
+    let mut calls = VecDeque::new();
     for _ in 0..bytes.try_get_u32().ok()? {
-        let (sequence, index) = (bytes.try_get_u64().ok()?, LogIndex(bytes.try_get_u64().ok()?));
+        let sequence = bytes.try_get_u64().ok()?;
+        let index = LogIndex(bytes.try_get_u64().ok()?);
         let fingerprint = bytes.try_get_u64().ok()?;
         let has_reply = bytes.try_get_u8().ok()? != 0;
         let reply = if has_reply { Some(get_bytes(bytes).ok()?.into()) } else { None };
         calls.push_back(AppliedCall { sequence, index, fingerprint, reply });
     }
-    calls.iter().is_sorted_by(|a, b| a.sequence < b.sequence).then_some(Session {
-        owner,
-        first_pending,
-        calls,
-    })
+    let is_ordered = calls.iter().is_sorted_by(|earlier, later| earlier.sequence < later.sequence);
+    is_ordered.then_some(Session { owner, first_pending, calls })
 }
 
 fn stale(call: SessionCall, reason: &str) -> CommandResult {

@@ -2,6 +2,8 @@
 //!
 //! The dedup table is updated for every request on every member. With a `BTreeMap`, its searches
 //! took as long as everything else that the FSM worker does for a command.
+//!
+//! The test `behaves_like_btree_map` checks the order of the keys and the number of chunks.
 
 use std::collections::VecDeque;
 
@@ -26,21 +28,25 @@ impl<K: Ord + Copy, V> SortedDeque<K, V> {
     }
 
     pub(crate) fn first_key(&self) -> Option<K> {
-        Some(self.chunks.front()?.front()?.0)
+        let (key, _) = self.chunks.front()?.front()?;
+        Some(*key)
     }
 
     pub(crate) fn last_key(&self) -> Option<K> {
-        Some(self.chunks.back()?.back()?.0)
+        let (key, _) = self.chunks.back()?.back()?;
+        Some(*key)
     }
 
     pub(crate) fn get(&self, key: K) -> Option<&V> {
         let (chunk, position) = self.search(key);
-        Some(&self.chunks.get(chunk)?[position.ok()?].1)
+        let (_, value) = &self.chunks.get(chunk)?[position.ok()?];
+        Some(value)
     }
 
     pub(crate) fn get_mut(&mut self, key: K) -> Option<&mut V> {
         let (chunk, position) = self.search(key);
-        Some(&mut self.chunks.get_mut(chunk)?[position.ok()?].1)
+        let (_, value) = &mut self.chunks.get_mut(chunk)?[position.ok()?];
+        Some(value)
     }
 
     /// Inserts a key that the map does not contain.
@@ -57,18 +63,21 @@ impl<K: Ord + Copy, V> SortedDeque<K, V> {
             upper.extend(self.chunks[chunk].drain(split_at..));
             self.chunks.insert(chunk + 1, upper);
             if position >= split_at {
-                (chunk, position) = (chunk + 1, position - split_at);
+                chunk += 1;
+                position -= split_at;
             }
         }
+
         self.chunks[chunk].insert(position, (key, value));
         self.len += 1;
+        assert!(self.chunks[chunk].len() <= CHUNK_LEN, "a full chunk must be split");
     }
 
     pub(crate) fn pop_first(&mut self) -> Option<(K, V)> {
-        let first = self.chunks.front_mut()?.pop_front();
+        let first = self.chunks.front_mut()?.pop_front().expect("no chunk may be empty");
         self.chunks.pop_front_if(|chunk| chunk.is_empty());
         self.len -= 1;
-        first
+        Some(first)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, V)> {
@@ -85,18 +94,32 @@ impl<K: Ord + Copy, V> SortedDeque<K, V> {
     /// Returns the chunk for `key`, and the result of a binary search in that chunk.
     fn search(&self, key: K) -> (usize, Result<usize, usize>) {
         let Some(last) = self.chunks.back() else { return (0, Err(0)) };
-        if last[last.len() - 1].0 < key {
+        let (last_key, _) = &last[last.len() - 1];
+        if *last_key < key {
             return (self.chunks.len() - 1, Err(last.len()));
         }
+
+        let starts_after_key = |chunk: usize| {
+            let (first_key, _) = &self.chunks[chunk][0];
+            *first_key > key
+        };
         // Double the distance from the back, so that a recent key is found in recent chunks.
-        let starts_after_key = |chunk: usize| self.chunks[chunk][0].0 > key;
-        let (mut low, mut high, mut step) = (self.chunks.len() - 1, self.chunks.len(), 1);
+        let mut high = self.chunks.len();
+        let mut low = high - 1;
+        let mut step = 1;
         while low > 0 && starts_after_key(low) {
-            (low, high, step) = (low.saturating_sub(step), low, step * 2);
+            high = low;
+            low = low.saturating_sub(step);
+            step *= 2;
         }
+
         while high - low > 1 {
             let middle = low.midpoint(high);
-            if starts_after_key(middle) { high = middle } else { low = middle }
+            if starts_after_key(middle) {
+                high = middle;
+            } else {
+                low = middle;
+            }
         }
         (low, self.chunks[low].binary_search_by_key(&key, |(key, _)| *key))
     }

@@ -84,7 +84,8 @@ pub(crate) fn decode_request(
         if commands.len() == MAX_COMMANDS {
             return Err(MalformedMessage::TooManyItems(MAX_COMMANDS));
         }
-        let (number, envelope) = (bytes.try_get_u64()?, get_bytes(&mut bytes)?);
+        let number = bytes.try_get_u64()?;
+        let envelope = get_bytes(&mut bytes)?;
         commands.push(BatchCommand { number, envelope, requirements: None });
     }
     Ok((header, commands))
@@ -94,9 +95,16 @@ pub(crate) fn decode_request(
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum BatchResponse {
     Outcome(BatchOutcome),
-    /// No command was appended, because the ones with these numbers must not be. The sender fails
-    /// those, and resends the others.
-    Invalid(Vec<(u64, Status)>),
+    /// No command was appended, because these ones must not be. The sender fails them, and resends
+    /// the others.
+    Invalid(Vec<InvalidCommand>),
+}
+
+/// A command that the leader does not append, and the reason.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct InvalidCommand {
+    pub(crate) number: u64,
+    pub(crate) status: Status,
 }
 
 impl BatchResponse {
@@ -126,7 +134,7 @@ impl BatchResponse {
             }
             Self::Invalid(commands) => {
                 bytes.put_u8(INVALID);
-                for (number, status) in commands {
+                for InvalidCommand { number, status } in commands {
                     bytes.put_u64(*number);
                     put_status(&mut bytes, status);
                 }
@@ -138,15 +146,18 @@ impl BatchResponse {
     pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, MalformedMessage> {
         Ok(match bytes.try_get_u8()? {
             COMMITTED => {
-                let last = LogId::new(LogIndex(bytes.try_get_u64()?), Term(bytes.try_get_u64()?));
-                Self::Outcome(BatchOutcome::Committed(last))
+                let index = LogIndex(bytes.try_get_u64()?);
+                let term = Term(bytes.try_get_u64()?);
+                Self::Outcome(BatchOutcome::Committed(LogId::new(index, term)))
             }
             REJECTED => Self::rejected(get_status(&mut bytes)?),
             UNKNOWN => Self::unknown(get_status(&mut bytes)?),
             INVALID => {
                 let mut commands = Vec::new();
                 while !bytes.is_empty() && commands.len() < MAX_COMMANDS {
-                    commands.push((bytes.try_get_u64()?, get_status(&mut bytes)?));
+                    let number = bytes.try_get_u64()?;
+                    let status = get_status(&mut bytes)?;
+                    commands.push(InvalidCommand { number, status });
                 }
                 Self::Invalid(commands)
             }
@@ -194,7 +205,10 @@ mod tests {
             BatchResponse::Outcome(BatchOutcome::Committed(LogId::new(LogIndex(7), Term(2)))),
             BatchResponse::rejected(status.clone()),
             BatchResponse::unknown(status.clone()),
-            BatchResponse::Invalid(vec![(3, status.clone()), (5, status)]),
+            BatchResponse::Invalid(vec![
+                InvalidCommand { number: 3, status: status.clone() },
+                InvalidCommand { number: 5, status },
+            ]),
         ] {
             let bytes = response.encode();
             assert_eq!(BatchResponse::decode(&bytes).unwrap(), response);

@@ -9,7 +9,7 @@ use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{LogEntry, RaftError, Status};
 
-use super::batch::{self, BatchCommand, BatchResponse};
+use super::batch::{self, BatchCommand, BatchResponse, InvalidCommand};
 use crate::command::envelope::{self, Content, Envelope, ForwardId};
 use crate::command::member::Member;
 use crate::command::versions::{self, Refusal};
@@ -50,19 +50,24 @@ impl UserProcessor for BatchProcessor {
         let respond = move |response: BatchResponse| {
             reply.send(Ok(UserMessage::new(&*name, response.encode())));
         };
-        let node = self.member.node.inner();
-        let prepared = batch::decode_request(&request.body)
-            .map_err(|error| {
+
+        let (header, commands) = match batch::decode_request(&request.body) {
+            Ok(decoded) => decoded,
+            Err(error) => {
                 let message = format!("{} cannot decode the batch: {error}", self.member.node.id());
-                BatchResponse::rejected(Status::new(RaftError::EINVAL, message))
-            })
-            .and_then(|(header, commands)| {
-                Ok((prepare_payloads(&self.member, &header, &commands)?, header))
-            });
-        let (payloads, header) = match prepared {
-            Ok(prepared) => prepared,
-            Err(response) => return respond(response),
+                respond(BatchResponse::rejected(Status::new(RaftError::EINVAL, message)));
+                return;
+            }
         };
+        let payloads = match prepare_payloads(&self.member, &header, &commands) {
+            Ok(payloads) => payloads,
+            Err(response) => {
+                respond(response);
+                return;
+            }
+        };
+
+        let node = self.member.node.inner();
         let responder =
             BatchResponder(Box::new(|outcome| respond(BatchResponse::Outcome(outcome))));
         let queued_at = node.env.clock.now();
@@ -93,19 +98,26 @@ pub(crate) fn prepare_payloads(
 
 /// Rejects the whole batch if any command cannot be appended. The log therefore always holds a
 /// prefix of what a member has sent, which is what allows that member to resend the rest in order.
+/// The test `invalid_commands_do_not_fail_or_delay_their_batch` checks this.
 fn validate_all(
     leader: &Member,
     commands: &[BatchCommand<'_>],
     time: GroupTime,
 ) -> Result<(), BatchResponse> {
     let max_frame_bytes = leader.node.options().runtime.max_frame_bytes as usize;
-    let has_store = leader.forwarding.app_info.has_store;
-    let space_shortage = has_store.then(|| leader.node.inner().space_shortage()).flatten();
+    let space_shortage = if leader.forwarding.app_info.has_store {
+        leader.node.inner().space_shortage()
+    } else {
+        None
+    };
+
     let mut invalid = Vec::new();
     for command in commands {
         match validate(leader, command, time, space_shortage.as_ref()) {
             Ok(()) => {}
-            Err(Refusal::Final(status)) => invalid.push((command.number, status)),
+            Err(Refusal::Final(status)) => {
+                invalid.push(InvalidCommand { number: command.number, status });
+            }
             Err(Refusal::Temporary(status)) => return Err(BatchResponse::rejected(status)),
         }
     }
@@ -131,6 +143,7 @@ fn validate(
     else {
         return Err(invalid(&"only the leader may write timestamps and control entries"));
     };
+
     let requirements = match command.requirements {
         Some(requirements) => requirements,
         None => {
@@ -142,11 +155,14 @@ fn validate(
             })?
         }
     };
+
     node.inner().check_size(command.envelope).map_err(|error| Refusal::Final(error.into()))?;
     if let Some(key) = key {
         versions::check_key(key, time).map_err(Refusal::Final)?;
     }
-    if let Some(status) = space_shortage.filter(|_| requirements.space) {
+    if requirements.space
+        && let Some(status) = space_shortage
+    {
         return Err(Refusal::Final(status.clone()));
     }
     versions::check_app_version(leader, requirements.version)

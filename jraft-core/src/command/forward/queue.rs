@@ -1,7 +1,9 @@
 //! The bounded FIFO queue between a member's handles and its sender task.
 //!
 //! A command counts towards the limits from its call until its result, so they also bound the
-//! commands that are in flight.
+//! commands that are in flight. The tests `full_queue_rejects_commands_until_results_arrive` and
+//! `queue_is_bounded_in_bytes` check the limits, and
+//! `blocked_commands_keep_their_order_unless_their_futures_are_dropped` checks the order.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
@@ -37,10 +39,17 @@ pub(crate) struct Command {
     pub(crate) queued_at: MonoTime,
     /// When retries end for the command of a remote client, which then retries by itself.
     pub(crate) retry_until: Option<MonoTime>,
-    pub(crate) was_sent: bool,
-    /// Whether this member loaded a snapshot that may include the command.
-    pub(crate) may_be_applied: bool,
+    delivery: Delivery,
     result: oneshot::Sender<ProposeResult>,
+}
+
+/// How far the attempts to send a command have come. A retry does not reset it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    NeverSent,
+    Sent,
+    /// While the command was in flight, this member loaded a snapshot that may include it.
+    MayBeApplied,
 }
 
 impl Command {
@@ -50,17 +59,34 @@ impl Command {
         queued_at: MonoTime,
         result: oneshot::Sender<ProposeResult>,
     ) -> Self {
-        let (retry_until, was_sent, may_be_applied) = (None, false, false);
         Self {
             number: 0,
             envelope,
             requirements,
             queued_at,
-            retry_until,
-            was_sent,
-            may_be_applied,
+            retry_until: None,
+            delivery: Delivery::NeverSent,
             result,
         }
+    }
+
+    pub(crate) fn was_sent(&self) -> bool {
+        self.delivery != Delivery::NeverSent
+    }
+
+    /// Returns whether this member has loaded a snapshot that may include the command.
+    pub(crate) fn may_be_applied(&self) -> bool {
+        self.delivery == Delivery::MayBeApplied
+    }
+
+    pub(crate) fn mark_sent(&mut self) {
+        if !self.was_sent() {
+            self.delivery = Delivery::Sent;
+        }
+    }
+
+    pub(crate) const fn mark_may_be_applied(&mut self) {
+        self.delivery = Delivery::MayBeApplied;
     }
 
     const fn bytes(&self) -> usize {
@@ -129,6 +155,10 @@ impl CommandQueue {
         node: &NodeImpl,
     ) -> Pushed {
         self.update(|state| {
+            assert!(
+                state.pending_commands > 0 || state.pending_bytes == 0,
+                "only pending commands may count towards `pending_bytes`"
+            );
             state.last_number += 1;
             command.number = state.last_number;
             if state.is_closed {
@@ -166,6 +196,7 @@ impl CommandQueue {
             }
             node.record_pending_commands(state.pending_commands);
         });
+
         for (command, result) in results {
             // The caller may have dropped its future.
             drop(command.result.send(result));

@@ -88,7 +88,8 @@ impl Route {
 impl Request<'_> {
     /// Sends the request, and adds its response to `responses`.
     pub(super) fn send(self, member: &Member, sent: Sent, responses: &Arc<Responses>) {
-        let (node, responses) = (member.node.inner(), Arc::clone(responses));
+        let node = member.node.inner();
+        let responses = Arc::clone(responses);
         match self {
             Self::Local { header, payloads, queued_at } => {
                 let respond = move |outcome| responses.add(sent, BatchResponse::Outcome(outcome));
@@ -155,7 +156,7 @@ impl Responses {
         let mut state = self.0.lock();
         state.responses.push_back((sent, response));
         let should_wake = !is_committed_batch || state.needs_room;
-        let waker = state.sender_waker.take_if(|_| should_wake);
+        let waker = if should_wake { state.sender_waker.take() } else { None };
         drop(state);
         if let Some(waker) = waker {
             waker.wake();

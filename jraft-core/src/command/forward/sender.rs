@@ -3,6 +3,8 @@
 //! It keeps one [`Stream`] at a time. After a failure or a leader change it closes the stream, and
 //! waits until every command in flight is applied, rejected or dropped. It then opens a new stream
 //! and resends the rejected and dropped commands, in order and before any newer ones.
+//! [`Tracker::add`](super::tracker::Tracker::add) asserts that order, and the test
+//! `lost_and_rejected_batches_are_resent_in_order` checks it.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -15,10 +17,10 @@ use futures_util::FutureExt;
 use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
 use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::MonoTime;
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::batch::BatchResponse;
+use super::batch::{BatchResponse, InvalidCommand};
 use super::queue::Command;
 use super::request::{REQUEST_TIMEOUT, Sent};
 use super::stream::Stream;
@@ -54,16 +56,24 @@ struct Sender {
     last_epoch: u64,
     backoff: Backoff,
     /// No stream is opened and no fence is sent before this time.
-    retry_at: MonoTime,
+    retry_at: Option<MonoTime>,
     /// Why the last attempt failed, unless a batch has committed since.
     last_error: Option<Status>,
     /// The commands up to this number do not time out, because they are committed on this member
     /// and only wait for its state machine.
-    last_committed_number: u64,
+    last_committed_number: Option<u64>,
     timer: WakeTimer,
-    drain_request: Option<oneshot::Receiver<oneshot::Sender<()>>>,
-    /// Held during a graceful shutdown, which continues when this is dropped.
-    drain_guard: Option<oneshot::Sender<()>>,
+    drain: Drain,
+}
+
+/// The progress of a graceful shutdown, which lets the pending commands complete first.
+enum Drain {
+    NotRequested(oneshot::Receiver<oneshot::Sender<()>>),
+    /// The shutdown continues when the guard is dropped.
+    InProgress {
+        _guard: oneshot::Sender<()>,
+    },
+    Done,
 }
 
 impl Sender {
@@ -77,12 +87,11 @@ impl Sender {
             stream: None,
             last_epoch: 0,
             backoff: Backoff::default(),
-            retry_at: MonoTime::ZERO,
+            retry_at: None,
             last_error: None,
-            last_committed_number: 0,
+            last_committed_number: None,
             timer: WakeTimer::default(),
-            drain_request: Some(member.node.inner().subscribe_to_drain()),
-            drain_guard: None,
+            drain: Drain::NotRequested(member.node.inner().subscribe_to_drain()),
             member,
         }
     }
@@ -99,7 +108,8 @@ impl Sender {
             let Ok(status) = change else { return };
             self.status = status;
             self.close_stream();
-            (self.backoff, self.retry_at) = (Backoff::default(), MonoTime::ZERO);
+            self.backoff = Backoff::default();
+            self.retry_at = None;
         }
     }
 
@@ -123,23 +133,30 @@ impl Sender {
             self.on_response(sent, response);
             has_events = true;
         }
-        if let Some(request) = &mut self.drain_request
-            && let Poll::Ready(guard) = request.poll_unpin(context)
+
+        if let Drain::NotRequested(request) = &mut self.drain
+            && let Poll::Ready(result) = request.poll_unpin(context)
         {
-            (self.drain_request, self.drain_guard, has_events) = (None, guard.ok(), true);
+            self.drain = match result {
+                Ok(guard) => Drain::InProgress { _guard: guard },
+                Err(_) => Drain::Done,
+            };
             self.member.forwarding.queue.close(self.member.node.inner());
+            has_events = true;
         }
+
         let has_fired = self.timer.poll_fired(context);
         // The timer stays armed for the deadline of a command that has long completed.
         if has_fired && self.is_idle() {
             self.release_buffers();
         }
-        has_events | has_fired
+        has_events || has_fired
     }
 
     /// Frees the memory of the last burst of commands, which no budget is charged for.
     fn release_buffers(&mut self) {
-        (self.unsent, self.taken) = (VecDeque::new(), Vec::new());
+        self.unsent = VecDeque::new();
+        self.taken = Vec::new();
         self.member.forwarding.queue.shrink_to_fit();
         self.member.forwarding.tracker.shrink_to_fit();
     }
@@ -148,9 +165,9 @@ impl Sender {
     fn poll_shared_state(&self, context: &Context<'_>) -> bool {
         let forwarding = &self.member.forwarding;
         let until_empty = if self.unsent.is_empty() {
-            self.drain_guard.is_some()
+            self.is_draining()
         } else {
-            !self.is_stream_open() && self.status.leader.is_some() && self.retry_at <= self.now()
+            !self.is_stream_open() && self.status.leader.is_some() && self.is_retry_due(self.now())
         };
         // While older commands wait for room in the stream, new ones need not wake this task.
         let needs_commands = self.unsent.is_empty() || !self.is_stream_open();
@@ -163,24 +180,31 @@ impl Sender {
         if let Some(progress) = self.member.forwarding.tracker.take_progress() {
             self.on_progress(progress);
         }
+
         let now = self.now();
         if !self.is_stream_open() {
             self.status = self.member.node.status();
             self.fail_if_unavailable();
         }
-        let next_deadline = self.expire(now);
-        if !self.is_stream_open() && self.retry_at <= now {
+        let unsent_deadline = self.expire_unsent(now);
+        let in_flight_deadline = self.expire_in_flight(now);
+
+        if !self.is_stream_open() && self.is_retry_due(now) {
             self.recover(now);
         }
-        while let Some(stream) = self.stream.as_mut().filter(|stream| stream.can_send())
+        while let Some(stream) = &mut self.stream
+            && stream.can_send()
             && !self.unsent.is_empty()
         {
             stream.send_batch(&self.member, &mut self.unsent);
         }
+
         let retry_deadline = if self.is_stream_open() { None } else { self.end_retries(now) };
-        self.set_timer(next_deadline.into_iter().chain(retry_deadline).min(), now);
-        if self.drain_guard.is_some() && (self.status.leader.is_none() || self.is_idle()) {
-            self.drain_guard = None;
+        let deadlines = [unsent_deadline, in_flight_deadline, retry_deadline];
+        self.set_timer(deadlines.into_iter().flatten().min(), now);
+
+        if self.is_draining() && (self.status.leader.is_none() || self.is_idle()) {
+            self.drain = Drain::Done;
         }
     }
 
@@ -193,42 +217,58 @@ impl Sender {
 
     fn on_response(&mut self, sent: Sent, response: BatchResponse) {
         let now = self.now();
-        let Some(stream) = &mut self.stream else { return };
-        stream.is_fence_in_flight &= !matches!(sent, Sent::Fence);
-        let (status, is_rejected) = match (response, &sent) {
-            (BatchResponse::Outcome(BatchOutcome::Committed(last)), _) => {
-                match sent {
-                    Sent::Batch { numbers, .. } => {
-                        stream.confirmed = stream.confirmed.max((*numbers.end(), last.index));
-                    }
-                    // Leave time for this member to apply the fence.
-                    Sent::Fence => self.retry_at = now + REQUEST_TIMEOUT,
+        match response {
+            BatchResponse::Outcome(BatchOutcome::Committed(last)) => {
+                self.on_committed(&sent, last.index, now);
+            }
+            BatchResponse::Outcome(BatchOutcome::Rejected(status)) => {
+                self.on_failure(&sent, status, now);
+                if let Sent::Batch { numbers, .. } = sent {
+                    let commands = self.member.forwarding.tracker.take(numbers);
+                    self.requeue(commands);
                 }
-                (self.backoff, self.last_error) = (Backoff::default(), None);
-                return;
             }
-            (BatchResponse::Invalid(invalid), Sent::Batch { numbers, .. }) => {
-                let commands = self.member.forwarding.tracker.take(numbers.clone());
-                return self.on_invalid_commands(commands, invalid);
+            BatchResponse::Outcome(BatchOutcome::Unknown(status)) => {
+                self.on_failure(&sent, status, now);
+                if let Some(stream) = &mut self.stream {
+                    stream.close_until_fenced();
+                }
             }
-            (BatchResponse::Invalid(_), Sent::Fence) => return,
-            (BatchResponse::Outcome(BatchOutcome::Rejected(status)), _) => (status, true),
-            (BatchResponse::Outcome(BatchOutcome::Unknown(status)), _) => (status, false),
-        };
-        stream.needs_fence |= !is_rejected;
-        // The batches behind a failed one fail only because of it.
-        if std::mem::take(&mut stream.is_open) || matches!(sent, Sent::Fence) {
-            (self.retry_at, self.last_error) = (now + self.backoff.next_delay(), Some(status));
-        }
-        if let (Sent::Batch { numbers, .. }, true) = (sent, is_rejected) {
-            self.requeue(self.member.forwarding.tracker.take(numbers));
+            BatchResponse::Invalid(invalid) => {
+                // A fence has no commands.
+                let Sent::Batch { numbers, .. } = sent else { return };
+                let commands = self.member.forwarding.tracker.take(numbers);
+                self.on_invalid_commands(commands, invalid);
+            }
         }
     }
 
-    /// Fails the `invalid` commands of a rejected batch, and requeues the others.
-    fn on_invalid_commands(&mut self, mut commands: Vec<Command>, invalid: Vec<(u64, Status)>) {
+    /// Handles a request that the leader has committed up to `last_index`.
+    fn on_committed(&mut self, sent: &Sent, last_index: LogIndex, now: MonoTime) {
+        let Some(stream) = &mut self.stream else { return };
+        match sent {
+            Sent::Batch { numbers, .. } => stream.confirm(*numbers.end(), last_index),
+            // Leave time for this member to apply the fence.
+            Sent::Fence => self.retry_at = Some(now + REQUEST_TIMEOUT),
+        }
+        self.backoff = Backoff::default();
+        self.last_error = None;
+    }
+
+    /// Closes the stream after a failed request, and delays the next attempt.
+    fn on_failure(&mut self, sent: &Sent, status: Status, now: MonoTime) {
+        // The batches behind a failed one fail only because of it.
+        if self.is_stream_open() || matches!(sent, Sent::Fence) {
+            self.retry_at = Some(now + self.backoff.next_delay());
+            self.last_error = Some(status);
+        }
         self.close_stream();
-        for (number, status) in invalid {
+    }
+
+    /// Fails the `invalid` commands of a rejected batch, and requeues the others.
+    fn on_invalid_commands(&mut self, mut commands: Vec<Command>, invalid: Vec<InvalidCommand>) {
+        self.close_stream();
+        for InvalidCommand { number, status } in invalid {
             let command = commands.extract_if(.., |command| command.number == number).collect();
             self.reject(command, &self.member.node.inner().rejection(status));
         }
@@ -240,24 +280,27 @@ impl Sender {
         self.progress = progress;
         let Some(stream) = &mut self.stream else { return };
         if has_loaded_snapshot {
-            // The snapshot may include commands in flight, or the fence that resolves them.
-            (stream.is_open, stream.needs_fence) = (false, true);
-            (stream.confirmed.0, self.last_committed_number) = (0, 0);
-            self.retry_at = MonoTime::ZERO;
+            stream.on_snapshot_loaded();
+            self.last_committed_number = None;
+            self.retry_at = None;
         }
-        stream.is_open &= self.progress.error.is_none();
-        if stream.term() < self.progress.term || stream.epoch() < self.progress.fence_epoch {
-            (self.stream, self.retry_at) = (None, MonoTime::ZERO);
-            // A command that a snapshot may include can be resent only if the group detects the
-            // duplicate.
-            let mut dropped = self.member.forwarding.tracker.take(..);
-            let is_unknown = |command: &mut Command| {
-                command.may_be_applied && !envelope::is_idempotent(&command.envelope)
-            };
-            let unknown = dropped.extract_if(.., is_unknown).collect();
-            self.abandon(unknown, &replaced_by_snapshot_status());
-            self.requeue(dropped);
+        if self.progress.error.is_some() {
+            stream.close();
         }
+        if stream.is_superseded(&self.progress) {
+            self.drop_stream();
+        }
+    }
+
+    /// Drops a stream whose commands in flight will never commit, and requeues those commands.
+    fn drop_stream(&mut self) {
+        self.stream = None;
+        self.retry_at = None;
+
+        let mut dropped = self.member.forwarding.tracker.take(..);
+        let unknown = dropped.extract_if(.., |command| is_unsafe_to_resend(command)).collect();
+        self.abandon(unknown, &replaced_by_snapshot_status());
+        self.requeue(dropped);
     }
 
     /// Fails the commands that no retry on this member can help.
@@ -278,28 +321,35 @@ impl Sender {
         }
     }
 
-    /// Fails the commands that have timed out, and returns the next deadline.
-    fn expire(&mut self, now: MonoTime) -> Option<MonoTime> {
-        let timeout = Duration::from_millis(self.member.node.options().request_timeout_ms);
+    /// Rejects the unsent commands that have timed out, and returns the next deadline.
+    fn expire_unsent(&mut self, now: MonoTime) -> Option<MonoTime> {
         // Send no command in the last tenth of its timeout. It would probably time out, and the
         // caller would get an unknown outcome instead of a definite rejection.
-        let send_deadline = |command: &Command| command.queued_at + timeout / 10 * 9;
+        let send_timeout = self.command_timeout() / 10 * 9;
+        let send_deadline = |command: &Command| command.queued_at + send_timeout;
         let expired =
             self.unsent.iter().take_while(|command| send_deadline(command) <= now).count();
         if expired > 0 {
             let commands = self.unsent.drain(..expired).collect();
             self.reject(commands, &self.member.node.inner().rejection(self.timeout_reason()));
         }
+        self.unsent.front().map(send_deadline)
+    }
+
+    /// Abandons the commands in flight that have timed out, and returns the next deadline.
+    fn expire_in_flight(&mut self, now: MonoTime) -> Option<MonoTime> {
+        let timeout = self.command_timeout();
         let tracker = &self.member.forwarding.tracker;
-        let mut deadline = None;
         while let Some((number, queued_at)) = tracker.first_after(self.last_committed_number) {
-            let (confirmed, index) =
-                self.stream.as_ref().map(|it| it.confirmed).unwrap_or_default();
-            if queued_at + timeout > now {
-                deadline = Some(queued_at + timeout);
-                break;
-            } else if number <= confirmed && index <= self.member.node.status().committed {
-                self.last_committed_number = confirmed;
+            let deadline = queued_at + timeout;
+            if deadline > now {
+                return Some(deadline);
+            }
+            if let Some(confirmed) = self.stream.as_ref().and_then(Stream::confirmed)
+                && number <= confirmed.number
+                && confirmed.index <= self.member.node.status().committed
+            {
+                self.last_committed_number = Some(confirmed.number);
             } else {
                 let message =
                     format!("the command was not committed on this member in {timeout:?}");
@@ -308,7 +358,7 @@ impl Sender {
                 self.abandon(tracker.take(number..=number), &status);
             }
         }
-        deadline.into_iter().chain(self.unsent.front().map(send_deadline)).min()
+        None
     }
 
     /// Rejects the commands whose `retry_until` has passed, and returns the next such time.
@@ -338,29 +388,33 @@ impl Sender {
     /// the leader has not changed.
     fn recover(&mut self, now: MonoTime) {
         let Some(leader) = &self.status.leader else { return };
-        let (term, tracker) = (self.status.term, &self.member.forwarding.tracker);
+        let term = self.status.term;
+        let tracker = &self.member.forwarding.tracker;
         if !tracker.is_empty() {
             if let Some(stream) = &mut self.stream
-                && (stream.term(), &stream.leader) == (term, leader)
-                && stream.needs_fence
-                && !stream.is_fence_in_flight
+                && stream.has_leader(leader, term)
+                && stream.needs_fence()
             {
                 self.last_epoch += 1;
                 stream.send_fence(&self.member, self.last_epoch, now);
             }
         } else if !self.unsent.is_empty() {
-            let sender = self.member.node.id().clone();
             self.last_epoch += 1;
-            let (cluster_id, origin, epoch) =
-                (self.status.cluster_id, tracker.origin(), self.last_epoch);
-            let header = BatchHeader { term, cluster_id, sender, origin, epoch, sequence: 0 };
+            let header = BatchHeader {
+                term,
+                cluster_id: self.status.cluster_id,
+                sender: self.member.node.id().clone(),
+                origin: tracker.origin(),
+                epoch: self.last_epoch,
+                sequence: 0,
+            };
             self.stream = Some(Stream::open(&self.member, leader.clone(), header));
         }
     }
 
     /// Arms the timer for the next deadline or retry.
     fn set_timer(&mut self, deadline: Option<MonoTime>, now: MonoTime) {
-        let retry_at = Some(self.retry_at).filter(|at| *at > now && !self.is_stream_open());
+        let retry_at = self.retry_at.filter(|at| *at > now && !self.is_stream_open());
         if let Some(wake_at) = deadline.into_iter().chain(retry_at).min() {
             self.timer.wake_by(wake_at, &*self.member.node.inner().env.clock);
         }
@@ -380,7 +434,7 @@ impl Sender {
     /// Fails commands that are not in flight.
     fn reject(&self, commands: Vec<Command>, rejection: &Rejection) {
         self.fail(commands, |command| {
-            if command.may_be_applied {
+            if command.may_be_applied() {
                 Error::Unknown(replaced_by_snapshot_status())
             } else {
                 Error::Rejected(rejection.clone())
@@ -395,32 +449,49 @@ impl Sender {
 
     fn fail(&self, commands: Vec<Command>, to_error: impl Fn(&Command) -> Error) {
         let node = self.member.node.inner();
-        let with_error = |command| {
+        let mut results = Vec::with_capacity(commands.len());
+        for command in commands {
             let error = to_error(&command);
             node.record_failed_command(&error);
-            (command, Err(error))
-        };
-        let results = commands.into_iter().map(with_error).collect();
+            results.push((command, Err(error)));
+        }
         self.member.forwarding.queue.complete(results, node);
     }
 
     fn close_stream(&mut self) {
         if let Some(stream) = &mut self.stream {
-            stream.is_open = false;
+            stream.close();
         }
     }
 
     fn is_stream_open(&self) -> bool {
-        self.stream.as_ref().is_some_and(|stream| stream.is_open)
+        self.stream.as_ref().is_some_and(Stream::is_open)
+    }
+
+    fn is_retry_due(&self, now: MonoTime) -> bool {
+        self.retry_at.is_none_or(|at| at <= now)
+    }
+
+    const fn is_draining(&self) -> bool {
+        matches!(self.drain, Drain::InProgress { .. })
     }
 
     fn is_idle(&self) -> bool {
         self.unsent.is_empty() && self.member.forwarding.tracker.is_empty()
     }
 
+    fn command_timeout(&self) -> Duration {
+        Duration::from_millis(self.member.node.options().request_timeout_ms)
+    }
+
     fn now(&self) -> MonoTime {
         self.member.node.inner().env.clock.now()
     }
+}
+
+/// A command that a snapshot may include can be resent only if the group detects the duplicate.
+fn is_unsafe_to_resend(command: &Command) -> bool {
+    command.may_be_applied() && !envelope::is_idempotent(&command.envelope)
 }
 
 fn earliest_retry_until(earliest: Option<MonoTime>, commands: &[Command]) -> Option<MonoTime> {

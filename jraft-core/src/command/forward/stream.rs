@@ -1,4 +1,8 @@
 //! A stream: the consecutive batches that a member sends to one leader in one epoch.
+//!
+//! A stream sends batches until the first failure, and never reopens. If the failure leaves the
+//! outcome of a command unknown, the stream then sends fences, one at a time. The methods of
+//! [`Stream`] assert both rules.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,6 +17,7 @@ use smallvec::SmallVec;
 use super::batch::{BatchCommand, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
 use super::queue::Command;
 use super::request::{Responses, Route, Sent};
+use super::tracker::Progress;
 use crate::command::member::Member;
 
 /// The maximum number of batches in flight to another member. Commands that are queued meanwhile
@@ -24,22 +29,37 @@ const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
 
 /// The batches of one epoch, and the fences that resolve them.
 pub(super) struct Stream {
-    pub(super) leader: PeerId,
+    leader: PeerId,
     route: Route,
     /// The header of the next batch.
     header: BatchHeader,
-    /// Whether further batches may be sent. Any failure closes the stream.
-    pub(super) is_open: bool,
-    /// Whether some command in flight can be resolved only by a fence or a later term.
-    pub(super) needs_fence: bool,
-    pub(super) is_fence_in_flight: bool,
-    /// The number and log index of the last command that the leader has confirmed as committed.
-    pub(super) confirmed: (u64, LogIndex),
+    state: StreamState,
+    confirmed: Option<Confirmed>,
     /// The number of requests whose response has not been polled.
     in_flight: usize,
     /// The size of the commands in those requests.
     bytes_in_flight: usize,
     responses: Arc<Responses>,
+}
+
+/// What a stream may send next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StreamState {
+    /// Nothing has failed, so further batches may be sent.
+    Open,
+    /// Nothing may be sent. The responses and the log resolve the commands in flight.
+    Closed,
+    /// Some command in flight can be resolved only by a fence or a later term.
+    NeedsFence,
+    /// A fence awaits its response.
+    FenceInFlight,
+}
+
+/// The last command that the leader has confirmed as committed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Confirmed {
+    pub(super) number: u64,
+    pub(super) index: LogIndex,
 }
 
 impl Stream {
@@ -48,22 +68,62 @@ impl Stream {
             route: Route::to(&leader, member),
             leader,
             header,
-            is_open: true,
-            needs_fence: false,
-            is_fence_in_flight: false,
-            confirmed: (0, LogIndex::ZERO),
+            state: StreamState::Open,
+            confirmed: None,
             in_flight: 0,
             bytes_in_flight: 0,
             responses: Arc::default(),
         }
     }
 
-    pub(super) const fn term(&self) -> Term {
-        self.header.term
+    pub(super) fn is_open(&self) -> bool {
+        self.state == StreamState::Open
     }
 
-    pub(super) const fn epoch(&self) -> u64 {
-        self.header.epoch
+    /// Returns whether a fence is needed, and none is in flight.
+    pub(super) fn needs_fence(&self) -> bool {
+        self.state == StreamState::NeedsFence
+    }
+
+    /// Returns whether the stream was opened to `leader` in `term`.
+    pub(super) fn has_leader(&self, leader: &PeerId, term: Term) -> bool {
+        self.header.term == term && self.leader == *leader
+    }
+
+    /// Returns whether the applied log proves that no further command of this stream can commit.
+    pub(super) fn is_superseded(&self, progress: &Progress) -> bool {
+        self.header.term < progress.term
+            || progress.fence_epoch.is_some_and(|fence_epoch| self.header.epoch < fence_epoch)
+    }
+
+    pub(super) const fn confirmed(&self) -> Option<Confirmed> {
+        self.confirmed
+    }
+
+    /// Records that the leader has committed the commands up to `number`, which is at `index`.
+    pub(super) fn confirm(&mut self, number: u64, index: LogIndex) {
+        self.confirmed = self.confirmed.max(Some(Confirmed { number, index }));
+    }
+
+    /// Sends no further batches.
+    pub(super) fn close(&mut self) {
+        if self.is_open() {
+            self.state = StreamState::Closed;
+        }
+    }
+
+    /// Sends no further batches, and requests a fence because the outcome of a command is unknown.
+    pub(super) fn close_until_fenced(&mut self) {
+        if self.state != StreamState::FenceInFlight {
+            self.state = StreamState::NeedsFence;
+        }
+    }
+
+    /// Handles a snapshot that this member has loaded. It may include commands in flight, even
+    /// confirmed ones, or the fence that resolves them. This member will not apply any of those.
+    pub(super) fn on_snapshot_loaded(&mut self) {
+        self.close_until_fenced();
+        self.confirmed = None;
     }
 
     pub(super) fn can_send(&self) -> bool {
@@ -72,11 +132,13 @@ impl Stream {
             Route::Remote { .. } => MAX_BATCHES_IN_FLIGHT,
         };
         let max_bytes = threshold("forwarded_bytes_in_flight", MAX_BYTES_IN_FLIGHT);
-        self.is_open && self.in_flight < window && self.bytes_in_flight < max_bytes
+        self.is_open() && self.in_flight < window && self.bytes_in_flight < max_bytes
     }
 
     /// Sends the first commands of `unsent`, which must not be empty, as one batch.
     pub(super) fn send_batch(&mut self, member: &Member, unsent: &mut VecDeque<Command>) {
+        assert!(self.is_open(), "a closed stream must send no batch");
+
         let len = self.batch_len(member, unsent);
         let commands: SmallVec<[_; 4]> = unsent
             .range(..len)
@@ -90,9 +152,11 @@ impl Stream {
         let sent = Sent::Batch { numbers: unsent[0].number..=unsent[len - 1].number, bytes };
         let request = self.route.prepare(member, &self.header, &commands, unsent[0].queued_at);
         drop(commands);
+
         // The commands must be tracked before the FSM worker can apply them.
         member.forwarding.tracker.add(unsent.drain(..len));
         request.send(member, sent, &self.responses);
+
         self.in_flight += 1;
         self.bytes_in_flight += bytes;
         self.header.sequence += 1;
@@ -100,10 +164,15 @@ impl Stream {
 
     /// Sends a fence that starts `epoch`.
     pub(super) fn send_fence(&mut self, member: &Member, epoch: u64, now: MonoTime) {
+        assert!(self.needs_fence(), "a fence must be needed, and none may be in flight");
+        assert!(epoch > self.header.epoch, "a fence must start a later epoch");
+
         let header = BatchHeader { epoch, sequence: 0, ..self.header.clone() };
-        self.route.prepare(member, &header, &[], now).send(member, Sent::Fence, &self.responses);
+        let request = self.route.prepare(member, &header, &[], now);
+        request.send(member, Sent::Fence, &self.responses);
+
         self.in_flight += 1;
-        self.is_fence_in_flight = true;
+        self.state = StreamState::FenceInFlight;
     }
 
     /// See [`Responses::poll`].
@@ -112,12 +181,22 @@ impl Stream {
         context: &Context<'_>,
         needs_room: bool,
     ) -> Poll<(Sent, BatchResponse)> {
-        let response = std::task::ready!(self.responses.poll(context, needs_room));
+        let (sent, response) = std::task::ready!(self.responses.poll(context, needs_room));
         self.in_flight -= 1;
-        if let (Sent::Batch { bytes, .. }, _) = response {
-            self.bytes_in_flight -= bytes;
+        match &sent {
+            Sent::Batch { bytes, .. } => self.bytes_in_flight -= *bytes,
+            Sent::Fence => {
+                assert_eq!(self.state, StreamState::FenceInFlight, "a fence has one response");
+                // The fence may have failed, or a snapshot may replace it. If this member does
+                // apply it, the sender drops the stream.
+                self.state = StreamState::NeedsFence;
+            }
         }
-        Poll::Ready(response)
+        assert!(
+            self.in_flight > 0 || self.bytes_in_flight == 0,
+            "only requests in flight may count towards `bytes_in_flight`"
+        );
+        Poll::Ready((sent, response))
     }
 
     /// Returns how many commands go into the next batch.
@@ -128,12 +207,19 @@ impl Stream {
         let options = member.node.options();
         let max_bytes =
             options.raft.max_body_size.min(options.runtime.max_frame_bytes / 2) as usize;
-        let (was_sent, mut bytes) = (unsent[0].was_sent, 0);
-        let fits = |command: &&Command| {
-            bytes += COMMAND_OVERHEAD + command.envelope.len();
-            bytes <= max_bytes && command.was_sent == was_sent
-        };
         let max_commands = threshold("commands_per_batch", MAX_COMMANDS);
-        unsent.iter().take(max_commands).take_while(fits).count().max(1)
+        let is_resend = unsent[0].was_sent();
+
+        let mut len = 0;
+        let mut bytes = 0;
+        for command in unsent.iter().take(max_commands) {
+            bytes += COMMAND_OVERHEAD + command.envelope.len();
+            if bytes > max_bytes || command.was_sent() != is_resend {
+                break;
+            }
+            len += 1;
+        }
+        // A command that exceeds the limit is sent on its own.
+        usize::max(len, 1)
     }
 }

@@ -5,6 +5,9 @@
 //! response from the leader, so it works even if the leader crashes.
 //!
 //! The sender task adds commands, and the FSM worker removes those that it has applied.
+//!
+//! The simulator checks that every command gets its result, and that no command is reported as
+//! dropped although it commits (the invariants `definite_outcome`, `rejection` and `at_most_once`).
 
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
@@ -46,7 +49,7 @@ pub(crate) struct Progress {
     pub(crate) term: Term,
     /// The epoch of this member's last applied fence. Commands of earlier epochs can no longer
     /// commit.
-    pub(crate) fence_epoch: u64,
+    pub(crate) fence_epoch: Option<u64>,
     pub(crate) snapshots_loaded: u64,
     /// Why the state machine has stopped applying entries, if it has.
     pub(crate) error: Option<Status>,
@@ -55,10 +58,16 @@ pub(crate) struct Progress {
 /// What the FSM worker has found in a batch of applied entries.
 #[derive(Default)]
 pub(crate) struct Applied {
-    /// The number and result of each command of this member, in log order.
-    pub(crate) results: Vec<(u64, CommandResult)>,
+    /// The commands of this member, in log order.
+    pub(crate) commands: Vec<AppliedCommand>,
     /// The epoch of this member's last applied fence.
-    pub(crate) fence_epoch: u64,
+    pub(crate) fence_epoch: Option<u64>,
+}
+
+/// A command of this member that the FSM worker has applied.
+pub(crate) struct AppliedCommand {
+    pub(crate) number: u64,
+    pub(crate) result: CommandResult,
 }
 
 /// The methods for the FSM worker.
@@ -76,9 +85,9 @@ impl Tracker {
 
     /// Delivers the results of applied commands to their callers.
     pub(crate) fn complete(&self, applied: &mut Applied, queue: &CommandQueue, node: &NodeImpl) {
-        let mut results: Vec<(Command, ProposeResult)> = Vec::with_capacity(applied.results.len());
+        let mut results: Vec<(Command, ProposeResult)> = Vec::with_capacity(applied.commands.len());
         self.update(|state| {
-            for (number, result) in applied.results.drain(..) {
+            for AppliedCommand { number, result } in applied.commands.drain(..) {
                 // A command is missing if its caller has timed out.
                 if let Some(command) = state.remove(number) {
                     results.push((command, result.into_result(|status| node.rejection(status))));
@@ -93,9 +102,11 @@ impl Tracker {
 
     /// Records that entries of `term` and this member's fence for `fence_epoch` are applied. The
     /// commands before those entries must already be [complete](Self::complete).
-    pub(crate) fn on_applied(&self, term: Term, fence_epoch: u64) {
+    pub(crate) fn on_applied(&self, term: Term, fence_epoch: Option<u64>) {
         self.update(|State { progress, has_progressed, .. }| {
-            *has_progressed |= term > progress.term || fence_epoch > progress.fence_epoch;
+            if term > progress.term || fence_epoch > progress.fence_epoch {
+                *has_progressed = true;
+            }
             progress.term = progress.term.max(term);
             progress.fence_epoch = progress.fence_epoch.max(fence_epoch);
         });
@@ -105,7 +116,7 @@ impl Tracker {
     pub(crate) fn on_snapshot_loaded(&self) {
         self.update(|state| {
             for command in &mut state.commands {
-                command.may_be_applied = true;
+                command.mark_may_be_applied();
             }
             state.progress.snapshots_loaded += 1;
             state.has_progressed = true;
@@ -138,8 +149,11 @@ impl Tracker {
         let in_flight = &mut self.state.lock().commands;
         for mut command in commands {
             // An unordered command would not be found when it is applied, and would be resent.
-            assert!(in_flight.back().is_none_or(|last| last.number < command.number));
-            command.was_sent = true;
+            assert!(
+                in_flight.back().is_none_or(|last| last.number < command.number),
+                "commands must be sent in the order of their calls"
+            );
+            command.mark_sent();
             in_flight.push_back(command);
         }
     }
@@ -147,7 +161,11 @@ impl Tracker {
     /// Returns the progress if it has changed since the last call.
     pub(crate) fn take_progress(&self) -> Option<Progress> {
         let mut state = self.state.lock();
-        std::mem::take(&mut state.has_progressed).then(|| state.progress.clone())
+        if !state.has_progressed {
+            return None;
+        }
+        state.has_progressed = false;
+        Some(state.progress.clone())
     }
 
     /// Removes the commands with these numbers.
@@ -159,10 +177,11 @@ impl Tracker {
         commands.drain(start..start + len).collect()
     }
 
-    /// Returns the number and the queue time of the first command whose number exceeds `number`.
-    pub(crate) fn first_after(&self, number: u64) -> Option<(u64, MonoTime)> {
+    /// Returns the number and the queue time of the first command after the number `last_skipped`.
+    /// With `None`, no command is skipped.
+    pub(crate) fn first_after(&self, last_skipped: Option<u64>) -> Option<(u64, MonoTime)> {
         let commands = &self.state.lock().commands;
-        let position = commands.partition_point(|command| command.number <= number);
+        let position = commands.partition_point(|command| Some(command.number) <= last_skipped);
         commands.get(position).map(|command| (command.number, command.queued_at))
     }
 

@@ -189,14 +189,11 @@ impl HashChecker<'_> {
 
 impl HashCheck {
     fn new(index: LogIndex, by_peer: BTreeMap<PeerId, StateHashes>) -> Self {
-        let all_match = |(index, hash): &(&LogIndex, &StateHash)| {
-            hash.is_computed() && by_peer.values().all(|hashes| hashes.get(index) == Some(hash))
-        };
-        let first = by_peer.values().next();
-        let last_match = first.and_then(|hashes| hashes.range(..index).rev().find(all_match));
-        let last_match = last_match.map(|(index, _)| *index);
-        let hash = |mut hashes: StateHashes| hashes.remove(&index).unwrap_or(StateHash::Pending);
-        let members = by_peer.into_iter().map(|(peer, hashes)| (peer, hash(hashes))).collect();
+        let last_match = last_match_before(index, &by_peer);
+        let mut members = BTreeMap::new();
+        for (peer, mut hashes) in by_peer {
+            members.insert(peer, hashes.remove(&index).unwrap_or(StateHash::Pending));
+        }
         Self { index, members, last_match }
     }
 
@@ -228,14 +225,25 @@ impl HashCheck {
     /// Returns each application version in use and whether it has a store, with one member that
     /// runs it.
     fn app_versions(&self) -> BTreeMap<(u32, bool), &PeerId> {
-        let versions = self.members.iter().filter_map(|(peer, hash)| match hash {
-            StateHash::Computed { app_version, has_store, .. } => {
-                Some(((*app_version, *has_store), peer))
+        let mut versions = BTreeMap::new();
+        for (peer, hash) in &self.members {
+            if let StateHash::Computed { app_version, has_store, .. } = hash {
+                versions.insert((*app_version, *has_store), peer);
             }
-            _ => None,
-        });
-        versions.collect()
+        }
+        versions
     }
+}
+
+/// Returns the index of the latest check before `end` at which all members computed the same hash.
+fn last_match_before(end: LogIndex, by_peer: &BTreeMap<PeerId, StateHashes>) -> Option<LogIndex> {
+    let first_hashes = by_peer.values().next()?;
+    for (index, hash) in first_hashes.range(..end).rev() {
+        if hash.is_computed() && by_peer.values().all(|hashes| hashes.get(index) == Some(hash)) {
+            return Some(*index);
+        }
+    }
+    None
 }
 
 impl fmt::Display for HashCheck {

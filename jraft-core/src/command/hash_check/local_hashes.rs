@@ -41,26 +41,25 @@ pub(crate) fn compute_hash(
     has_store: bool,
     metadata: &[u8],
 ) -> StateHash {
+    match hash_files(save, metadata) {
+        Ok(hash) => StateHash::Computed { app_version, has_store, hash },
+        Err(reason) => StateHash::Unavailable(reason),
+    }
+}
+
+fn hash_files(save: SaveSnapshot, metadata: &[u8]) -> Result<String, String> {
     let mut draft = NullDraft;
     let on_write = |_: usize| Ok(());
     let mut writer = SnapshotWriter::for_hash_check(&mut draft, &on_write);
-    let result = save.run(&mut writer).map_err(|error| error.to_string());
-    let result =
-        result.and_then(|()| writer.write("jraft", metadata).map_err(|error| error.to_string()));
-    match result.and_then(|()| writer.finish().map_err(|error| error.to_string())) {
-        Ok(files) => {
-            let file_hashes = files.iter().map(|file| match file.size_and_crc {
-                Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
-                None => file.name.clone(),
-            });
-            StateHash::Computed {
-                app_version,
-                has_store,
-                hash: file_hashes.collect::<Vec<_>>().join(","),
-            }
-        }
-        Err(error) => StateHash::Unavailable(error),
-    }
+    save.run(&mut writer).map_err(|error| error.to_string())?;
+    writer.write("jraft", metadata).map_err(|error| error.to_string())?;
+    let files = writer.finish().map_err(|error| error.to_string())?;
+
+    let file_hashes = files.iter().map(|file| match file.size_and_crc {
+        Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
+        None => file.name.clone(),
+    });
+    Ok(file_hashes.collect::<Vec<_>>().join(","))
 }
 
 /// A snapshot draft that discards its files.

@@ -49,7 +49,7 @@ fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>
     async move {
         match submission?.await {
             Outcome::Committed(committed) => Ok(committed.id.index),
-            other => Err(other.status().clone()),
+            failure => Err(failure.status().clone()),
         }
     }
 }
@@ -137,7 +137,8 @@ impl UserProcessor for HashCheckProcessor {
                 reply.send(encode(&self.name, &progress));
             }
             Ok(HashCheckRequest::Start) => {
-                let (leader, name) = (self.member.clone(), self.name.clone());
+                let leader = self.member.clone();
+                let name = self.name.clone();
                 node.inner().env.spawn_on_loop("hash check", async move {
                     let result = start_check(&leader).await;
                     reply.send(result.clone().and_then(|index| encode(&name, &index)));

@@ -319,7 +319,7 @@ fn leader_rejects_batches_of_non_members_and_other_terms_and_malformed_commands(
         for envelope in &envelopes {
             let response = send(encode(&valid, envelope)).await;
             assert!(
-                matches!(&response, BatchResponse::Invalid(it) if it[0].1.is(RaftError::EINVAL))
+                matches!(&response, BatchResponse::Invalid(invalid) if invalid[0].status.is(RaftError::EINVAL))
             );
         }
         assert_eq!(leader.status().last_log, status.last_log);

@@ -44,7 +44,7 @@ pub(crate) async fn send_forward_request(
     let response = client.invoke(node.id().endpoint(), request, Duration::from_secs(30));
     match BatchResponse::decode(&response.await.unwrap().body).unwrap() {
         BatchResponse::Outcome(BatchOutcome::Committed(_)) => Ok(()),
-        BatchResponse::Invalid(mut invalid) => Err(invalid.remove(0).1),
+        BatchResponse::Invalid(mut invalid) => Err(invalid.remove(0).status),
         BatchResponse::Outcome(other) => panic!("{other:?}"),
     }
 }
