@@ -40,10 +40,33 @@ pub(super) struct PendingCall {
     pub(super) evicted_at: Option<LogIndex>,
     /// Why the last attempt failed.
     pub(super) last_error: Option<Status>,
-    pub(super) result: oneshot::Sender<CommandResult>,
+    /// `None` once the call has timed out in flight.
+    result: Option<oneshot::Sender<CommandResult>>,
 }
 
 impl PendingCall {
+    pub(super) const fn new(
+        kind: Kind,
+        body: Vec<u8>,
+        deadline: MonoTime,
+        result: oneshot::Sender<CommandResult>,
+    ) -> Self {
+        Self {
+            kind,
+            body,
+            deadline,
+            uncertainty: None,
+            evicted_at: None,
+            last_error: None,
+            result: Some(result),
+        }
+    }
+
+    /// Returns `false` if the caller already has a result, or has dropped its future.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.result.as_ref().is_some_and(|sender| !sender.is_closed())
+    }
+
     pub(super) const fn sequence(&self) -> Option<u64> {
         if let Kind::SessionCommand { sequence, .. } = self.kind { Some(sequence) } else { None }
     }
@@ -81,8 +104,7 @@ impl PendingCall {
             None if self.is_command() => CommandResult::Unknown(status),
             None => CommandResult::Rejected(status),
         };
-        let (closed, _) = oneshot::channel();
-        drop(std::mem::replace(&mut self.result, closed).send(result));
+        self.deliver(result);
     }
 
     /// Fails a call that does not fit into a request.
@@ -92,25 +114,35 @@ impl PendingCall {
     }
 
     /// Delivers the final result. A rejection does not rule out an earlier attempt.
-    pub(super) fn complete(self, result: CommandResult) {
-        let evicted_at = self.evicted_at.filter(|_| error_of(&result).is_some());
-        let result = evicted_at.map_or(result, CommandResult::ReplyEvicted);
-        let result = match (result, self.uncertainty) {
-            (CommandResult::Rejected(last), Some(status)) => {
-                let message = format!("{}; then {}", status.message(), last.message());
-                CommandResult::Unknown(Status::new(status.error(), message))
-            }
-            (result, _) => result,
+    pub(super) fn complete(mut self, result: CommandResult) {
+        let result = if let Some(index) = self.evicted_at
+            && error_of(&result).is_some()
+        {
+            CommandResult::ReplyEvicted(index)
+        } else if let CommandResult::Rejected(last) = &result
+            && let Some(status) = &self.uncertainty
+        {
+            let message = format!("{}; then {}", status.message(), last.message());
+            CommandResult::Unknown(Status::new(status.error(), message))
+        } else {
+            result
         };
-        // The caller may have dropped its future.
-        drop(self.result.send(result));
+        self.deliver(result);
+    }
+
+    /// Sends `result` to the caller, unless that already has one.
+    fn deliver(&mut self, result: CommandResult) {
+        if let Some(sender) = self.result.take() {
+            // The caller may have dropped its future.
+            drop(sender.send(result));
+        }
     }
 }
 
 /// Returns the error in `result` if another attempt may succeed.
 pub(super) fn retry_reason(result: &CommandResult) -> Option<&Status> {
-    let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE, RaftError::ENOSPC];
-    error_of(result).filter(|status| !is_final.contains(&status.error()))
+    let final_errors = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE, RaftError::ENOSPC];
+    error_of(result).filter(|status| !final_errors.contains(&status.error()))
 }
 
 pub(super) const fn error_of(result: &CommandResult) -> Option<&Status> {

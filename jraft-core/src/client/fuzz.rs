@@ -16,7 +16,9 @@ pub fn fuzz_client(input: &[u8]) {
     if let Ok((header, calls)) = decode_request(input) {
         assert_eq!(encode_request(header, calls.into_iter()), input);
     }
-    let (body, seed) = (Bytes::copy_from_slice(input), Endpoint::new("a", 1));
+
+    let body = Bytes::copy_from_slice(input);
+    let seed = Endpoint::new("a", 1);
     for calls in 0..=3 {
         let Ok((info, results)) = decode_response(&body, calls) else { break };
         // The results may differ, because the encoder truncates error messages.

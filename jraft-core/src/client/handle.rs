@@ -130,14 +130,22 @@ impl Client {
         let (queries, query_receiver) = mpsc::channel(QUEUE_CAPACITY);
         let transport = Arc::clone(&self.transport);
         let route = Route::new(self.seeds.clone(), self.has_discovery);
-        let local = || LocalMembers { runtime: self.runtime.clone(), group: group.clone() };
-        let local = self.calls_local_members.then(local);
+        let local = if self.calls_local_members {
+            Some(LocalMembers { runtime: self.runtime.clone(), group: group.clone() })
+        } else {
+            None
+        };
         let sender = Sender::new(env.clone(), transport, local, group.clone(), route, self.timeout);
         self.runtime.first_loop().spawn(sender.run([command_receiver, query_receiver]));
-        let calls = [commands, queries];
-        let (timeout, _runtime) = (self.timeout, self.runtime.clone());
-        let max_call_bytes = RuntimeOptions::default().max_frame_bytes as usize / 2;
-        Arc::new(Shared { group, env, calls, timeout, max_call_bytes, _runtime })
+
+        Arc::new(Shared {
+            group,
+            env,
+            calls: [commands, queries],
+            timeout: self.timeout,
+            max_call_bytes: RuntimeOptions::default().max_frame_bytes as usize / 2,
+            _runtime: self.runtime.clone(),
+        })
     }
 }
 
@@ -254,7 +262,9 @@ impl Shared {
         let mut body = Vec::with_capacity(64);
         encode_command_into(&mut body, &value)
             .map_err(|error| Rejection::Invalid(invalid(error.to_string())))?;
-        let (len, limit) = (body.len(), self.max_call_bytes);
+
+        let len = body.len();
+        let limit = self.max_call_bytes;
         if len > limit {
             let message = format!("request is too large: {len} bytes, limit {limit}");
             return Err(Rejection::TooLarge(invalid(message)));
@@ -266,15 +276,8 @@ impl Shared {
         let stopped = || Status::new(RaftError::ESHUTDOWN, "the client's event loop has stopped");
         let (result, receiver) = oneshot::channel();
         let deadline = self.env.clock.now() + self.timeout;
-        let call = PendingCall {
-            kind,
-            body,
-            deadline,
-            uncertainty: None,
-            evicted_at: None,
-            last_error: None,
-            result,
-        };
+        let call = PendingCall::new(kind, body, deadline, result);
+
         let queue = &self.calls[call.category() as usize];
         queue.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
         let result = receiver.await.unwrap_or_else(|_| CommandResult::Unknown(stopped()));

@@ -18,13 +18,8 @@ pub(super) struct LocalMembers {
 impl LocalMembers {
     /// Returns the address of a member that serves clients, and is ready.
     pub(super) fn ready_member(&self) -> Option<Endpoint> {
-        let is_ready = |node: &Node| {
-            let node = node.inner();
-            node.client_server.lock().is_some()
-                && node.with_state(|state| state.is_ready(node.env.clock.now()))
-        };
         let nodes = self.runtime.nodes_of(&self.group);
-        nodes.into_iter().find(is_ready).map(|node| node.id().endpoint().clone())
+        nodes.into_iter().find(serves_calls).map(|node| node.id().endpoint().clone())
     }
 
     /// Passes a request to the member at `to`. Returns `None` if that is not a local member.
@@ -37,11 +32,14 @@ impl LocalMembers {
         let nodes = self.runtime.nodes_of(&self.group);
         let node = nodes.iter().find(|node| node.id().endpoint() == to)?.inner();
         let server = node.client_server.lock().as_ref()?.upgrade()?;
+
         // The access check and the ownership of sessions must not depend on the path of a request.
         let identity = self.runtime.own_identity();
         let (reply, response) = Replier::channel();
         server.handle(UserRequest::new(request.body.clone()).with_identity(identity), reply);
-        let (to, timer) = (to.clone(), node.env.sleep(timeout));
+
+        let to = to.clone();
+        let timer = node.env.sleep(timeout);
         Some(Box::pin(async move {
             tokio::select! {
                 biased;
@@ -50,4 +48,11 @@ impl LocalMembers {
             }
         }))
     }
+}
+
+/// Returns whether `node` serves clients, and is ready.
+fn serves_calls(node: &Node) -> bool {
+    let node = node.inner();
+    node.client_server.lock().is_some()
+        && node.with_state(|state| state.is_ready(node.env.clock.now()))
 }

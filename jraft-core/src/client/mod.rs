@@ -47,6 +47,15 @@
 //! (sessions, Raft thesis 6.3). The client never reads its wall clock. The
 //! [guide](crate::guide::clients) covers errors, limits and access control.
 
+// The simulator checks that a command is applied only once (the invariant `at_most_once`). These
+// tests in `jraft-core/tests/client` check the other guarantees above:
+//
+// - `finds_leader_and_follows_leader_changes`
+// - `busy_client_survives_replacement_of_all_members`
+// - `concurrent_calls_are_batched`
+// - `client_calls_member_in_own_runtime_without_rpc_until_it_stops`
+// - `client_does_not_depend_on_its_wall_clock`
+
 mod api;
 mod call;
 #[cfg(fuzzing)]

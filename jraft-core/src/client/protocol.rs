@@ -14,7 +14,10 @@
 //! [`wire`](crate::command::wire) describes the fields. Queries and commands are MessagePack. A
 //! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
 //! without calls only fetches the fields at the start of the response.
+//!
+//! The tests `request_encoding_is_stable` and `responses_round_trip` check the format.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -49,8 +52,8 @@ pub(super) fn too_large_message(len: usize, limit: usize) -> String {
 /// The fields at the start of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RequestHeader {
-    /// The ID of the cluster that the client calls, or 0 for any.
-    pub(super) cluster_id: u64,
+    /// The ID of the cluster that the client calls, or `None` for any.
+    pub(super) cluster_id: Option<NonZeroU64>,
     /// How long the member may wait for a leader and retry, before it rejects the calls. The client
     /// waits longer, so it learns the reason and that the calls had no effect.
     pub(super) max_wait_ms: u8,
@@ -74,9 +77,10 @@ pub(super) fn encode_request<'a>(
     header: RequestHeader,
     calls: impl Iterator<Item = Call<'a>>,
 ) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(64 * (calls.size_hint().0 + 1));
+    let (min_calls, _) = calls.size_hint();
+    let mut bytes = Vec::with_capacity(64 * (min_calls + 1));
     bytes.put_u8(VERSION);
-    bytes.put_u64(header.cluster_id);
+    bytes.put_u64(header.cluster_id.map_or(0, NonZeroU64::get));
     bytes.put_u8(header.max_wait_ms);
     for call in calls {
         match call {
@@ -104,8 +108,10 @@ pub(super) fn decode_request(
     mut bytes: &[u8],
 ) -> Result<(RequestHeader, Vec<Call<'_>>), MalformedMessage> {
     get_version(&mut bytes, VERSION)?;
-    let header =
-        RequestHeader { cluster_id: bytes.try_get_u64()?, max_wait_ms: bytes.try_get_u8()? };
+    let header = RequestHeader {
+        cluster_id: NonZeroU64::new(bytes.try_get_u64()?),
+        max_wait_ms: bytes.try_get_u8()?,
+    };
     let mut calls = Vec::new();
     while !bytes.is_empty() {
         if calls.len() == MAX_CALLS {
@@ -133,10 +139,10 @@ pub(super) fn decode_request(
 }
 
 /// What a member knows about its group. Every response starts with it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GroupInfo {
-    /// The current cluster ID, or 0 if there is none.
-    pub(super) cluster_id: u64,
+    /// The current cluster ID, if the member has one.
+    pub(super) cluster_id: Option<NonZeroU64>,
     /// The maximum size of one call, and of all calls in a request with their overhead.
     pub(super) max_bytes: u32,
     /// An unused ID for the client's next session. `None` unless the member knows the leader and
@@ -144,8 +150,8 @@ pub(super) struct GroupInfo {
     pub(super) session: Option<RequestId>,
     /// Whether the member is the leader and its disk is full, so that no member accepts commands.
     pub(super) is_leader_disk_full: bool,
-    /// The leader's peer ID as text, or empty if it is unknown.
-    pub(super) leader: Bytes,
+    /// The leader's peer ID as text, if the member knows it.
+    pub(super) leader: Option<Bytes>,
     /// The configuration as text.
     pub(super) members: Bytes,
 }
@@ -153,11 +159,11 @@ pub(super) struct GroupInfo {
 pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128 + 24 * results.len());
     bytes.put_u8(VERSION);
-    bytes.put_u64(info.cluster_id);
+    bytes.put_u64(info.cluster_id.map_or(0, NonZeroU64::get));
     bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
     bytes.put_u8(info.is_leader_disk_full.into());
-    put_bytes(&mut bytes, &info.leader);
+    put_bytes(&mut bytes, info.leader.as_deref().unwrap_or_default());
     put_bytes(&mut bytes, &info.members);
     let mut encoded = Vec::new();
     for result in results {
@@ -176,16 +182,17 @@ pub(super) fn decode_response(
     let mut bytes = &body[..];
     get_version(&mut bytes, VERSION)?;
     let info = GroupInfo {
-        cluster_id: bytes.try_get_u64()?,
+        cluster_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
         is_leader_disk_full: bytes.try_get_u8()? != 0,
-        leader: body.slice_ref(get_bytes(&mut bytes)?),
+        leader: Some(body.slice_ref(get_bytes(&mut bytes)?)).filter(|text| !text.is_empty()),
         members: body.slice_ref(get_bytes(&mut bytes)?),
     };
     let mut results = Vec::with_capacity(calls);
     for _ in 0..calls {
-        results.push(CommandResult::decode(&body.slice_ref(get_bytes(&mut bytes)?))?);
+        let encoded = body.slice_ref(get_bytes(&mut bytes)?);
+        results.push(CommandResult::decode(&encoded)?);
     }
     Ok((info, results))
 }
@@ -213,7 +220,7 @@ mod tests {
         let parts = [&b"\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
         let bytes =
             [&b"\x01\0\0\0\0\0\0\0\x09\x64"[..], &parts.concat(), b"\0\0\0\x01b\x03"].concat();
-        let header = RequestHeader { cluster_id: 9, max_wait_ms: 100 };
+        let header = RequestHeader { cluster_id: NonZeroU64::new(9), max_wait_ms: 100 };
         assert_eq!(encode_request(header, calls.into_iter()), bytes);
         assert_eq!(decode_request(&bytes).unwrap(), (header, calls.to_vec()));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
@@ -231,8 +238,8 @@ mod tests {
 
     #[test]
     fn responses_round_trip() {
-        let (session, leader, members) = (Some(id()), "a:1".into(), "a:1,b:1".into());
-        let (cluster_id, max_bytes, is_leader_disk_full) = (9, 512, true);
+        let (session, leader, members) = (Some(id()), Some("a:1".into()), "a:1,b:1".into());
+        let (cluster_id, max_bytes, is_leader_disk_full) = (NonZeroU64::new(9), 512, true);
         let info =
             GroupInfo { cluster_id, max_bytes, session, is_leader_disk_full, leader, members };
         let results = vec![

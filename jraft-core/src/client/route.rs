@@ -1,5 +1,7 @@
 //! Chooses the member to which a client sends its requests.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use jraft_spi::{Configuration, Endpoint, PeerId};
 
@@ -14,33 +16,33 @@ pub(super) struct Route {
     seeds: Vec<Endpoint>,
     /// Whether to use the addresses in responses.
     has_discovery: bool,
-    /// The members in the latest response, followed by the other seeds.
+    /// The members in the latest response, followed by the other seeds. Never empty.
     addresses: Vec<Endpoint>,
     pub(super) target: Endpoint,
     /// The leader in the latest response.
     leader: Option<Endpoint>,
     /// The member in the client's own runtime, if it was ready at the latest response.
     local_member: Option<Endpoint>,
-    /// The cluster of the last member without a leader that added addresses, or 0.
-    hinted_cluster_id: u64,
-    /// The latest response, kept so that its text is parsed only when it changes.
-    info: GroupInfo,
+    /// The cluster of the last member without a leader that added addresses.
+    hinted_cluster_id: Option<NonZeroU64>,
+    /// The texts in the latest response, kept so that they are parsed only when they change.
+    leader_text: Bytes,
+    members_text: Bytes,
 }
 
 impl Route {
     /// Creates a route that starts at the first of `seeds`, which must not be empty.
     pub(super) fn new(seeds: Vec<Endpoint>, has_discovery: bool) -> Self {
-        let (target, addresses) = (seeds[0].clone(), seeds.clone());
-        let info = GroupInfo::default();
         Self {
+            target: seeds[0].clone(),
+            addresses: seeds.clone(),
             seeds,
             has_discovery,
-            addresses,
-            target,
             leader: None,
             local_member: None,
-            hinted_cluster_id: 0,
-            info,
+            hinted_cluster_id: None,
+            leader_text: Bytes::new(),
+            members_text: Bytes::new(),
         }
     }
 
@@ -63,7 +65,8 @@ impl Route {
     /// Records what the member at `from` knows about the group.
     ///
     /// The route moves to the preferred member only after that has responded. Any member can
-    /// forward commands, so a leader that this client cannot reach delays no call.
+    /// forward commands, so a leader that this client cannot reach delays no call. The test
+    /// `unreachable_leader_delays_no_call` checks this.
     pub(super) fn on_response(
         &mut self,
         from: &Endpoint,
@@ -75,33 +78,34 @@ impl Route {
         }
         // A member without a leader may have been removed long ago, so its list only adds
         // addresses. Without a cluster, it has only its initial list, which is unconfirmed.
-        if info.leader.is_empty() {
-            if info.cluster_id != 0 {
+        let Some(leader_text) = &info.leader else {
+            if info.cluster_id.is_some() {
                 let members = parse::<Configuration>(&info.members).unwrap_or_default();
                 self.add_addresses(endpoints(&members));
                 self.hinted_cluster_id = info.cluster_id;
             }
-            self.info.members.clear();
+            self.members_text.clear();
             return;
+        };
+
+        // The texts are copied, so that they do not keep the whole response in memory.
+        if *leader_text != self.leader_text {
+            self.leader = parse::<PeerId>(leader_text).map(|leader| leader.endpoint().clone());
+            self.leader_text = Bytes::copy_from_slice(leader_text);
         }
-        if info.leader != self.info.leader {
-            self.leader = parse::<PeerId>(&info.leader).map(|leader| leader.endpoint().clone());
+        if info.members != self.members_text {
+            if let Some(members) = parse::<Configuration>(&info.members) {
+                self.addresses = endpoints(&members);
+                self.add_addresses(self.seeds.clone());
+                assert!(!self.addresses.is_empty(), "a route must have an address");
+            }
+            self.members_text = Bytes::copy_from_slice(&info.members);
         }
-        if info.members != self.info.members
-            && let Some(members) = parse::<Configuration>(&info.members)
-        {
-            self.addresses = endpoints(&members);
-            self.add_addresses(self.seeds.clone());
-        }
+
         // A local group of the same name may belong to another cluster.
         self.local_member = local_member.filter(|member| self.addresses.contains(member));
         if self.preferred() == Some(from) {
             self.target = from.clone();
-        }
-        // Copy the text, so that it does not keep the whole response in memory.
-        if (&info.leader, &info.members) != (&self.info.leader, &self.info.members) {
-            self.info.leader = Bytes::copy_from_slice(&info.leader);
-            self.info.members = Bytes::copy_from_slice(&info.members);
         }
     }
 
@@ -113,10 +117,10 @@ impl Route {
         }
     }
 
-    /// Returns the cluster to which `address` must belong, or 0 for any, as long as the client has
-    /// not reached one. The address of a former member may now belong to another cluster.
-    pub(super) fn expected_cluster_id(&self, address: &Endpoint) -> u64 {
-        if self.seeds.contains(address) { 0 } else { self.hinted_cluster_id }
+    /// Returns the cluster to which `address` must belong, or `None` for any, as long as the client
+    /// has not reached one. The address of a former member may now belong to another cluster.
+    pub(super) fn expected_cluster_id(&self, address: &Endpoint) -> Option<NonZeroU64> {
+        if self.seeds.contains(address) { None } else { self.hinted_cluster_id }
     }
 
     pub(super) fn address_count(&self) -> usize {

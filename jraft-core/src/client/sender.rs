@@ -1,7 +1,12 @@
 //! The task that sends the calls of a client to one group, in batches, and retries them.
+//!
+//! Each call ends by its deadline, and is reported as rejected only if no attempt can have applied
+//! it. The tests `calls_end_at_their_timeout` and
+//! `call_is_never_rejected_after_attempt_with_unknown_outcome` check this.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -44,7 +49,8 @@ const MAX_MEMBER_WAIT_MS: u8 = 100;
 struct Attempt {
     to: Endpoint,
     sent_at: MonoTime,
-    cluster_id: u64,
+    /// The sender's cluster ID at that time.
+    cluster_id: Option<NonZeroU64>,
     calls: Vec<PendingCall>,
     first_sequence: Option<u64>,
 }
@@ -53,19 +59,74 @@ impl Attempt {
     fn category(&self) -> Option<Category> {
         self.calls.first().map(PendingCall::category)
     }
+
+    /// Fails the calls whose deadline has passed. The request continues for the others.
+    fn time_out_calls(&mut self, now: MonoTime) {
+        for call in self.calls.iter_mut().take_while(|call| call.deadline <= now) {
+            if call.is_awaited() {
+                call.time_out_in_flight(&self.to);
+            }
+        }
+    }
+
+    fn next_deadline(&self, now: MonoTime) -> Option<MonoTime> {
+        self.calls.iter().map(|call| call.deadline).find(|deadline| *deadline > now)
+    }
+}
+
+/// The response to the attempt with this number.
+struct Response {
+    attempt_number: u64,
+    result: Result<UserMessage, RpcError>,
+}
+
+/// When and where to send a probe.
+struct Probe {
+    at: MonoTime,
+    to: Endpoint,
+}
+
+/// The session for new commands.
+#[derive(Clone, Copy)]
+struct Session {
+    id: RequestId,
+    requested_at: MonoTime,
+}
+
+/// A member that did not respond to calls.
+struct Unresponsive {
+    member: Endpoint,
+    /// When it may be probed again.
+    avoid_until: MonoTime,
+}
+
+/// Consecutive failures.
+struct Failures {
+    count: usize,
+    /// The reason for the most informative one.
+    reason: Status,
 }
 
 /// A pause after failures.
 #[derive(Default)]
 struct Pause {
-    until: MonoTime,
+    until: Option<MonoTime>,
     backoff: Backoff,
 }
 
 impl Pause {
     fn start(&mut self, now: MonoTime, random: u64) {
         let jitter = 0.5 + (random % 512) as f64 / 1024.0;
-        self.until = now + self.backoff.next_delay().mul_f64(jitter);
+        self.until = Some(now + self.backoff.next_delay().mul_f64(jitter));
+    }
+
+    /// Returns the end of the pause, unless it is over.
+    fn active_until(&self, now: MonoTime) -> Option<MonoTime> {
+        self.until.filter(|until| *until > now)
+    }
+
+    fn reset_backoff(&mut self) {
+        self.backoff = Backoff::default();
     }
 }
 
@@ -85,19 +146,18 @@ pub(super) struct Sender {
     expiring: VecDeque<PendingCall>,
     attempts: BTreeMap<u64, Attempt>,
     last_attempt_number: u64,
-    responses: FuturesUnordered<BoxFuture<'static, (u64, Result<UserMessage, RpcError>)>>,
-    /// The ID for new commands, and when it was requested.
-    session: Option<(RequestId, MonoTime)>,
-    /// The ID of the cluster that this client calls, or 0 until a member has named it.
-    cluster_id: u64,
+    /// One for each of the `attempts`.
+    responses: FuturesUnordered<BoxFuture<'static, Response>>,
+    session: Option<Session>,
+    /// The ID of the cluster that this client calls, once a member has named it.
+    cluster_id: Option<NonZeroU64>,
     /// The maximum size of the calls in a request, once a member has named it.
     max_bytes: Option<usize>,
-    /// The last member that did not respond to calls, and when it may be probed again.
-    unresponsive: Option<(Endpoint, MonoTime)>,
+    /// The last member that did not respond to calls.
+    unresponsive: Option<Unresponsive>,
     /// Sequence numbers continue across sessions.
     next_sequence: u64,
-    /// The number of consecutive failures, and the reason for the most informative one.
-    failures: Option<(usize, Status)>,
+    failures: Option<Failures>,
     /// Delays all requests.
     pause: Pause,
     /// Delays commands and probes, after a member that could serve queries has failed some.
@@ -133,7 +193,7 @@ impl Sender {
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
-            cluster_id: 0,
+            cluster_id: None,
             max_bytes: None,
             unresponsive: None,
             next_sequence: 0,
@@ -151,6 +211,7 @@ impl Sender {
         let mut received = Vec::new();
         poll_fn(|context| {
             self.poll_events(context);
+
             // Whether a channel may have calls for which it will not wake this task.
             let mut may_have_more = [true; 2];
             for (category, calls) in receivers.iter_mut().enumerate() {
@@ -164,11 +225,15 @@ impl Sender {
                 }
                 self.waiting[category].extend(received.drain(..));
             }
+
             self.step();
-            let can_receive = |category: usize| {
-                may_have_more[category] && self.waiting[category].len() < MAX_CALLS
-            };
-            if (0..2).any(can_receive) | self.poll_events(context) {
+
+            let can_receive = may_have_more
+                .iter()
+                .zip(&self.waiting)
+                .any(|(has_more, waiting)| *has_more && waiting.len() < MAX_CALLS);
+            let has_events = self.poll_events(context);
+            if can_receive || has_events {
                 context.waker().wake_by_ref();
             }
             Poll::Pending
@@ -179,38 +244,48 @@ impl Sender {
     /// Handles responses and the timer. Returns whether there were any events.
     fn poll_events(&mut self, context: &mut Context<'_>) -> bool {
         let mut has_events = false;
-        while let Poll::Ready(Some((number, response))) = self.responses.poll_next_unpin(context) {
-            let attempt = self.attempts.remove(&number).expect("each response has an attempt");
-            self.on_response(attempt, response);
+        while let Poll::Ready(Some(response)) = self.responses.poll_next_unpin(context) {
+            let attempt = self.attempts.remove(&response.attempt_number);
+            self.on_response(attempt.expect("each response has an attempt"), response.result);
             has_events = true;
         }
-        has_events | self.timer.poll_fired(context)
+        let has_fired = self.timer.poll_fired(context);
+        has_events || has_fired
     }
 
     fn step(&mut self) {
         let now = self.env.clock.now();
-        self.session.take_if(|(_, requested_at)| now.since(*requested_at) > SESSION_LIFETIME);
-        let mut wake_at = self.expire(now);
-        let mut wake_by = |time| wake_at = wake_at.into_iter().chain([time]).min();
-        if self.pause.until <= now {
-            while self.send_batch(Category::Queries, now) {}
+        if self.session.is_some_and(|session| now.since(session.requested_at) > SESSION_LIFETIME) {
+            self.session = None;
         }
-        if self.pause.until > now {
-            wake_by(self.pause.until);
-        } else if self.command_pause.until > now {
-            // A probe would move the route back to a leader that has just failed.
-            wake_by(self.command_pause.until);
-        } else {
-            while self.send_batch(Category::Commands, now) {}
-            match self.next_probe() {
-                Some((at, to)) if at <= now => self.send(to, Vec::new(), now),
-                Some((at, _)) => wake_by(at),
-                None => {}
-            }
-        }
-        if let Some(wake_at) = wake_at {
+
+        let next_deadline = self.expire(now);
+        let next_request_at = self.send_due_requests(now);
+        if let Some(wake_at) = next_deadline.into_iter().chain(next_request_at).min() {
             self.timer.wake_by(wake_at, &*self.env.clock);
         }
+    }
+
+    /// Sends the batches and the probe that are due. Returns when a pause ends, or when the next
+    /// probe is due.
+    fn send_due_requests(&mut self, now: MonoTime) -> Option<MonoTime> {
+        if let Some(until) = self.pause.active_until(now) {
+            return Some(until);
+        }
+        while self.send_batch(Category::Queries, now) {}
+
+        // This also delays probes, which would move the route back to a leader that has failed.
+        if let Some(until) = self.command_pause.active_until(now) {
+            return Some(until);
+        }
+        while self.send_batch(Category::Commands, now) {}
+
+        let probe = self.next_probe(now)?;
+        if probe.at > now {
+            return Some(probe.at);
+        }
+        self.send(probe.to, Vec::new(), now);
+        None
     }
 
     /// Fails the calls that have timed out, and returns the next deadline.
@@ -221,7 +296,8 @@ impl Sender {
         let send_deadline = |call: &PendingCall| call.deadline - self.timeout / 10;
         for waiting in &mut self.waiting {
             while let Some(call) = waiting.pop_front_if(|call| send_deadline(call) <= now) {
-                let position = self.expiring.partition_point(|it| it.deadline <= call.deadline);
+                let position =
+                    self.expiring.partition_point(|queued| queued.deadline <= call.deadline);
                 self.expiring.insert(position, call);
             }
         }
@@ -229,14 +305,11 @@ impl Sender {
             let status = self.timeout_status(&call);
             call.complete(CommandResult::Rejected(status));
         }
-        let next_deadline = |attempt: &mut Attempt| {
-            let expired = attempt.calls.iter().take_while(|call| call.deadline <= now).count();
-            let pending =
-                attempt.calls[..expired].iter_mut().filter(|call| !call.result.is_closed());
-            pending.for_each(|call| call.time_out_in_flight(&attempt.to));
-            attempt.calls.get(expired).map(|call| call.deadline)
-        };
-        let in_flight = self.attempts.values_mut().filter_map(next_deadline);
+        for attempt in self.attempts.values_mut() {
+            attempt.time_out_calls(now);
+        }
+
+        let in_flight = self.attempts.values().filter_map(|attempt| attempt.next_deadline(now));
         let expiring = self.expiring.front().map(|call| call.deadline);
         let waiting = self.waiting.iter().filter_map(VecDeque::front).map(send_deadline);
         in_flight.chain(expiring).chain(waiting).min()
@@ -244,30 +317,47 @@ impl Sender {
 
     /// Returns when and where to send the next probe: for a session ID, to move to the preferred
     /// member, or to follow membership changes while idle.
-    fn next_probe(&self) -> Option<(MonoTime, Endpoint)> {
+    fn next_probe(&self, now: MonoTime) -> Option<Probe> {
         let target = &self.route.target;
-        let is_probing = |address: &Endpoint| {
-            self.attempts.values().any(|attempt| attempt.calls.is_empty() && attempt.to == *address)
-        };
         if self.session.is_none() && self.oldest_waiting().is_some() {
-            return (!is_probing(target)).then(|| (MonoTime::ZERO, target.clone()));
-        }
-        let last_request_at = self.last_request_at?;
-        if let Some(preferred) = self.route.preferred().filter(|member| *member != target)
-            && self.last_probe_at < Some(last_request_at)
-            && !is_probing(preferred)
-        {
-            let at = self.last_probe_at.map_or(MonoTime::ZERO, |at| at + PROBE_INTERVAL);
-            let avoided = self.unresponsive.as_ref().filter(|(member, _)| member == preferred);
-            if avoided.is_none_or(|(_, until)| *until <= last_request_at) {
-                return Some((at, preferred.clone()));
+            if self.is_probing(target) {
+                return None;
             }
+            return Some(Probe { at: now, to: target.clone() });
+        }
+
+        let last_request_at = self.last_request_at?;
+        if let Some(preferred) = self.route.preferred()
+            && preferred != target
+            && self.last_probe_at < Some(last_request_at)
+            && !self.is_probing(preferred)
+            && !self.is_avoided(preferred, last_request_at)
+        {
+            let at = self.last_probe_at.map_or(now, |at| at + PROBE_INTERVAL);
+            return Some(Probe { at, to: preferred.clone() });
+        }
+
+        if !self.attempts.is_empty() {
+            return None;
         }
         // After a failure, try the other addresses at once.
-        let has_untried_address =
-            self.failures.as_ref().is_some_and(|(count, _)| *count < self.route.address_count());
+        let has_untried_address = self.failures.is_some() && !self.has_tried_all_addresses();
         let delay = if has_untried_address { Duration::ZERO } else { REFRESH_INTERVAL };
-        self.attempts.is_empty().then(|| (last_request_at + delay, target.clone()))
+        Some(Probe { at: last_request_at + delay, to: target.clone() })
+    }
+
+    fn is_probing(&self, address: &Endpoint) -> bool {
+        self.attempts.values().any(|attempt| attempt.calls.is_empty() && attempt.to == *address)
+    }
+
+    fn is_avoided(&self, member: &Endpoint, at: MonoTime) -> bool {
+        let Some(unresponsive) = &self.unresponsive else { return false };
+        unresponsive.member == *member && at < unresponsive.avoid_until
+    }
+
+    /// Returns whether there have been as many consecutive failures as there are addresses.
+    fn has_tried_all_addresses(&self) -> bool {
+        self.failures.as_ref().is_some_and(|failures| failures.count >= self.route.address_count())
     }
 
     fn oldest_waiting(&self) -> Option<&PendingCall> {
@@ -283,12 +373,28 @@ impl Sender {
         {
             return false;
         }
+
+        let calls = self.take_batch(category, max_bytes);
+        if calls.is_empty() {
+            return false;
+        }
+        self.send(self.route.target.clone(), calls, now);
+        true
+    }
+
+    /// Takes the waiting calls that fit into one request, and numbers the new commands among them.
+    fn take_batch(&mut self, category: Category, max_bytes: usize) -> Vec<PendingCall> {
         // The response must also fit into a frame if every call fails.
         let max_calls = (max_bytes / MAX_ERROR_BYTES).clamp(1, MAX_CALLS);
-        let (first_pending, mut calls, mut bytes) = (self.first_pending(), Vec::new(), 0);
+        let first_pending = self.first_pending();
         let waiting = &mut self.waiting[category as usize];
-        while let Some(call) = waiting.front_mut().filter(|_| calls.len() < max_calls) {
-            if call.result.is_closed() {
+
+        let mut calls = Vec::new();
+        let mut bytes = 0;
+        while calls.len() < max_calls
+            && let Some(call) = waiting.front_mut()
+        {
+            if !call.is_awaited() {
                 waiting.pop_front();
                 continue;
             }
@@ -303,18 +409,22 @@ impl Sender {
                 break;
             }
             if matches!(call.kind, Kind::NewCommand) {
-                let has_room = self.next_sequence - first_pending < MAX_SEQUENCE_SPAN;
-                let Some((session, _)) = self.session.filter(|_| has_room) else { break };
-                call.kind = Kind::SessionCommand { session, sequence: self.next_sequence };
+                let Some(session) = self.session else { break };
+                if self.next_sequence - first_pending >= MAX_SEQUENCE_SPAN {
+                    break;
+                }
+                call.kind =
+                    Kind::SessionCommand { session: session.id, sequence: self.next_sequence };
                 self.next_sequence += 1;
             }
             calls.extend(waiting.pop_front());
         }
-        let has_calls = !calls.is_empty();
-        if has_calls {
-            self.send(self.route.target.clone(), calls, now);
-        }
-        has_calls
+
+        assert!(
+            self.next_sequence - first_pending <= MAX_SEQUENCE_SPAN,
+            "the pending commands must span at most `MAX_SEQUENCE_SPAN` sequence numbers"
+        );
+        calls
     }
 
     /// Returns the lowest sequence number that is waiting or in flight.
@@ -327,29 +437,33 @@ impl Sender {
 
     fn send(&mut self, to: Endpoint, calls: Vec<PendingCall>, now: MonoTime) {
         let first_sequence = calls.iter().filter_map(PendingCall::sequence).min();
-        let first_pending = self.first_pending().min(first_sequence.unwrap_or(u64::MAX));
-        let (cluster_id, encoded) =
-            (self.cluster_id, calls.iter().map(|call| call.to_call(first_pending)));
+        let first_of_others = self.first_pending();
+        let first_pending = first_sequence.map_or(first_of_others, |own| own.min(first_of_others));
+        let encoded = calls.iter().map(|call| call.to_call(first_pending));
         let body = protocol::encode_request(self.request_header(&to), encoded);
         let request = UserMessage::new(protocol::request_name(&self.group), body);
+
         let timeout = self.attempt_timeout(&calls, now);
         let response = self.local.as_ref().and_then(|local| local.invoke(&to, &request, timeout));
         let response = response.unwrap_or_else(|| self.transport.invoke(&to, request, timeout));
-        self.last_attempt_number += 1;
-        let number = self.last_attempt_number;
-        self.responses.push(response.map(move |response| (number, response)).boxed());
         if to == self.route.target {
             self.last_request_at = Some(now);
         } else {
             self.last_probe_at = Some(now);
         }
-        self.attempts
-            .insert(number, Attempt { to, sent_at: now, cluster_id, calls, first_sequence });
+
+        self.last_attempt_number += 1;
+        let attempt_number = self.last_attempt_number;
+        self.responses
+            .push(response.map(move |result| Response { attempt_number, result }).boxed());
+        let attempt =
+            Attempt { to, sent_at: now, cluster_id: self.cluster_id, calls, first_sequence };
+        self.attempts.insert(attempt_number, attempt);
+        assert_eq!(self.attempts.len(), self.responses.len(), "each attempt awaits one response");
     }
 
     fn request_header(&self, to: &Endpoint) -> RequestHeader {
-        let cluster_id =
-            if self.cluster_id == 0 { self.route.expected_cluster_id(to) } else { self.cluster_id };
+        let cluster_id = self.cluster_id.or_else(|| self.route.expected_cluster_id(to));
         // A call is sent only while a tenth of its timeout remains.
         let max_wait_ms = u8::try_from((self.timeout / 20).as_millis()).unwrap_or(u8::MAX);
         RequestHeader { cluster_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
@@ -372,14 +486,11 @@ impl Sender {
         let category = attempt.category();
         let Attempt { to, sent_at, cluster_id, calls, .. } = attempt;
         if matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty() {
-            self.unresponsive = Some((to.clone(), self.env.clock.now() + AVOID_MEMBER_FOR));
+            let avoid_until = self.env.clock.now() + AVOID_MEMBER_FOR;
+            self.unresponsive = Some(Unresponsive { member: to.clone(), avoid_until });
         }
-        let decoded = response.map_err(|error| self.classify(&to, error)).and_then(|response| {
-            protocol::decode_response(&response.body, calls.len()).map_err(|error| {
-                let message = format!("malformed response from {to}: {error}");
-                CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
-            })
-        });
+
+        let decoded = self.decode_response(&to, response, calls.len());
         let is_leader_disk_full = decoded.as_ref().is_ok_and(|(info, _)| info.is_leader_disk_full);
         let (request_failure, results) = match decoded {
             // The cluster ID has changed since the request was sent, so ignore its information.
@@ -388,7 +499,9 @@ impl Sender {
             Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
         };
         let call_failure = self.on_results(calls, results);
-        let (now, is_command) = (self.env.clock.now(), category == Some(Category::Commands));
+
+        let now = self.env.clock.now();
+        let is_command = category == Some(Category::Commands);
         match (request_failure, call_failure) {
             // Another member would only forward the commands to this one.
             (None, Some(status)) if is_command && is_leader_disk_full => {
@@ -409,13 +522,28 @@ impl Sender {
                 }
             }
             (None, None) if to == self.route.target => {
-                (self.failures, self.pause.backoff) = (None, Backoff::default());
+                self.failures = None;
+                self.pause.reset_backoff();
                 if is_command {
-                    self.command_pause.backoff = Backoff::default();
+                    self.command_pause.reset_backoff();
                 }
             }
             (None, None) => {}
         }
+    }
+
+    /// Decodes the response to a request with `calls` calls. Fails with the result of each call.
+    fn decode_response(
+        &self,
+        from: &Endpoint,
+        response: Result<UserMessage, RpcError>,
+        calls: usize,
+    ) -> Result<(GroupInfo, Vec<CommandResult>), CommandResult> {
+        let response = response.map_err(|error| self.classify(from, error))?;
+        protocol::decode_response(&response.body, calls).map_err(|error| {
+            let message = format!("malformed response from {from}: {error}");
+            CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
+        })
     }
 
     /// Completes or requeues the calls of a request. Returns why the member has failed, if it has.
@@ -429,9 +557,12 @@ impl Sender {
         let has_progress = retries < results.len();
         let mut failure = None;
         for (call, result) in calls.into_iter().zip(results) {
-            let reason = self.on_result(call, result);
-            failure = reason.filter(|it| !(has_progress && it.is(RaftError::EBUSY))).or(failure);
+            let Some(reason) = self.on_result(call, result) else { continue };
+            if !(has_progress && reason.is(RaftError::EBUSY)) {
+                failure = Some(reason);
+            }
         }
+
         if retries > 0 || failure.is_some() {
             for waiting in &mut self.waiting {
                 waiting.make_contiguous().sort_by_key(|call| call.deadline);
@@ -449,9 +580,7 @@ impl Sender {
         }
         // A group that has responded before is probably restarting.
         let has_never_responded = self.max_bytes.is_none();
-        let has_tried_all =
-            self.failures.as_ref().is_some_and(|(count, _)| *count >= self.route.address_count());
-        if status.is(RaftError::ENOENT) && has_never_responded && has_tried_all {
+        if status.is(RaftError::ENOENT) && has_never_responded && self.has_tried_all_addresses() {
             self.give_up(Category::Commands, status);
             self.give_up(Category::Queries, status);
         }
@@ -476,21 +605,20 @@ impl Sender {
     fn on_group_info(&mut self, from: &Endpoint, info: GroupInfo, at: MonoTime) -> Option<Status> {
         let session = info.session;
         self.max_bytes = Some(info.max_bytes as usize);
-        if session.is_some() && info.cluster_id != 0 {
+        if session.is_some() && info.cluster_id.is_some() {
             self.cluster_id = info.cluster_id;
         }
-        self.route.on_response(
-            from,
-            info,
-            self.local.as_ref().and_then(LocalMembers::ready_member),
-        );
+        let local_member = self.local.as_ref().and_then(LocalMembers::ready_member);
+        self.route.on_response(from, info, local_member);
+
         let Some(session) = session else {
             let message = format!("{from} knows no leader of group {}", self.group);
             return Some(Status::new(RaftError::EPERM, message));
         };
         // Replace the session before it expires, so that no command waits for a probe.
-        if self.session.is_none_or(|(_, since)| at.since(since) > SESSION_LIFETIME / 2) {
-            self.session = Some((session, at));
+        if self.session.is_none_or(|current| at.since(current.requested_at) > SESSION_LIFETIME / 2)
+        {
+            self.session = Some(Session { id: session, requested_at: at });
         }
         None
     }
@@ -501,27 +629,34 @@ impl Sender {
         // A member with a database loses its latest replies in a crash, so ask one other member.
         if let CommandResult::ReplyEvicted(index) = result
             && self.route.address_count() > 1
-            && call.evicted_at.replace(index).is_none()
+            && call.evicted_at.is_none()
         {
+            call.evicted_at = Some(index);
             let status = Status::new(RaftError::ENOENT, "the member does not have the reply");
             return self.on_result(call, CommandResult::Unknown(status));
         }
+
         let Some(status) = retry_reason(&result).cloned() else {
             // The group may have evicted the session, or its time may have changed in a restore.
             if error_of(&result).is_some_and(|status| status.is(RaftError::ESTALE))
                 && let Kind::SessionCommand { session, .. } = call.kind
             {
-                self.session.take_if(|(current, _)| *current == session);
+                if self.session.is_some_and(|current| current.id == session) {
+                    self.session = None;
+                }
                 // If no attempt has applied the command, it can move to a new session.
-                if let (CommandResult::Rejected(status), None) = (&result, &call.uncertainty) {
-                    self.waiting[category]
-                        .push_front(PendingCall { kind: Kind::NewCommand, ..call });
+                if let CommandResult::Rejected(status) = &result
+                    && call.uncertainty.is_none()
+                {
+                    call.kind = Kind::NewCommand;
+                    self.waiting[category].push_front(call);
                     return Some(status.clone());
                 }
             }
             call.complete(result);
             return None;
         };
+
         call.last_error = Some(status.clone());
         if call.is_command() && matches!(result, CommandResult::Unknown(_)) {
             call.uncertainty = Some(status.clone());
@@ -535,11 +670,15 @@ impl Sender {
         if !self.route.on_failure(failed) {
             return false;
         }
-        // The error of a member that responds says more than that another address is down.
-        self.failures = Some(match self.failures.take() {
-            Some((count, last)) if status.is(RaftError::EHOSTDOWN) => (count + 1, last),
-            failures => (failures.map_or(1, |(count, _)| count + 1), status),
-        });
+        if let Some(failures) = &mut self.failures {
+            failures.count += 1;
+            // The error of a member that responds says more than that another address is down.
+            if !status.is(RaftError::EHOSTDOWN) {
+                failures.reason = status;
+            }
+        } else {
+            self.failures = Some(Failures { count: 1, reason: status });
+        }
         true
     }
 
@@ -571,7 +710,8 @@ impl Sender {
     }
 
     fn timeout_status(&self, call: &PendingCall) -> Status {
-        let error = self.failures.as_ref().map(|(_, status)| status).or(call.last_error.as_ref());
+        let failure = self.failures.as_ref().map(|failures| &failures.reason);
+        let error = failure.or(call.last_error.as_ref());
         let reason = error.map_or("earlier calls are still in flight", Status::message);
         let message = format!("the call to group {} timed out: {reason}", self.group);
         Status::new(RaftError::ETIMEDOUT, message)

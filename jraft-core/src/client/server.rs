@@ -2,6 +2,7 @@
 
 use std::any::type_name;
 use std::future::Future;
+use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,9 +58,11 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
         allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
         query: impl Fn(&A::View, P::Query) -> P::Answer + Send + Sync + 'static,
     ) -> Result<(), StartError> {
-        let (app, query) = (self.handle().clone(), Arc::new(query));
+        let app = self.handle().clone();
+        let query = Arc::new(query);
         let answer = move |request| {
-            let (app, query) = (app.clone(), Arc::clone(&query));
+            let app = app.clone();
+            let query = Arc::clone(&query);
             // The read may run on the state machine's worker. Move a panic back to the caller.
             let read =
                 move |state: &A::View| catch_unwind(AssertUnwindSafe(|| query(state, request)));
@@ -206,11 +209,8 @@ where
             self.wait_for_leader(header.max_wait()).await?;
         }
         self.check_cluster_id(header.cluster_id)?;
-        let query_size = |call: &Call<'_>| match call {
-            Call::Query(bytes) => CALL_OVERHEAD + bytes.len(),
-            _ => 0,
-        };
-        let query_bytes = calls.iter().map(query_size).sum::<usize>().min(MAX_DECODED_QUERY_BYTES);
+
+        let query_bytes = query_bytes(&calls).min(MAX_DECODED_QUERY_BYTES);
         let _permits = self.decoded_query_bytes.acquire_many(query_bytes as u32).await;
         let cost = request.body.len() + CALL_OVERHEAD * calls.len();
         let started = if cost <= threshold("inline_call_bytes", MAX_INLINE_BYTES) {
@@ -219,6 +219,7 @@ where
         } else {
             self.start_in_pool(request.clone(), retry_until).await?
         };
+
         let results = self.complete_all(started, retry_until).await;
         Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
     }
@@ -250,11 +251,16 @@ where
         retry_until: MonoTime,
     ) -> Result<Vec<Started<P::Query>>, Status> {
         let _permit = self.pool_permit.acquire().await;
-        let (server, (reply, started)) = (Arc::clone(self), Replier::channel());
+        let server = Arc::clone(self);
+        let (reply, started) = Replier::channel();
         let task = async move {
-            let start =
-                |(_, calls)| server.start_all(calls, request.identity.as_deref(), retry_until);
-            reply.send(server.decode_request(&request).map(start));
+            match server.decode_request(&request) {
+                Ok((_, calls)) => {
+                    let sender = request.identity.as_deref();
+                    reply.send(Ok(server.start_all(calls, sender, retry_until)));
+                }
+                Err(status) => reply.send(Err(status)),
+            }
         };
         self.env().spawn.spawn("client calls", &SpawnTarget::Pool, Box::pin(task));
         started.await
@@ -273,12 +279,17 @@ where
             Some(status) => Started::Done(CommandResult::Rejected(status.clone())),
             None => Started::Command(self.member.submit_remote(key, owner, command, retry_until)),
         };
-        let start = |call| {
+
+        let mut started = Vec::with_capacity(calls.len());
+        for call in calls {
             let start = AssertUnwindSafe(|| self.start(call, sender, submit));
-            let started = catch_unwind(start).unwrap_or_else(|_| Err(self.panic_error()));
-            started.unwrap_or_else(|status| Started::Done(CommandResult::Rejected(status)))
-        };
-        calls.into_iter().map(start).collect()
+            let result = catch_unwind(start).unwrap_or_else(|_| Err(self.panic_error()));
+            started.push(match result {
+                Ok(call) => call,
+                Err(status) => Started::Done(CommandResult::Rejected(status)),
+            });
+        }
+        started
     }
 
     /// Waits for the commands, and answers the queries.
@@ -294,8 +305,9 @@ where
         } else {
             Ok(LogIndex::ZERO)
         };
-        let mut space = ResponseSpace::new(self.member.node().options().runtime.max_frame_bytes);
-        let (mut results, mut queries) = (Vec::with_capacity(started.len()), Vec::new());
+
+        let mut results = Vec::with_capacity(started.len());
+        let mut queries = Vec::new();
         // Commands complete in order, so waiting for the last one first takes only one wake-up.
         for (position, call) in started.into_iter().enumerate().rev() {
             results.push(match call {
@@ -311,14 +323,19 @@ where
             });
         }
         results.reverse();
+
         // Replies get space before answers, because a query can always be repeated. Older calls get
         // it before newer ones, so that none starves.
+        let mut space = ResponseSpace::new(self.member.node().options().runtime.max_frame_bytes);
         for result in &mut results {
             space.fit_reply(result);
         }
+
         let mut buffer = BytesMut::new();
         let respond_by = self.env().clock.now() + MAX_QUERY_BATCH_TIME;
-        while let Some((position, query)) = queries.pop().filter(|_| !space.is_full) {
+        while !space.is_full
+            && let Some((position, query)) = queries.pop()
+        {
             let answer = match &barrier {
                 Ok(index) => self.answer(query, &mut buffer).await.map(|answer| (*index, answer)),
                 Err(error) => Err(error.clone().into()),
@@ -359,10 +376,11 @@ where
 
     /// Rejects a client of another group with the same name. Accepts the current cluster ID and
     /// its parent, so that a client can follow one recovery between two requests.
-    fn check_cluster_id(&self, expected: u64) -> Result<(), Status> {
+    fn check_cluster_id(&self, expected: Option<NonZeroU64>) -> Result<(), Status> {
+        let Some(expected) = expected else { return Ok(()) };
         let node = self.member.node();
         let own = node.status().cluster_id;
-        if expected == 0 || [own.current, own.parent].contains(&expected) {
+        if [own.current, own.parent].contains(&expected.get()) {
             return Ok(());
         }
         if own.latest() == 0 {
@@ -403,10 +421,11 @@ where
                 Ok(Started::Query(query))
             }
             Call::NewRequestId => {
-                let message =
-                    || format!("{} does not know the group time", self.member.node().id());
-                let id = self.new_request_id();
-                let id = id.ok_or_else(|| Status::new(RaftError::EBUSY, message()))?;
+                let Some(id) = self.new_request_id() else {
+                    let message =
+                        format!("{} does not know the group time", self.member.node().id());
+                    return Err(Status::new(RaftError::EBUSY, message));
+                };
                 let reply = Bytes::copy_from_slice(&id.to_bytes());
                 Ok(Started::Done(CommandResult::Committed(LogIndex::ZERO, reply)))
             }
@@ -433,13 +452,15 @@ where
     }
 
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8], kind: &str) -> Result<T, Status> {
-        let (node, len, limit) = (self.member.node(), bytes.len(), self.max_call_bytes());
         let invalid = |message| Status::new(RaftError::EINVAL, message);
-        if len > limit as usize {
-            return Err(invalid(protocol::too_large_message(len, limit as usize)));
+        let limit = self.max_call_bytes() as usize;
+        if bytes.len() > limit {
+            return Err(invalid(protocol::too_large_message(bytes.len(), limit)));
         }
         decode(bytes).map_err(|error| {
-            let (id, group, name) = (node.id(), node.group(), type_name::<T>());
+            let id = self.member.node().id();
+            let group = self.member.node().group();
+            let name = type_name::<T>();
             invalid(format!("{id} of group {group} cannot decode the {kind} as `{name}`: {error}"))
         })
     }
@@ -456,18 +477,19 @@ where
     fn group_info(&self) -> GroupInfo {
         let status = self.member.node().status();
         GroupInfo {
-            cluster_id: status.cluster_id.current,
+            cluster_id: NonZeroU64::new(status.cluster_id.current),
             max_bytes: self.max_call_bytes(),
-            session: status.leader.as_ref().and_then(|_| self.new_request_id()),
+            session: if status.leader.is_some() { self.new_request_id() } else { None },
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
-            leader: status.leader.map(|leader| leader.to_string().into()).unwrap_or_default(),
+            leader: status.leader.map(|leader| leader.to_string().into()),
             members: status.conf.to_string().into(),
         }
     }
 }
 
 /// Keeps the replies and answers of a response within half of a frame. The client repeats the calls
-/// whose results do not fit.
+/// whose results do not fit. The test `large_results_of_one_batch_arrive_in_order_without_backoff`
+/// checks this.
 struct ResponseSpace {
     limit: usize,
     used: usize,
@@ -489,7 +511,8 @@ impl ResponseSpace {
     }
 
     fn fit_answer(&mut self, index: LogIndex, answer: Bytes) -> CommandResult {
-        let (len, limit) = (answer.len(), self.limit);
+        let len = answer.len();
+        let limit = self.limit;
         if len > limit {
             self.is_full = true;
             let message = format!(
@@ -504,11 +527,24 @@ impl ResponseSpace {
     }
 
     const fn try_reserve(&mut self, len: usize) -> bool {
-        let fits = self.used + len <= self.limit;
-        self.used += if fits { len } else { 0 };
-        self.is_full |= !fits;
-        fits
+        if self.used + len > self.limit {
+            self.is_full = true;
+            return false;
+        }
+        self.used += len;
+        true
     }
+}
+
+/// Returns the encoded size of the queries among `calls`.
+fn query_bytes(calls: &[Call<'_>]) -> usize {
+    let mut total = 0;
+    for call in calls {
+        if let Call::Query(bytes) = call {
+            total += CALL_OVERHEAD + bytes.len();
+        }
+    }
+    total
 }
 
 fn response_limit_reached() -> Status {
