@@ -61,7 +61,8 @@ pub(super) enum Members {
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let cli = CliService::new(&Runtime::new()?);
-/// let (group, conf) = ("counter".parse()?, "a:8081,b:8081,c:8081".parse()?);
+/// let group = "counter".parse()?;
+/// let conf = "a:8081,b:8081,c:8081".parse()?;
 /// println!("leader: {}", cli.get_leader(&group, &conf).await?);
 /// println!("members: {}", cli.members(&group, &conf).await?);
 /// # Ok(())

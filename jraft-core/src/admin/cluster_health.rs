@@ -69,11 +69,8 @@ impl ClusterHealth {
             groups.push(health);
         }
         // The sort is stable, so equal groups stay sorted by name.
-        groups.sort_by_key(|group| {
-            let scope = group.problems.first().map(|problem| problem.scope);
-            let rate = group.load.commits_per_s.map(|rate| rate as u64);
-            (scope.is_none(), scope, scope.and(group.failure_tolerance), Reverse(rate))
-        });
+        groups.sort_by_key(rank);
+
         let rates = groups.iter().filter_map(|group| group.load.commits_per_s);
         let mut health = Self {
             summary: String::new(),
@@ -96,14 +93,15 @@ impl ClusterHealth {
     }
 
     fn summarize(&self, selected: Option<&GroupId>) -> String {
-        let (total, unhealthy) = (self.total_groups, self.unhealthy_groups);
+        let total = self.total_groups;
+        let unhealthy = self.unhealthy_groups;
         let mut text = match (&self.groups[..], selected) {
             ([], Some(group)) => {
                 return format!(
                     "No node of group {group} found. Check its name and the addresses."
                 );
             }
-            ([], None) if self.processes.iter().any(|it| !it.warnings.is_empty()) => {
+            ([], None) if self.processes.iter().any(|process| !process.warnings.is_empty()) => {
                 return "Cannot list the groups.".to_owned();
             }
             ([], None) => return "No groups found.".to_owned(),
@@ -115,18 +113,29 @@ impl ClusterHealth {
         if self.leaderless_groups > 0 {
             text += &format!(", {} without a leader", self.leaderless_groups);
         }
+
         // A process that is in no group, such as one that was replaced, is not counted.
         let members = || self.processes.iter().filter(|process| process.groups > 0);
         if members().next().is_none() {
             return format!("{text}. The members are unknown.");
         }
         let reachable = members().filter(|process| process.reachable).count();
-        let tolerance = match self.groups.iter().map(|it| it.failure_tolerance).min().flatten() {
+        let min_tolerance = self.groups.iter().map(|group| group.failure_tolerance).min().flatten();
+        let tolerance = match min_tolerance {
             Some(0) if unhealthy > 0 => "; one more failure loses a quorum".to_owned(),
             tolerance => describe_tolerance(tolerance),
         };
         format!("{text}. {reachable} of {} processes reachable{tolerance}.", members().count())
     }
+}
+
+/// Returns the sort key that lists the worst groups first, and then the busiest.
+fn rank(group: &GroupHealth) -> impl Ord + use<> {
+    let worst_scope = group.problems.first().map(|problem| problem.scope);
+    let is_healthy = worst_scope.is_none();
+    let tolerance = if is_healthy { None } else { group.failure_tolerance };
+    let rate = group.load.commits_per_s.map(|rate| rate as u64);
+    (is_healthy, worst_scope, tolerance, Reverse(rate))
 }
 
 fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<ProcessHealth> {
@@ -143,6 +152,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
         };
         processes.insert(address, process);
     }
+
     for (peer, node) in inventory.groups.values().flat_map(|group| &group.nodes) {
         if let Some(process) = processes.get_mut(peer.endpoint())
             && process.warnings.is_empty()
@@ -150,6 +160,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             process.warnings.extend(node.clock_warning());
         }
     }
+
     for group in groups {
         for member in &group.members {
             let Some(process) = processes.get_mut(member.peer.endpoint()) else { continue };
@@ -160,6 +171,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             process.removed += usize::from(member.kind == Membership::Removed);
         }
     }
+
     for process in processes.values_mut().filter(|process| process.removed > 0) {
         let advice = format!("{} removed: destroy these groups on this process", process.removed);
         process.warnings.push(advice);

@@ -93,27 +93,21 @@ impl CliService {
             let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
             let mut discovered: BTreeSet<PeerId> = nodes.flat_map(known_peers).cloned().collect();
             discovered.extend(seeds.iter().cloned());
+
             let mut requests = FuturesUnordered::new();
             loop {
                 for peer in std::mem::take(&mut discovered) {
-                    // SOFAJRaft must be asked about each node, whose index is part of its ID.
-                    let (key, is_known) = match selected {
-                        Some(group) => {
-                            let nodes = inventory.groups.get(group).map(|group| &group.nodes);
-                            (peer.clone(), nodes.is_some_and(|nodes| nodes.contains_key(&peer)))
-                        }
-                        None => {
-                            let address = peer.endpoint();
-                            (address.clone().into(), inventory.processes.contains_key(address))
-                        }
-                    };
-                    let is_wanted = !is_known && !skipped.contains(peer.endpoint());
-                    if is_wanted && queried.len() < MAX_QUERIED && queried.insert(key) {
+                    let Some(key) = key_if_missing(&inventory, &peer) else { continue };
+                    if skipped.contains(peer.endpoint()) || queried.len() >= MAX_QUERIED {
+                        continue;
+                    }
+                    if queried.insert(key) {
                         requests.push(async move {
                             (self.list_process(&peer, selected.as_ref(), timeout).await, peer)
                         });
                     }
                 }
+
                 let Some((result, peer)) = requests.next().await else { return inventory };
                 let page = match result {
                     Ok(page) => page,
@@ -122,6 +116,7 @@ impl CliService {
                         continue;
                     }
                 };
+
                 // A process is recorded under the address of its nodes, which may differ from the
                 // address that was queried.
                 let node = page.nodes.first().map_or(&peer, |(report, _)| &report.status.id);
@@ -145,8 +140,8 @@ impl CliService {
         match (self.fetch_reports(peer.endpoint(), group, timeout).await, group) {
             // If the process does not run the group, the error of `GetLeader` names those it runs.
             (Ok(page), Some(group)) if page.nodes.is_empty() => {
-                let leader = self.request_leader(group, peer, timeout).await;
-                leader.map(|_| page).map_err(Listing::Failed)
+                self.request_leader(group, peer, timeout).await.map_err(Listing::Failed)?;
+                Ok(page)
             }
             (Ok(page), _) => Ok(page),
             (Err(error), Some(group)) if error.is(RaftError::ENOENT) => {
@@ -212,6 +207,20 @@ impl CliService {
         }
         Ok(report)
     }
+}
+
+/// Returns the key that identifies the request about `peer`, unless `inventory` has its result.
+///
+/// A process is asked once for all its groups. A selected group needs one request per node, because
+/// SOFAJRaft must be asked about each node, whose index is part of its ID.
+fn key_if_missing(inventory: &Inventory, peer: &PeerId) -> Option<PeerId> {
+    let Some(selected) = &inventory.selected else {
+        let is_known = inventory.processes.contains_key(peer.endpoint());
+        return (!is_known).then(|| PeerId::from(peer.endpoint().clone()));
+    };
+    let is_known =
+        inventory.groups.get(selected).is_some_and(|group| group.nodes.contains_key(peer));
+    (!is_known).then(|| peer.clone())
 }
 
 /// Returns the members and the leader that a node knows.

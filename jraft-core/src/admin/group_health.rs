@@ -160,14 +160,9 @@ impl GroupHealth {
     pub(super) fn new(inventory: &Inventory, group: &Group) -> Self {
         let view = group.view();
         let status = &view.status;
-        let may_lead = |peer: &&PeerId| match group.nodes.get(peer) {
-            // A follower may not have noticed yet that its leader has stepped down.
-            Some(node) => node.status.is_leader(),
-            // A SOFAJRaft follower knows no members, so none would be reported as unreachable.
-            None => !view.is_sofajraft(),
-        };
-        let leader = status.leader.as_ref().filter(may_lead);
+        let leader = status.leader.as_ref().filter(|leader| may_lead(group, view, leader));
         let subject = Subject { inventory, group, view, leader };
+
         let mut problems = subject.group_problems();
         // Operators destroy removed members, so the configuration must be beyond doubt.
         let is_conf_certain = status.is_leader() && problems.is_empty();
@@ -178,17 +173,23 @@ impl GroupHealth {
             problems.extend(problem);
         }
         // The leader learns of a failure only after a delay.
-        let is_healthy = |voter: &PeerId| members.iter().any(|m| m.peer == *voter && !m.unhealthy);
+        let is_healthy = |voter: &PeerId| {
+            members.iter().any(|member| member.peer == *voter && !member.unhealthy)
+        };
         let spare = spare_voters(&status.conf, is_healthy);
+
         for (peer, node) in &group.nodes {
             if status.members().all(|member| member != peer) {
-                let kind = match subject.membership(peer) {
-                    _ if is_conf_certain && is_removed(node, view) => Membership::Removed,
-                    kind => kind,
+                let kind = if is_conf_certain && is_removed(node, view) {
+                    Membership::Removed
+                } else {
+                    subject.membership(peer)
                 };
                 members.push(subject.member(peer, kind, /* problem */ None));
             }
         }
+
+        let metrics = group.metrics.get(&status.id);
         let mut health = Self {
             group: status.group.clone(),
             summary: String::new(),
@@ -200,7 +201,7 @@ impl GroupHealth {
             load: Load::default(),
             problems,
             members,
-            metrics: group.metrics.get(&status.id).map(|it| (status.id.clone(), it.clone())),
+            metrics: metrics.map(|metrics| (status.id.clone(), metrics.clone())),
         };
         health.summary = health.summarize(view);
         health
@@ -214,12 +215,17 @@ impl GroupHealth {
     /// Sets the load since the assessment `previous`, which was made `elapsed` ago.
     pub(super) fn set_load(&mut self, previous: Option<&Self>, elapsed: Duration) {
         // A node reports the commit index 0 after a restart, until it has a leader.
-        let baseline = previous.filter(|it| it.leader.is_some() && it.committed.0 > 0);
-        let commits = baseline.map(|it| self.committed.0.saturating_sub(it.committed.0));
+        let baseline =
+            previous.filter(|previous| previous.leader.is_some() && previous.committed.0 > 0);
+        let commits =
+            baseline.map(|baseline| self.committed.0.saturating_sub(baseline.committed.0));
         self.load.commits_per_s = commits.map(|commits| commits as f64 / elapsed.as_secs_f64());
+
         let Some((node, metrics)) = &self.metrics else { return };
         let earlier = previous.and_then(|previous| previous.metrics.as_ref());
-        let earlier = earlier.filter(|(id, it)| id == node && it.uptime_ms < metrics.uptime_ms);
+        // Histograms are comparable only on the same node, and without a restart in between.
+        let earlier =
+            earlier.filter(|(id, earlier)| id == node && earlier.uptime_ms < metrics.uptime_ms);
         let p99 = |histogram: fn(&NodeMetrics) -> &HistogramSnapshot| match earlier {
             Some((_, earlier)) => p99_us(&histogram(metrics).since(histogram(earlier))),
             None => p99_us(histogram(metrics)),
@@ -231,12 +237,14 @@ impl GroupHealth {
 
     fn summarize(&self, view: &NodeReport) -> String {
         let members = || self.members.iter().take(view.status.members().count());
-        let is_reachable = |member: &&MemberHealth| member.role != MemberRole::Unreachable;
-        let (reachable, total) = (members().filter(is_reachable).count(), members().count());
+        let unreachable = || members().filter(|member| member.role == MemberRole::Unreachable);
+        let total = members().count();
+        let reachable = total - unreachable().count();
+
         let leader = match &self.leader {
             None => "No leader".to_owned(),
             // The leader may be running, for example if this machine has a stale DNS entry.
-            Some(leader) if members().any(|it| it.peer == *leader && !is_reachable(&it)) => {
+            Some(leader) if unreachable().any(|member| member.peer == *leader) => {
                 format!("{} follows {leader}, which is unreachable from here", view.status.id)
             }
             Some(leader) if view.is_sofajraft() => format!("Leader is {leader}"),
@@ -245,8 +253,9 @@ impl GroupHealth {
                 format!("Leader is {leader} (term {}, for {age})", self.term)
             }
         };
-        let others = self.members.iter().filter(|it| it.kind == Membership::OtherGroup);
-        let others: Vec<String> = others.map(|it| it.peer.to_string()).collect();
+
+        let others = self.members.iter().filter(|member| member.kind == Membership::OtherGroup);
+        let others: Vec<String> = others.map(|member| member.peer.to_string()).collect();
         if !others.is_empty() {
             let others = others.join(", ");
             return format!(
@@ -256,8 +265,10 @@ impl GroupHealth {
         if total == 0 {
             return format!("{leader}. The members are unknown.");
         }
+
+        let have_all_halted = members().all(|member| member.halted_at.is_some());
         let tolerance = match self.failure_tolerance {
-            _ if members().all(|it| it.halted_at.is_some()) => "; all have halted".to_owned(),
+            _ if have_all_halted => "; all have halted".to_owned(),
             Some(0) if total > 1 => "; one more failure loses the quorum".to_owned(),
             tolerance => describe_tolerance(tolerance),
         };
@@ -289,9 +300,10 @@ impl Subject<'_> {
     /// Returns a second leader, if no term shows which of the two is outdated.
     fn other_sofajraft_leader(&self) -> Option<&PeerId> {
         let leader = self.group.nodes.get(self.leader?)?;
-        let mut others = self.group.nodes.values().filter(|it| it.status.id != leader.status.id);
-        let other = others
-            .find(|it| it.status.is_leader() && (it.is_sofajraft() || leader.is_sofajraft()))?;
+        let other = self.group.nodes.values().find(|node| {
+            let is_term_unknown = node.is_sofajraft() || leader.is_sofajraft();
+            node.status.id != leader.status.id && node.status.is_leader() && is_term_unknown
+        })?;
         Some(&other.status.id)
     }
 
@@ -305,8 +317,7 @@ impl Subject<'_> {
         let Some(node) = self.group.nodes.get(member) else {
             return match self.inventory.processes.get(address) {
                 // Only the leader can assess a process that cannot list its groups.
-                Some(Listing::Unsupported(_)) if observed.is_some() => problem(observed?, ""),
-                Some(Listing::Unsupported(_)) => None,
+                Some(Listing::Unsupported(_)) => problem(observed?, ""),
                 Some(listing) if !listing.is_reachable() => problem("is unreachable", ""),
                 Some(Listing::Failed(error)) if !error.is(RaftError::ENOENT) => {
                     problem("does not report its status", "")
@@ -314,6 +325,7 @@ impl Subject<'_> {
                 _ => problem("does not run the group", ""),
             };
         };
+
         if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
             return problem("has no data", "");
         }
@@ -323,6 +335,7 @@ impl Subject<'_> {
         {
             return problem("follows another leader", &format!("it follows {own}, not {leader}"));
         }
+
         let is_own_problem = |(check, _): &(&Check, &String)| match check {
             // In a group without a leader, this check fails on all members.
             Check::Leader => self.leader.is_some(),
@@ -352,7 +365,8 @@ impl Subject<'_> {
     }
 
     fn member(&self, peer: &PeerId, kind: Membership, problem: Option<&Problem>) -> MemberHealth {
-        let (report, metrics) = (self.group.nodes.get(peer), self.group.metrics.get(peer));
+        let report = self.group.nodes.get(peer);
+        let metrics = self.group.metrics.get(peer);
         let listing = self.inventory.processes.get(peer.endpoint());
         let role = match report.map(|report| &report.status) {
             Some(status) if status.is_leader() => MemberRole::Leader,
@@ -361,17 +375,20 @@ impl Subject<'_> {
             None if listing.is_none_or(Listing::is_reachable) => MemberRole::Unknown,
             None => MemberRole::Unreachable,
         };
+
         let mut warnings = report.map(|report| report.warnings.clone()).unwrap_or_default();
         let reason = match (listing.and_then(Listing::error), problem) {
             (Some(error), _) => Some(error.message()),
             (None, Some(Problem { cause, detail, .. })) if detail.is_empty() => Some(&cause[..]),
             (None, Some(problem)) => Some(&problem.detail[..]),
             // A node outside the group states whether it was removed or waits to be added.
-            (None, None) => {
-                report.and_then(|it| it.failed_checks.get(&Check::Member)).map(|it| &**it)
-            }
+            (None, None) => report
+                .and_then(|report| report.failed_checks.get(&Check::Member))
+                .map(String::as_str),
         };
-        if let Some(reason) = reason.filter(|reason| !warnings.iter().any(|it| it == reason)) {
+        if let Some(reason) = reason
+            && !warnings.iter().any(|warning| warning == reason)
+        {
             warnings.push(reason.to_owned());
         }
         if kind == Membership::OtherGroup {
@@ -379,6 +396,7 @@ impl Subject<'_> {
         }
         // A wrong clock does not make the member unhealthy.
         warnings.extend(report.and_then(NodeReport::clock_warning));
+
         let status = report.filter(|report| !report.is_sofajraft()).map(|report| &report.status);
         MemberHealth {
             peer: peer.clone(),
@@ -414,6 +432,16 @@ impl MemberHealth {
             (Membership::Voter | Membership::Learner, role) => role.to_string(),
             (kind, _) => kind.to_string(),
         }
+    }
+}
+
+/// Returns whether `leader`, which the node `view` follows, may still lead the group.
+fn may_lead(group: &Group, view: &NodeReport, leader: &PeerId) -> bool {
+    match group.nodes.get(leader) {
+        // A follower may not have noticed yet that its leader has stepped down.
+        Some(node) => node.status.is_leader(),
+        // A SOFAJRaft follower knows no members, so none would be reported as unreachable.
+        None => !view.is_sofajraft(),
     }
 }
 

@@ -47,7 +47,8 @@ impl Listing {
 
     /// Returns whether the process responded, possibly with an error.
     pub fn is_reachable(&self) -> bool {
-        !self.error().is_some_and(|e| e.is(RaftError::EHOSTDOWN) || e.is(RaftError::ETIMEDOUT))
+        let Some(error) = self.error() else { return true };
+        !error.is(RaftError::EHOSTDOWN) && !error.is(RaftError::ETIMEDOUT)
     }
 }
 
@@ -64,7 +65,9 @@ impl Inventory {
             self.processes.insert(id.endpoint().clone(), Listing::Listed { hidden: 0 });
         }
         let group = self.groups.entry(report.status.group.clone()).or_insert_with(Group::new);
-        group.metrics.extend(metrics.map(|metrics| (id.clone(), metrics)));
+        if let Some(metrics) = metrics {
+            group.metrics.insert(id.clone(), metrics);
+        }
         group.nodes.insert(id, report);
     }
 
@@ -143,9 +146,12 @@ impl Group {
     /// Returns the member at `process`. If several groups have this name, a member of any of them
     /// counts, so that an operation fails for the group instead of skipping it.
     pub fn member_at(&self, process: &Endpoint) -> Option<&PeerId> {
-        let has_conflict = self.check_same_group().is_err();
-        let views = [self.view()].into_iter().chain(self.nodes.values().filter(|_| has_conflict));
-        views.flat_map(|view| view.status.members()).find(|member| member.endpoint() == process)
+        let mut views = vec![self.view()];
+        if self.check_same_group().is_err() {
+            views.extend(self.nodes.values());
+        }
+        let mut members = views.into_iter().flat_map(|view| view.status.members());
+        members.find(|member| member.endpoint() == process)
     }
 
     /// Fails with `EINVAL` if two nodes belong to different groups with the same name. A request
@@ -166,12 +172,7 @@ impl Group {
     pub fn leader_with_quorum(&self, member: &NodeReport) -> Option<&NodeReport> {
         self.nodes.values().find(|leader| {
             let follows = |voter: &PeerId| {
-                self.nodes.get(voter).is_some_and(|node| {
-                    let is_term_unknown = node.is_sofajraft() || leader.is_sofajraft();
-                    node.has_data()
-                        && node.status.leader == leader.status.leader
-                        && (is_term_unknown || node.status.term == leader.status.term)
-                })
+                self.nodes.get(voter).is_some_and(|node| follows_with_data(node, leader))
             };
             leader.status.is_leader()
                 && leader.status.is_quorum(follows)
@@ -180,24 +181,36 @@ impl Group {
     }
 }
 
-fn check_same_group(nodes: &[&NodeReport]) -> Result<(), Status> {
-    let mut pairs = nodes.iter().flat_map(|a| nodes.iter().map(move |b| (a, b)));
-    let Some((a, b)) = pairs.find(|(a, b)| are_in_different_groups(a, b)) else { return Ok(()) };
-    let message = format!(
-        "{} and {} belong to different groups with the same name; {SPLIT_BRAIN_ADVICE}",
-        a.status.id, b.status.id
-    );
-    Err(Status::new(RaftError::EINVAL, message))
+/// Returns whether `node` has its data, and follows `leader` in the leader's term.
+fn follows_with_data(node: &NodeReport, leader: &NodeReport) -> bool {
+    let is_term_unknown = node.is_sofajraft() || leader.is_sofajraft();
+    node.has_data()
+        && node.status.leader == leader.status.leader
+        && (is_term_unknown || node.status.term == leader.status.term)
 }
 
-pub(super) fn are_in_different_groups(a: &NodeReport, b: &NodeReport) -> bool {
-    if !a.is_sofajraft() && !b.is_sofajraft() {
-        return a.status.cluster_id.conflicts_with(b.status.cluster_id);
+fn check_same_group(nodes: &[&NodeReport]) -> Result<(), Status> {
+    for one in nodes {
+        if let Some(other) = nodes.iter().find(|other| are_in_different_groups(one, other)) {
+            let message = format!(
+                "{} and {} belong to different groups with the same name; {SPLIT_BRAIN_ADVICE}",
+                one.status.id, other.status.id
+            );
+            return Err(Status::new(RaftError::EINVAL, message));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn are_in_different_groups(one: &NodeReport, other: &NodeReport) -> bool {
+    if !one.is_sofajraft() && !other.is_sofajraft() {
+        return one.status.cluster_id.conflicts_with(other.status.cluster_id);
     }
     // SOFAJRaft has no cluster ID. Assume different groups for two leaders without a common member.
-    let (a, b) = (&a.status, &b.status);
-    let are_disjoint = a.members().all(|peer| b.members().all(|other| other != peer));
-    a.is_leader() && b.is_leader() && a.id != b.id && are_disjoint
+    let one = &one.status;
+    let other = &other.status;
+    let are_disjoint = one.members().all(|peer| other.members().all(|member| member != peer));
+    one.is_leader() && other.is_leader() && one.id != other.id && are_disjoint
 }
 
 /// What a report says about the data of its node.

@@ -59,8 +59,10 @@ impl CliService {
                 groups.into_iter().map(|group| self.placement(group, conf)).collect();
             let lookups: Vec<_> =
                 stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
-            let (mut placements, mut leaders, mut errors) =
-                (Vec::new(), BTreeMap::new(), Vec::new());
+
+            let mut placements = Vec::new();
+            let mut leaders = BTreeMap::new();
+            let mut errors = Vec::new();
             for lookup in lookups {
                 match lookup {
                     Ok(placement) => {
@@ -70,14 +72,18 @@ impl CliService {
                     Err(error) => errors.push(error.into()),
                 }
             }
+
             let transfers = plan_transfers(&placements);
             let results = self.run_transfers(&transfers).await;
             for (Placement { group, .. }, to) in transfers {
                 match &results[group] {
-                    Ok(()) => drop(leaders.insert(group.clone(), to.clone())),
+                    Ok(()) => {
+                        leaders.insert(group.clone(), to.clone());
+                    }
                     Err(error) => errors.push(transfer_error(group, error.status())),
                 }
             }
+
             // An unknown outcome takes precedence, because a rejection implies that nothing
             // changed.
             match errors.into_iter().min_by_key(Error::is_rejected) {
@@ -124,7 +130,9 @@ impl CliService {
             let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
             let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
             inventory.check_any_listed().map_err(rejection::from_remote_status)?;
-            let (mut placements, mut conflicts) = (Vec::new(), GroupResults::new());
+
+            let mut placements = Vec::new();
+            let mut conflicts = GroupResults::new();
             for (name, group) in &inventory.groups {
                 if let Err(error) = group.check_same_group() {
                     conflicts.insert(name.clone(), Err(Rejection::Invalid(error).into()));
@@ -132,15 +140,11 @@ impl CliService {
                 }
                 let view = group.view();
                 let Some(leader) = view.status.leader.clone() else { continue };
-                // Without the leader's view, the members' health is unknown and the leader stays.
-                let is_healthy = |voter: &PeerId| {
-                    view.status.is_leader()
-                        && view.unhealthy_peers().all(|peer| peer != voter)
-                        && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
-                };
+                let is_healthy = |voter: &PeerId| is_healthy_voter(group, view, voter);
                 let voters = view.status.conf.peers();
                 placements.push(Placement::new(name.clone(), leader, voters, is_healthy));
             }
+
             let mut results = self.run_transfers(&plan_transfers(&placements)).await;
             let moved = results.iter().filter(|(_, result)| result.is_ok()).map(|(group, _)| group);
             self.wait_until_as_healthy(moved.collect(), &inventory).await;
@@ -162,8 +166,7 @@ impl CliService {
             let after = self.discover(skipped.clone(), &seeds, REQUEST_TIMEOUT).await;
             groups.retain(|group| {
                 let Some(new) = after.groups.get(*group).map(Group::view) else { return true };
-                let old: Vec<&PeerId> = before.groups[*group].view().unhealthy_peers().collect();
-                !new.status.is_leader() || new.unhealthy_peers().any(|peer| !old.contains(&peer))
+                !is_as_healthy(new, before.groups[*group].view())
             });
         }
     }
@@ -189,6 +192,20 @@ impl CliService {
         }
         self.run_for_groups(operations, CONCURRENT_TRANSFERS).await
     }
+}
+
+/// Returns whether both `voter` itself and the leader report it as healthy. If `view` is not the
+/// leader's report, the members' health is unknown, and leadership stays where it is.
+fn is_healthy_voter(group: &Group, view: &NodeReport, voter: &PeerId) -> bool {
+    view.status.is_leader()
+        && view.unhealthy_peers().all(|peer| peer != voter)
+        && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
+}
+
+/// Returns whether `new` is the report of a leader, whose unhealthy peers were unhealthy in `old`.
+fn is_as_healthy(new: &NodeReport, old: &NodeReport) -> bool {
+    let were_unhealthy: Vec<&PeerId> = old.unhealthy_peers().collect();
+    new.status.is_leader() && new.unhealthy_peers().all(|peer| were_unhealthy.contains(&peer))
 }
 
 /// Adds the group to the error of a transfer, in SOFAJRaft's words.

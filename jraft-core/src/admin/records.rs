@@ -36,6 +36,13 @@ pub struct ClusterRecords {
     pub errors: BTreeMap<Endpoint, Status>,
 }
 
+/// One measurement of a member's clock. The most accurate one sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ClockSample {
+    round_trip: Duration,
+    offset_ms: i64,
+}
+
 impl CliService {
     /// Returns the records of all nodes in `inventory`. Measures the clock offset once per process,
     /// and skips a process after its first timeout.
@@ -55,6 +62,7 @@ impl CliService {
                 one_per_process.values().map(|node| self.measure_clock_offset(node)).collect();
             let mut offsets: BTreeMap<&Endpoint, Result<i64, Status>> =
                 one_per_process.keys().copied().zip(join_all(measurements).await).collect();
+
             for (position, batch) in nodes.chunks(CONCURRENT_DOWNLOADS).enumerate() {
                 self.report_progress(position * CONCURRENT_DOWNLOADS, nodes.len());
                 let mut downloads = Vec::new();
@@ -83,10 +91,13 @@ impl CliService {
 
     /// Returns the milliseconds to add to a timestamp of `node`.
     async fn measure_clock_offset(&self, node: &NodeStatus) -> Result<i64, Status> {
-        let (group, peer) = (node.group.clone(), node.id.clone());
-        let request = RecordsRequest { group, peer, is_clock_only: true };
+        let request = RecordsRequest {
+            group: node.group.clone(),
+            peer: node.id.clone(),
+            is_clock_only: true,
+        };
         let deadline = self.env.clock.now() + DISCOVERY_TIMEOUT;
-        let mut best_sample = (Duration::MAX, 0);
+        let mut samples = Vec::new();
         for sample in 0..CLOCK_SAMPLES {
             let start = self.env.clock.now();
             // On a slow link, stop sampling once half of the time allowed for it has elapsed.
@@ -101,10 +112,10 @@ impl CliService {
             // Assume that the member read its clock halfway through the round trip. The resulting
             // offset is wrong by at most half a round trip.
             let midpoint_ms = local_clock_ms.saturating_add(in_millis(round_trip / 2));
-            best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, wall_ms)));
+            samples.push(ClockSample { round_trip, offset_ms: clock_offset(midpoint_ms, wall_ms) });
         }
-        let (_, offset_ms) = best_sample;
-        Ok(offset_ms)
+        let best_sample = samples.into_iter().min().expect("the first sample is always taken");
+        Ok(best_sample.offset_ms)
     }
 
     async fn download_records(
@@ -112,8 +123,11 @@ impl CliService {
         node: &NodeStatus,
         offset_ms: i64,
     ) -> Result<Vec<Record>, Status> {
-        let (group, peer) = (node.group.clone(), node.id.clone());
-        let request = RecordsRequest { group, peer, is_clock_only: false };
+        let request = RecordsRequest {
+            group: node.group.clone(),
+            peer: node.id.clone(),
+            is_clock_only: false,
+        };
         let RecordsResponse { mut records, .. } =
             self.query(RECORDS_RPC, node.id.endpoint(), &request, RECORDS_TIMEOUT).await?;
         for record in &mut records {
@@ -129,8 +143,11 @@ fn select_nodes<'a>(
     errors: &mut BTreeMap<Endpoint, Status>,
 ) -> Vec<&'a NodeStatus> {
     for (address, listing) in &inventory.processes {
-        errors.extend(listing.error().map(|error| (address.clone(), error.clone())));
+        if let Some(error) = listing.error() {
+            errors.insert(address.clone(), error.clone());
+        }
     }
+
     let mut nodes = Vec::new();
     for (name, group) in &inventory.groups {
         let view = group.view();

@@ -1,7 +1,8 @@
 //! Encodes the commands, replies and state of an `App` as MessagePack with named fields.
 //!
 //! Commands and states must not contain unknown fields, because a member that dropped one would
-//! diverge. Replies may contain them, because replies do not affect the state.
+//! diverge. Replies may contain them, because replies do not affect the state. The test
+//! `only_replies_may_have_unknown_fields` checks this.
 
 use std::any::type_name;
 

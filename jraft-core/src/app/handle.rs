@@ -108,8 +108,10 @@ impl<A: Application> AppHandle<A> {
     /// ```
     #[doc = include_str!("example.txt")]
     /// assert_eq!(counter.propose(5).await?, 5);
-    /// let (first, second) = (counter.propose(1), counter.propose(2)); // both are in flight
-    /// assert_eq!((first.await?, second.await?), (6, 8));
+    /// let first = counter.propose(1);
+    /// let second = counter.propose(2); // both are in flight
+    /// assert_eq!(first.await?, 6);
+    /// assert_eq!(second.await?, 8);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
@@ -171,11 +173,14 @@ impl<A: Application> AppHandle<A> {
     fn encode(&self, id: Option<RequestId>, cmd: &A::Command) -> Result<Vec<u8>, Rejection> {
         self.reader.check_not_reentrant().map_err(Rejection::Invalid)?;
         let invalid = |message| Rejection::Invalid(Status::new(RaftError::EINVAL, message));
-        let (required, own) = (A::requirements(cmd).version, A::version());
+
+        let required = A::requirements(cmd).version;
+        let own = A::version();
         if required > own {
             let message = format!("the command needs version {required}, but `VERSION` is {own}");
             return Err(invalid(message));
         }
+
         let mut command = envelope_header(id.map(RequestKey::Id));
         encode_command_into(&mut command, cmd).map_err(|error| invalid(error.to_string()))?;
         Ok(command)
@@ -225,10 +230,8 @@ impl<A: Application> Future for AppProposal<A> {
     type Output = Result<A::Reply, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = ready!(Pin::new(&mut self.reply_future).poll(context));
-        Poll::Ready(
-            response.and_then(|AppliedReply { index, reply }| decode_reply_at::<A>(&reply, index)),
-        )
+        let AppliedReply { index, reply } = ready!(Pin::new(&mut self.reply_future).poll(context))?;
+        Poll::Ready(decode_reply_at::<A>(&reply, index))
     }
 }
 

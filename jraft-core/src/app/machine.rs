@@ -42,24 +42,12 @@ impl<A: App> StateMachine for AppMachine<A> {
     /// state is always verified in the background.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
-        let save_with = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
-            SaveSnapshot::new(move |writer| {
-                let bytes = encode()?;
-                verify_round_trip::<A>(&bytes)?;
-                // In a hash check, the state is saved only so that the members can compare its
-                // hash. The comparison needs a deterministic encoding.
-                if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
-                    return Err(ApplyError::new(UNSTABLE_ENCODING));
-                }
-                Ok(writer.write(STATE_FILE, &bytes)?)
-            })
-        };
         // `read` fails if `apply` has panicked, because the state may then be inconsistent.
         if let Ok(Some(fork)) = app.read(A::fork) {
-            return Some(save_with(Box::new(move || Ok(encode_state(&fork)?))));
+            return Some(save_verified::<A>(Box::new(move || Ok(encode_state(&fork)?))));
         }
         let encoded = app.read(|app| encode_state(app));
-        Some(save_with(Box::new(move || Ok(encoded??))))
+        Some(save_verified::<A>(Box::new(move || Ok(encoded??))))
     }
 
     /// Replaces the state. Readers see either the old state or the new one.
@@ -99,12 +87,29 @@ impl SnapshotReader {
     }
 }
 
+/// Returns the background work of a snapshot: it calls `encode`, verifies the result and writes it.
+fn save_verified<A: App>(
+    encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>,
+) -> SaveSnapshot {
+    SaveSnapshot::new(move |writer| {
+        let bytes = encode()?;
+        verify_round_trip::<A>(&bytes)?;
+        // In a hash check, the state is saved only so that the members can compare its hash. The
+        // comparison needs a deterministic encoding.
+        if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
+            return Err(ApplyError::new(UNSTABLE_ENCODING));
+        }
+        Ok(writer.write(STATE_FILE, &bytes)?)
+    })
+}
+
 /// Checks that loading the encoded state would restore it. Every snapshot is checked, because the
 /// result can depend on the values in the state. A failure must be found now, while the log still
 /// has the commands.
 fn verify_round_trip<A: App>(bytes: &[u8]) -> Result<(), ApplyError> {
     // Only the lengths are comparable, because a decoded `HashMap` has a different order.
-    let (saved_len, restored_len) = (bytes.len(), round_trip::<A>(bytes)?.len());
+    let saved_len = bytes.len();
+    let restored_len = round_trip::<A>(bytes)?.len();
     if saved_len == restored_len {
         return Ok(());
     }

@@ -202,26 +202,36 @@ impl<A: Application> AppHandle<A> {
             let query = move || reader.read_blocking(f);
             return shared.query_when_applied(index, shared.read_limit(), query).result().await;
         };
+
         // A read that waits for its index must not hold a permit.
         if self.node().applied() < index {
             shared.read_at(index, || ()).await?;
         }
-        let (permit, open_view) = (self.read_permit(permits).await?, Arc::clone(open_view));
-        let ((sender, receiver), spawner) = (oneshot::channel(), Arc::clone(&shared.env.spawn));
+        let permit = self.read_permit(permits).await?;
+
+        let open_view = Arc::clone(open_view);
+        let spawner = Arc::clone(&shared.env.spawn);
+        let (sender, receiver) = oneshot::channel();
         let start = move || {
             let view = open_view()?;
             let task = async move {
                 let result = catch_unwind(AssertUnwindSafe(move || f(&view)));
-                drop((permit, sender.send(result)));
+                // The caller may have dropped its future.
+                drop(sender.send(result));
+                drop(permit);
             };
             spawner.spawn("read", &SpawnTarget::Pool, Box::pin(task));
             Ok(())
         };
+
         // Awaiting the start as well would wake the caller twice.
         let started = shared.query_when_applied(index, shared.read_limit(), start);
         match receiver.await {
             Ok(result) => Ok(result.unwrap_or_else(|panic| resume_unwind(panic))),
-            Err(_) => started.result().await.and(Err(rejection::shutting_down())),
+            Err(_) => {
+                started.result().await?;
+                Err(rejection::shutting_down())
+            }
         }
     }
 

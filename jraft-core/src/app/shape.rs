@@ -29,7 +29,7 @@ pub(super) fn check_depth_and_length(mut bytes: &[u8]) -> Result<(), ShapeError>
             continue;
         }
         *remaining -= 1;
-        let Some((len, children)) = next_value(bytes) else { return Ok(()) };
+        let Some(ValueHeader { len, children }) = next_value(bytes) else { return Ok(()) };
         bytes = bytes.get(len..).unwrap_or_default();
         if children > 0 {
             if pending.len() > MAX_DEPTH {
@@ -41,38 +41,48 @@ pub(super) fn check_depth_and_length(mut bytes: &[u8]) -> Result<(), ShapeError>
     if bytes.is_empty() { Ok(()) } else { Err(ShapeError::TrailingBytes(bytes.len())) }
 }
 
-/// Parses the header of the next value. Returns the value's length in bytes, excluding any nested
-/// values, and the number of values nested directly in it. Returns `None` if the header is
-/// truncated.
-fn next_value(bytes: &[u8]) -> Option<(usize, u64)> {
+/// What the header of a value says about its size.
+struct ValueHeader {
+    /// The length in bytes, excluding any nested values.
+    len: usize,
+    /// The number of values nested directly in it.
+    children: u64,
+}
+
+/// Parses the header of the next value. Returns `None` if it is truncated.
+fn next_value(bytes: &[u8]) -> Option<ValueHeader> {
     let (&marker, rest) = bytes.split_first()?;
     let read_length = |width: usize| {
         let length_bytes = rest.get(..width)?;
         Some(length_bytes.iter().fold(0u64, |value, byte| value << 8 | u64::from(*byte)))
     };
-    let fixed_size = |width: usize| Some((1 + width, 0));
+    let fixed_size = |width: usize| Some(ValueHeader { len: 1 + width, children: 0 });
     let length_prefixed = |width: usize, type_len: usize| {
         let len = usize::try_from(read_length(width)?).ok()?;
-        Some(((1 + width + type_len).saturating_add(len), 0))
+        Some(ValueHeader { len: (1 + width + type_len).saturating_add(len), children: 0 })
     };
     let collection = |width: usize, values_per_item: u64| {
-        Some((1 + width, read_length(width)? * values_per_item))
+        Some(ValueHeader { len: 1 + width, children: read_length(width)? * values_per_item })
     };
+    let fixed_collection = |values_per_item: u64| {
+        Some(ValueHeader { len: 1, children: u64::from(marker & 0x0f) * values_per_item })
+    };
+
     match marker {
-        0x80..=0x8f => Some((1, u64::from(marker & 0x0f) * 2)), // fixmap
-        0x90..=0x9f => Some((1, u64::from(marker & 0x0f))),     // fixarray
-        0xa0..=0xbf => fixed_size(usize::from(marker & 0x1f)),  // fixstr
+        0x80..=0x8f => fixed_collection(2),                      // fixmap
+        0x90..=0x9f => fixed_collection(1),                      // fixarray
+        0xa0..=0xbf => fixed_size(usize::from(marker & 0x1f)),   // fixstr
         0xc4..=0xc6 => length_prefixed(1 << (marker - 0xc4), 0), // bin
         0xc7..=0xc9 => length_prefixed(1 << (marker - 0xc7), 1), // ext
-        0xca => fixed_size(4),                                  // float 32
-        0xcb => fixed_size(8),                                  // float 64
-        0xcc..=0xcf => fixed_size(1 << (marker - 0xcc)),        // uint
-        0xd0..=0xd3 => fixed_size(1 << (marker - 0xd0)),        // int
-        0xd4..=0xd8 => fixed_size(1 + (1 << (marker - 0xd4))),  // fixext
+        0xca => fixed_size(4),                                   // float 32
+        0xcb => fixed_size(8),                                   // float 64
+        0xcc..=0xcf => fixed_size(1 << (marker - 0xcc)),         // uint
+        0xd0..=0xd3 => fixed_size(1 << (marker - 0xd0)),         // int
+        0xd4..=0xd8 => fixed_size(1 + (1 << (marker - 0xd4))),   // fixext
         0xd9..=0xdb => length_prefixed(1 << (marker - 0xd9), 0), // str
-        0xdc | 0xdd => collection(2 << (marker - 0xdc), 1),     // array
-        0xde | 0xdf => collection(2 << (marker - 0xde), 2),     // map
-        _ => fixed_size(0),                                     // nil, bool, fixint
+        0xdc | 0xdd => collection(2 << (marker - 0xdc), 1),      // array
+        0xde | 0xdf => collection(2 << (marker - 0xde), 2),      // map
+        _ => fixed_size(0),                                      // nil, bool, fixint
     }
 }
 

@@ -43,5 +43,6 @@ pub(super) fn app_info<A: Application>() -> AppInfo {
 
 /// Decodes a command and returns what it requires.
 pub(super) fn requirements<A: Application>(command: &[u8]) -> Result<Requirements, String> {
-    Ok(A::requirements(&decode(command).map_err(|error| error.to_string())?))
+    let command: A::Command = decode(command).map_err(|error| error.to_string())?;
+    Ok(A::requirements(&command))
 }

@@ -119,17 +119,20 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<'_, 'de, V> {
         self.inner.expecting(f)
     }
 
-    fn visit_borrowed_str<E: Error>(self, v: &'de str) -> Result<V::Value, E> {
-        self.last_string.set(v);
-        self.inner.visit_borrowed_str(v)
+    fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<V::Value, E> {
+        self.last_string.set(text);
+        self.inner.visit_borrowed_str(text)
     }
 
     visit_scalars! {
-        visit_none() visit_unit() visit_bool(v: bool) visit_char(v: char)
-        visit_f32(v: f32) visit_f64(v: f64) visit_str(v: &str) visit_string(v: String)
-        visit_i8(v: i8) visit_i16(v: i16) visit_i32(v: i32) visit_i64(v: i64) visit_i128(v: i128)
-        visit_u8(v: u8) visit_u16(v: u16) visit_u32(v: u32) visit_u64(v: u64) visit_u128(v: u128)
-        visit_bytes(v: &[u8]) visit_borrowed_bytes(v: &'de [u8]) visit_byte_buf(v: Vec<u8>)
+        visit_none() visit_unit() visit_bool(value: bool) visit_char(value: char)
+        visit_f32(value: f32) visit_f64(value: f64)
+        visit_i8(value: i8) visit_i16(value: i16) visit_i32(value: i32) visit_i64(value: i64)
+        visit_u8(value: u8) visit_u16(value: u16) visit_u32(value: u32) visit_u64(value: u64)
+        visit_i128(value: i128) visit_u128(value: u128)
+        visit_str(value: &str) visit_string(value: String)
+        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8])
+        visit_byte_buf(value: Vec<u8>)
     }
 
     visit_nested! {

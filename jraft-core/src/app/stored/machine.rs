@@ -8,7 +8,8 @@
 //! | the last index of a batch | for each command with a request ID: index u64, reply string |
 //!
 //! After a crash, the database can be ahead of the last checkpoint. The commands in between are not
-//! applied again, so a retry gets its reply from the metadata.
+//! applied again, so a retry gets its reply from the metadata. The simulator checks this as the
+//! invariants `at_most_once` and `same_reply`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -101,16 +102,22 @@ impl<A: StoredApp> StoredMachine<A> {
     }
 
     pub(super) fn maintenance(&self) -> impl Fn() -> io::Result<()> + use<A> {
-        let (store, corruption) = (Arc::clone(&self.weak_store), Arc::clone(&self.corruption));
-        let (node, location) = (Arc::clone(&self.node), self.location.clone());
+        let store = Arc::clone(&self.weak_store);
+        let corruption = Arc::clone(&self.corruption);
+        let node = Arc::clone(&self.node);
+        let location = self.location.clone();
         move || {
             if let Some(message) = corruption.get() {
                 return Err(io::Error::other(message.clone()));
             }
             let Some(store) = store.get().and_then(Weak::upgrade) else { return Ok(()) };
             store.maintain()?;
-            let node = node.get().filter(|_| location.is_low_on_space());
-            node.map_or(Ok(()), |node| release_replies::<A>(&*store, node))
+            if let Some(node) = node.get()
+                && location.is_low_on_space()
+            {
+                release_replies::<A>(&*store, node)?;
+            }
+            Ok(())
         }
     }
 
@@ -129,7 +136,8 @@ impl<A: StoredApp> StoredMachine<A> {
         position: Position,
         mut write: impl FnMut(&TransactionOf<A>) -> Result<Vec<u8>, ApplyError>,
     ) -> Result<(), ApplyError> {
-        let (store, version) = (self.store(), self.schema_version.max(self.group_version));
+        let store = self.store();
+        let version = self.schema_version.max(self.group_version);
         let mut retry = self.full_disk_retry();
         loop {
             let transaction = retry.run(|| store.begin())?;
@@ -145,16 +153,21 @@ impl<A: StoredApp> StoredMachine<A> {
             let replies = write(&transaction)?;
             self.reply_bytes += replies.len();
             self.wake_at = A::wake_at(&transaction, version).map_err(failed("wake_at"))?;
+
             let header = [&[FORMAT][..], &version.to_be_bytes(), &position.to_bytes()].concat();
             let mut put = vec![(HEADER_KEY, header)];
-            put.extend((!replies.is_empty()).then_some((position.id().index.0, replies)));
+            if !replies.is_empty() {
+                put.push((position.id().index.0, replies));
+            }
             let delete = 1..self.obsolete_replies.0 + 1;
             match store.commit(transaction, &MetadataChange { delete, put }) {
                 Ok(()) => break,
                 Err(error) => retry.wait_after(error)?,
             }
         }
-        (self.schema_version, self.pending_time) = (version, None);
+
+        self.schema_version = version;
+        self.pending_time = None;
         self.obsolete_replies = LogIndex::ZERO;
         Ok(())
     }
@@ -165,7 +178,8 @@ impl<A: StoredApp> StoredMachine<A> {
         let message = "the database is corrupt, or was written by another version of jraft";
         let mut rest =
             header.strip_prefix(&[FORMAT]).filter(|_| key == HEADER_KEY).ok_or(message)?;
-        let (version, position) = (rest.try_get_u32()?, Position::from_bytes(rest)?);
+        let version = rest.try_get_u32()?;
+        let position = Position::from_bytes(rest)?;
         if version > A::VERSION {
             return Err(ApplyError::new(format!(
                 "the database has version {version} of the application, but this binary is version \
@@ -197,32 +211,42 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut batch: Vec<_> = entries.by_ref().collect();
-        let (mut buffer, store) = (std::mem::take(&mut self.reply_buffer), self.store());
+        let mut buffer = std::mem::take(&mut self.reply_buffer);
+        let store = self.store();
         self.transact(entries.position(), |db| {
             apply_batch::<A>(&*store, db, &mut batch, &mut buffer)
         })?;
         self.reply_buffer = buffer;
-        if let Some(node) = self.node.get().filter(|_| self.reply_bytes >= CHECKPOINT_REPLY_BYTES) {
+
+        if self.reply_bytes >= CHECKPOINT_REPLY_BYTES
+            && let Some(node) = self.node.get()
+        {
             node.inner().inbox.send(Event::CheckpointNeeded(entries.position().id().index));
         }
         Ok(())
     }
 
     fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
-        (self.obsolete_replies, self.reply_bytes) = (checkpoint, 0);
-        let (store, mut retry) = (self.store(), self.full_disk_retry());
+        self.obsolete_replies = checkpoint;
+        self.reply_bytes = 0;
+
+        let store = self.store();
+        let mut retry = self.full_disk_retry();
         SyncState::new(move || Ok(retry.run(|| store.sync())?))
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let (view, location) = (self.store().view(), self.location.clone());
+        let view = self.store().view();
+        let location = self.location.clone();
         let corruption = Arc::clone(&self.corruption);
         Some(SaveSnapshot::new(move |writer| {
-            let (is_hash_check, file) = (writer.is_hash_check(), writer.create(DATABASE_FILE)?);
-            let result = view.and_then(|view| match is_hash_check {
-                true => export::<A::Store>(&view, file, |_| true),
-                false => export_if_room::<A::Store>(&view, file, &location),
-            });
+            let is_hash_check = writer.is_hash_check();
+            let file = writer.create(DATABASE_FILE)?;
+            let result = match view {
+                Ok(view) if is_hash_check => export::<A::Store>(&view, file, |_| true),
+                Ok(view) => export_if_room::<A::Store>(&view, file, &location),
+                Err(error) => Err(error),
+            };
             if let Err(error) = &result
                 && error.kind() == io::ErrorKind::InvalidData
             {
@@ -233,12 +257,14 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let (store, version) = (self.store(), self.group_version);
+        let store = self.store();
+        let version = self.group_version;
         let is_export = snapshot.names().any(|name| name == DATABASE_FILE);
         self.full_disk_retry().run(|| {
             store.clear()?;
             if is_export { store.import(&mut snapshot.open(DATABASE_FILE)?) } else { Ok(()) }
         })?;
+
         self.schema_version = if is_export { version } else { 0 };
         self.transact(snapshot.position(), |db| {
             if !is_export {
@@ -265,13 +291,8 @@ impl<A: StoredApp> ForwardingStateMachine for StoredMachine<A> {
 
     fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
         if !self.replayed_replies.contains_key(&index) {
-            let record = Bytes::from(self.store().metadata(index.0).ok()??.1);
-            let mut rest = &record[..];
-            let next_reply = || {
-                let index = LogIndex(rest.try_get_u64().ok()?);
-                Some((index, record.slice_ref(get_bytes(&mut rest).ok()?)))
-            };
-            self.replayed_replies = std::iter::from_fn(next_reply).collect();
+            let (_, record) = self.store().metadata(index.0).ok()??;
+            self.replayed_replies = decode_replies(&Bytes::from(record));
         }
         self.replayed_replies.remove(&index)
     }
@@ -286,7 +307,8 @@ fn apply_batch<A: StoredApp>(
 ) -> Result<Vec<u8>, ApplyError> {
     let mut stored_replies = Vec::new();
     for entry in batch {
-        let (context, command) = (entry.apply_context(), decode_committed(entry.data())?);
+        let context = entry.apply_context();
+        let command = decode_committed(entry.data())?;
         start_entry::<A>(store, db, &context)?;
         let reply = A::apply(db, &context, command).map_err(|error| {
             format!(
@@ -305,6 +327,18 @@ fn apply_batch<A: StoredApp>(
         }
     }
     Ok(stored_replies)
+}
+
+/// Decodes the replies that [`apply_batch`] has encoded, up to the first truncated one.
+fn decode_replies(record: &Bytes) -> BTreeMap<LogIndex, Bytes> {
+    let mut replies = BTreeMap::new();
+    let mut rest = &record[..];
+    while let Ok(index) = rest.try_get_u64()
+        && let Ok(reply) = get_bytes(&mut rest)
+    {
+        replies.insert(LogIndex(index), record.slice_ref(reply));
+    }
+    replies
 }
 
 fn start_entry<A: StoredApp>(

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::Store;
-use crate::node::Node;
+use crate::node::{Node, NodeImpl};
 use crate::service::Location;
 
 /// How often a waiting write measures the free space.
@@ -43,17 +43,28 @@ impl FullDiskRetry {
             return Err(error);
         }
         let message = "the disk has no room for a write to the database: give it more space";
-        let running =
-            || self.node.get().map(Node::inner).filter(|it| !it.view.role().has_stopped());
-        let node = running().ok_or_else(|| io::Error::new(error.kind(), message))?;
+        let node = self.running_node().ok_or_else(|| io::Error::new(error.kind(), message))?;
         slog::warn!(node.env.log, "{message}");
-        let free_bytes = || self.location.disk_space().map_or(0, |space| space.free_bytes);
-        let enough = free_bytes() + MIN_FREED_BYTES;
-        for _ in (0..self.polls).take_while(|_| running().is_some() && free_bytes() < enough) {
+
+        let enough = self.free_bytes() + MIN_FREED_BYTES;
+        for _ in 0..self.polls {
+            if self.running_node().is_none() || self.free_bytes() >= enough {
+                break;
+            }
             node.env.clock.sleep_blocking(POLL_INTERVAL);
         }
+
         self.polls = (2 * self.polls).min(MAX_POLLS);
-        running().map(drop).ok_or(error)
+        if self.running_node().is_some() { Ok(()) } else { Err(error) }
+    }
+
+    /// Returns the node, unless it is still starting or has stopped.
+    fn running_node(&self) -> Option<&Arc<NodeImpl>> {
+        self.node.get().map(Node::inner).filter(|node| !node.view.role().has_stopped())
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.location.disk_space().map_or(0, |space| space.free_bytes)
     }
 }
 
@@ -83,7 +94,8 @@ pub(super) fn export<S: Store>(
     has_room: impl Fn(u64) -> bool,
 ) -> io::Result<()> {
     let mut file = BufWriter::with_capacity(1 << 20, LimitedFile { file, bytes: 0, has_room });
-    S::export(view, &mut file).and_then(|()| file.flush())
+    S::export(view, &mut file)?;
+    file.flush()
 }
 
 struct LimitedFile<W, F> {
@@ -99,7 +111,8 @@ impl<W: Write, F: Fn(u64) -> bool> Write for LimitedFile<W, F> {
             let message = "the disk has no room for a copy of the database";
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        self.file.write_all(bytes).map(|()| bytes.len())
+        self.file.write_all(bytes)?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -33,14 +33,18 @@ impl RaftGroupBuilder {
             }),
         );
         let node = Arc::clone(&machine.node);
-        let (reader, maintain, monitored) =
-            (machine.reader(), machine.maintenance(), location.clone());
+        let reader = machine.reader();
+        let maintain = machine.maintenance();
+        let monitored = location.clone();
+
         let builder = self.on_open(move |opened| {
-            monitored.monitor(node.get_or_init(|| opened.clone()), Arc::new(maintain));
+            let node = node.get_or_init(|| opened.clone());
+            monitored.monitor(node, Arc::new(maintain));
         });
         let builder = builder.on_destroy(move || {
             location.destroy().and_then(|()| A::Store::on_destroyed(&location))
         });
+
         let app_info = AppInfo { has_store: true, ..app_info::<Stored<A>>() };
         let service = builder.start_forwarding_node(Box::new(machine), app_info).await?;
         Ok(service.map(|raw| AppHandle::new(raw, reader)))
