@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::support::cluster::{ALL, Cluster, Members, Typed};
 use crate::support::disk::Disk;
 use crate::support::transport::TestTransport;
-use crate::support::{in_virtual_time, network, runtime, sleep_ms};
+use crate::support::{in_virtual_time, runtime, runtime_options, sleep_ms};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, TABLE_NAME};
 use jraft_core::status::Role;
@@ -14,6 +14,7 @@ use jraft_core::storage::{LogEngine, SharedLogEngine};
 use jraft_core::{
     App, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, StateMachine,
 };
+use jraft_rpc::internal::BoltRpcFactory;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
 use parking_lot::Mutex;
@@ -140,9 +141,11 @@ fn installs_snapshot_with_throttle() {
 #[test]
 fn installs_large_snapshot_in_small_chunks() {
     in_virtual_time(async {
-        let network: Arc<dyn RaftRpcFactory> = Arc::new(network());
-        let group = Group::new().with_faults(Arc::clone(&network));
-        let chunk_lengths = record_chunks(&group.transport, network.client());
+        let group = Group::new();
+        let pipes = Arc::new(group.pipes.clone());
+        let bolt = Arc::new(BoltRpcFactory::new(group.runtime.env(), pipes, runtime_options()));
+        let group = group.with_faults(Arc::clone(&bolt) as _);
+        let chunk_lengths = record_chunks(&group.transport, bolt.client());
         group.assert_installs_snapshot(|options| options.raft.max_byte_count_per_rpc = 16).await;
 
         // The state has one byte for each of the 220 or more commands in the snapshot.

@@ -8,7 +8,8 @@
 //!           03                                          asks for a new request ID
 //! response: 01, cluster ID u64, size limit u32, session ID (16 bytes, zero if none),
 //!           01 if the member is a leader with a full disk or else 00,
-//!           leader string, members string, then for each call: result string
+//!           leader string, members string, halt reason string (empty if none),
+//!           then for each call: result string
 //! ```
 //!
 //! [`wire`](crate::command::wire) describes the fields. Queries and commands are MessagePack. A
@@ -154,6 +155,9 @@ pub(super) struct GroupInfo {
     pub(super) leader: Option<Bytes>,
     /// The configuration as text.
     pub(super) members: Bytes,
+    /// Why the member's state machine has halted, if it has. A client without a session sends no
+    /// calls, so it cannot learn this from their results.
+    pub(super) halt_reason: Option<Bytes>,
 }
 
 pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
@@ -165,6 +169,7 @@ pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Ve
     bytes.put_u8(info.is_leader_disk_full.into());
     put_bytes(&mut bytes, info.leader.as_deref().unwrap_or_default());
     put_bytes(&mut bytes, &info.members);
+    put_bytes(&mut bytes, info.halt_reason.as_deref().unwrap_or_default());
     let mut encoded = Vec::new();
     for result in results {
         encoded.clear();
@@ -186,8 +191,9 @@ pub(super) fn decode_response(
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
         is_leader_disk_full: bytes.try_get_u8()? != 0,
-        leader: Some(body.slice_ref(get_bytes(&mut bytes)?)).filter(|text| !text.is_empty()),
+        leader: get_optional_text(body, &mut bytes)?,
         members: body.slice_ref(get_bytes(&mut bytes)?),
+        halt_reason: get_optional_text(body, &mut bytes)?,
     };
     let mut results = Vec::with_capacity(calls);
     for _ in 0..calls {
@@ -195,6 +201,12 @@ pub(super) fn decode_response(
         results.push(CommandResult::decode(&encoded)?);
     }
     Ok((info, results))
+}
+
+/// Reads a string from `rest`, which is a suffix of `body`. An empty string stands for `None`.
+fn get_optional_text(body: &Bytes, rest: &mut &[u8]) -> Result<Option<Bytes>, MalformedMessage> {
+    let text = get_bytes(rest)?;
+    Ok((!text.is_empty()).then(|| body.slice_ref(text)))
 }
 
 #[cfg(test)]
@@ -238,10 +250,15 @@ mod tests {
 
     #[test]
     fn responses_round_trip() {
-        let (session, leader, members) = (Some(id()), Some("a:1".into()), "a:1,b:1".into());
-        let (cluster_id, max_bytes, is_leader_disk_full) = (NonZeroU64::new(9), 512, true);
-        let info =
-            GroupInfo { cluster_id, max_bytes, session, is_leader_disk_full, leader, members };
+        let info = GroupInfo {
+            cluster_id: NonZeroU64::new(9),
+            max_bytes: 512,
+            session: Some(id()),
+            is_leader_disk_full: true,
+            leader: Some("a:1".into()),
+            members: "a:1,b:1".into(),
+            halt_reason: Some("a bug".into()),
+        };
         let results = vec![
             CommandResult::Committed(LogIndex(3), "reply".into()),
             CommandResult::Rejected(Status::new(RaftError::EBUSY, "busy")),

@@ -604,6 +604,7 @@ impl Sender {
     /// Returns an error if the member cannot serve commands.
     fn on_group_info(&mut self, from: &Endpoint, info: GroupInfo, at: MonoTime) -> Option<Status> {
         let session = info.session;
+        let halt_reason = info.halt_reason.clone();
         self.max_bytes = Some(info.max_bytes as usize);
         if session.is_some() && info.cluster_id.is_some() {
             self.cluster_id = info.cluster_id;
@@ -612,7 +613,10 @@ impl Sender {
         self.route.on_response(from, info, local_member);
 
         let Some(session) = session else {
-            let message = format!("{from} knows no leader of group {}", self.group);
+            let mut message = format!("{from} knows no leader of group {}", self.group);
+            if let Some(reason) = halt_reason {
+                message = format!("{message}, and {}", String::from_utf8_lossy(&reason));
+            }
             return Some(Status::new(RaftError::EPERM, message));
         };
         // Replace the session before it expires, so that no command waits for a probe.

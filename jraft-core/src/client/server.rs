@@ -22,6 +22,7 @@ use super::api::{Api, Request};
 use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
 use crate::app::codec::{decode, encode_reply};
 use crate::app::{AppHandle, Application};
+use crate::command::wire::truncated_message;
 use crate::command::{
     CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
 };
@@ -483,6 +484,9 @@ where
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
             leader: status.leader.map(|leader| leader.to_string().into()),
             members: status.conf.to_string().into(),
+            halt_reason: status
+                .halted
+                .map(|halted| Bytes::copy_from_slice(truncated_message(&halted.reason))),
         }
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn put_status(bytes: &mut Vec<u8>, status: &Status) {
     put_bytes(bytes, truncated_message(status));
 }
 
-pub(super) fn truncated_message(status: &Status) -> &[u8] {
+pub(crate) fn truncated_message(status: &Status) -> &[u8] {
     let message = status.message();
     &message.as_bytes()[..message.floor_char_boundary(MAX_MESSAGE_LEN)]
 }

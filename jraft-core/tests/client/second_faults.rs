@@ -56,13 +56,19 @@ fn call_without_quorum_names_the_reason() {
 }
 
 #[test]
-fn call_to_halted_leader_names_the_reason() {
+fn call_to_halted_group_names_the_reason() {
     in_virtual_time(async {
-        let group = Group::start_three().await;
+        let mut group = Group::start_three().await;
         let client = group.client("a:1,b:1,c:1");
         client.propose(Command::PanicInApply).await.unwrap_err();
-        let error = add(&client, 1).await.unwrap_err();
-        assert!(error.is_rejected() && error.to_string().contains("has halted"), "{error}");
+        // The group has no leader in the last round. A new client then gets no session.
+        for member in group.addresses() {
+            for client in [&client, &group.client("a:1,b:1,c:1")] {
+                let error = add(client, 1).await.unwrap_err();
+                assert!(error.is_rejected() && error.to_string().contains("has halted"), "{error}");
+            }
+            group.stop(&member).await;
+        }
     });
 }
 
