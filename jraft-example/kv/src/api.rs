@@ -196,7 +196,10 @@ impl Write {
     pub fn frees_space(&self) -> bool {
         match self {
             Self::Transaction(_, operations) | Self::Replay(Replay { operations, .. }) => {
-                !operations.iter().any(|it| matches!(it, Operation::Write(it) if !it.frees_space()))
+                operations.iter().all(|operation| match operation {
+                    Operation::Write(write) => write.frees_space(),
+                    Operation::Read(_) | Operation::Constant(_) => true,
+                })
             }
             Self::Delete(_) | Self::GetDelete(_) | Self::DeleteIfEqual(..) => true,
             Self::Hash(_, HashWrite::Delete(_)) | Self::Flush | Self::FlushScripts => true,
@@ -345,8 +348,10 @@ impl Ttl {
         const MAX_DELAY_MS: u64 = 60_000;
         let relative = now.saturating_add(self.ms);
         let plausible = relative.saturating_sub(MAX_DELAY_MS)..relative;
-        let absolute =
-            self.unix_ms.try_into().ok().filter(|it| self.is_absolute && plausible.contains(it));
-        Expiry { deadline: absolute.unwrap_or(relative), unix_ms: self.unix_ms }
+        let deadline = match u64::try_from(self.unix_ms) {
+            Ok(absolute) if self.is_absolute && plausible.contains(&absolute) => absolute,
+            _ => relative,
+        };
+        Expiry { deadline, unix_ms: self.unix_ms }
     }
 }

@@ -7,11 +7,11 @@ use clap::Parser;
 use jraft_kv::cli::Cli;
 
 fn main() -> ExitCode {
-    Cli::parse().run().map_or_else(
-        |error| {
+    match Cli::parse().run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
             drop(writeln!(std::io::stderr(), "error: {error}"));
             ExitCode::FAILURE
-        },
-        |()| ExitCode::SUCCESS,
-    )
+        }
+    }
 }

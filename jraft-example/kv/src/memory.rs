@@ -82,7 +82,8 @@ impl Charge {
     }
 
     pub(crate) fn set(&mut self, bytes: usize) {
-        let (old, budget) = (std::mem::replace(&mut self.bytes, bytes), &self.account.budget);
+        let old = std::mem::replace(&mut self.bytes, bytes);
+        let budget = &self.account.budget;
         if bytes != old {
             // The additions wrap around if the charge shrinks.
             self.account.used.fetch_add(bytes.wrapping_sub(old), Relaxed);

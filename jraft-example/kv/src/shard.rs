@@ -26,15 +26,15 @@ impl StoredApp for Shard {
         _: &ApplyContext,
         batch: Batch,
     ) -> Result<Self::Reply, ApplyError> {
-        Ok(Keyspace::update(db, |it| it.write_batch(batch))?)
+        Ok(Keyspace::update(db, |keyspace| keyspace.write_batch(batch))?)
     }
 
-    fn frees_space(batch: &Batch) -> bool {
-        batch.0.iter().all(Write::frees_space)
+    fn frees_space(Batch(writes, _): &Batch) -> bool {
+        writes.iter().all(Write::frees_space)
     }
 
     fn on_time(db: &rows::Transaction, context: &ApplyContext) -> Result<(), ApplyError> {
-        Ok(Keyspace::update(db, |it| it.advance_time(context.time.0))?)
+        Ok(Keyspace::update(db, |keyspace| keyspace.advance_time(context.time.0))?)
     }
 
     fn wake_at(db: &rows::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
@@ -62,13 +62,11 @@ impl Sharded for Shard {
             Query::Read(batch) => {
                 read(&replica, batch, now.unwrap_or(u64::MAX)).await.map(Answer::Read)
             }
-            Query::Evaluate(programs, time) => {
+            Query::Evaluate(programs, time_limit) => {
                 let now = now.ok_or_else(|| failed("the replica does not know the group time"))?;
                 let db = replica.read_local(rows::View::fork).await?;
-                script::evaluate(db, now, programs, time)
-                    .await
-                    .map(Answer::Evaluate)
-                    .map_err(failed)
+                let evaluations = script::evaluate(db, now, programs, time_limit).await;
+                evaluations.map(Answer::Evaluate).map_err(failed)
             }
         }
     }
@@ -90,7 +88,8 @@ async fn read(replica: &Replica, batch: Vec<Read>, now: u64) -> Result<Vec<Reply
     }
     // This entry gets a timestamp from after the start of the query, so one is enough.
     replica.propose(Batch::default()).await.map_err(failed)?;
-    Ok(read_at(/* now */ 0).await?.map_err(failed)?.0)
+    let (replies, _) = read_at(/* now */ 0).await?.map_err(failed)?;
+    Ok(replies)
 }
 
 /// Returns an error after which the client tries another replica.

@@ -10,7 +10,7 @@ use indicatif::ProgressBar;
 use jraft_cluster::admin::{Admin, InitOptions};
 use jraft_cluster::cli::shutdown_signal;
 use jraft_core::Runtime;
-use tokio::process::{Child, Command};
+use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::sleep;
 
 use crate::{Result, say};
@@ -44,11 +44,35 @@ struct Demo {
     program: PathBuf,
 }
 
+/// The process of a machine.
+struct Process {
+    child: Child,
+    /// The process exits when this pipe is closed.
+    _stdin: Option<ChildStdin>,
+}
+
+/// What a machine serves on a port.
+#[derive(Clone, Copy)]
+enum Service {
+    Clients,
+    Raft,
+    Status,
+}
+
+impl Service {
+    const ALL: [Self; 3] = [Self::Clients, Self::Raft, Self::Status];
+
+    const fn port(self, first_port: u16, machine: u16) -> u16 {
+        first_port + machine + self as u16 * PORT_STEP
+    }
+}
+
 pub(super) async fn run(args: Args) -> Result<()> {
     let signal = shutdown_signal()?;
-    let port = args.port.or_else(|| (7001..9000).step_by(10).find(|port| is_free(*port)));
-    let port =
-        port.filter(|port| is_free(*port)).ok_or("the ports are in use: try another --port")?;
+    let port = args.port.or_else(|| (7001..9000).step_by(10).find(|port| are_ports_free(*port)));
+    let Some(port) = port.filter(|port| are_ports_free(*port)) else {
+        return Err("the ports are in use: try another --port".into());
+    };
     let dir = tempfile::Builder::new().prefix("jraft-kv-").tempdir()?;
     let demo = Demo {
         dir: dir.path().to_owned(),
@@ -56,24 +80,30 @@ pub(super) async fn run(args: Args) -> Result<()> {
         shards: args.shards,
         program: std::env::current_exe()?,
     };
-    let mut children = (0..MACHINES).map(|it| demo.spawn(it)).collect::<Result<Vec<_>>>()?;
+
+    let mut processes = Vec::new();
+    for machine in 0..MACHINES {
+        processes.push(demo.spawn(machine)?);
+    }
     let result = tokio::select! {
-        result = demo.supervise(&mut children) => result,
+        result = demo.supervise(&mut processes) => result,
         () = signal => Ok(()),
     };
-    join_all(children.iter_mut().map(|(child, _)| child.kill())).await;
+    join_all(processes.iter_mut().map(|process| process.child.kill())).await;
     result
 }
 
-fn is_free(port: u16) -> bool {
-    let offsets = (0..3).flat_map(|kind| (0..=MACHINES).map(move |it| kind * PORT_STEP + it));
-    offsets.into_iter().all(|offset| TcpListener::bind(("127.0.0.1", port + offset)).is_ok())
+/// Checks the ports of all machines, and of the one that the instructions add.
+fn are_ports_free(first_port: u16) -> bool {
+    Service::ALL
+        .into_iter()
+        .flat_map(|service| (0..=MACHINES).map(move |machine| service.port(first_port, machine)))
+        .all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
 
 impl Demo {
-    /// Returns an address of a machine: for clients (0), Raft (1) or the status page (2).
-    fn address(&self, machine: u16, kind: u16) -> String {
-        format!("127.0.0.1:{}", self.port + machine + kind * PORT_STEP)
+    fn address(&self, machine: u16, service: Service) -> String {
+        format!("127.0.0.1:{}", service.port(self.port, machine))
     }
 
     fn log_path(&self, machine: u16) -> PathBuf {
@@ -81,14 +111,15 @@ impl Demo {
     }
 
     fn spawn(&self, machine: u16) -> Result<Process> {
-        let peers: Vec<_> = (0..MACHINES).map(|peer| self.address(peer, 1)).collect();
+        let peers: Vec<_> = (0..MACHINES).map(|peer| self.address(peer, Service::Raft)).collect();
         let log =
             std::fs::File::options().create(true).append(true).open(self.log_path(machine))?;
         let mut child = Command::new(&self.program)
             .args(["serve", "--exit-on-eof", "--seeds", &peers.join(","), "--data"])
             .arg(self.dir.join((machine + 1).to_string()))
-            .args(["--listen", &self.address(machine, 0), "--raft", &self.address(machine, 1)])
-            .args(["--status", &self.address(machine, 2)])
+            .args(["--listen", &self.address(machine, Service::Clients)])
+            .args(["--raft", &self.address(machine, Service::Raft)])
+            .args(["--status", &self.address(machine, Service::Status)])
             .env_remove("JRAFT_KV_PASSWORD_FILE")
             // Ctrl-C must reach only the demo, which would otherwise restart the process.
             .process_group(0)
@@ -99,39 +130,47 @@ impl Demo {
             .spawn()?;
         // `Child::wait` would close it.
         let stdin = child.stdin.take();
-        Ok((child, stdin))
+        Ok(Process { child, _stdin: stdin })
     }
 
     async fn create_cluster(&self) -> Result<()> {
         let bar = ProgressBar::new(self.shards as u64 + 1);
-        let admin = Admin::new(&Runtime::new()?, &self.address(0, 1))?.timeout(START_TIMEOUT);
+        let seed = self.address(0, Service::Raft);
+        let admin = Admin::new(&Runtime::new()?, &seed)?.timeout(START_TIMEOUT);
         let admin = admin.on_progress(move |progress| bar.set_position(progress.done as u64));
         Ok(admin.init(self.shards, InitOptions::default()).await?)
     }
 
-    async fn supervise(&self, children: &mut [Process]) -> Result<()> {
+    async fn supervise(&self, processes: &mut [Process]) -> Result<()> {
         tokio::select! {
             result = self.create_cluster() => result?,
-            machine = first_exit(children) => return Err(start_error(&self.log_path(machine)).into()),
+            machine = first_exit(processes) => {
+                return Err(start_error(&self.log_path(machine)).into());
+            }
         }
-        self.print_instructions(children);
+        self.print_instructions(processes);
+
         loop {
-            let machine = first_exit(children).await;
-            let address = self.address(machine, 0);
+            let machine = first_exit(processes).await;
+            let address = self.address(machine, Service::Clients);
             say(format_args!("{address} has exited. Restarting it in {RESTART_DELAY:?}."));
             sleep(RESTART_DELAY).await;
-            let process = &mut children[usize::from(machine)];
+            let process = &mut processes[usize::from(machine)];
             *process = self.spawn(machine)?;
-            say(format_args!("{address} is process {} now.", process.0.id().unwrap_or(0)));
+            say(format_args!("{address} is process {} now.", process.child.id().unwrap_or(0)));
         }
     }
 
-    fn print_instructions(&self, children: &[Process]) {
-        let (port, program, dir) = (self.port, self.program.display(), self.dir.display());
-        let (last_port, raft, status) =
-            (port + MACHINES - 1, self.address(0, 1), self.address(0, 2));
-        let pid = children.last().and_then(|process| process.0.id()).unwrap_or(0);
-        let (new_clients, new_raft) = (self.address(MACHINES, 0), self.address(MACHINES, 1));
+    fn print_instructions(&self, processes: &[Process]) {
+        let program = self.program.display();
+        let dir = self.dir.display();
+        let port = self.port;
+        let last_port = port + MACHINES - 1;
+        let raft = self.address(0, Service::Raft);
+        let status = self.address(0, Service::Status);
+        let pid = processes.last().and_then(|process| process.child.id()).unwrap_or(0);
+        let new_clients = self.address(MACHINES, Service::Clients);
+        let new_raft = self.address(MACHINES, Service::Raft);
         say(format_args!(
             "\
 Three processes are serving on ports {port} to {last_port}. Their data and logs are in {dir}.
@@ -157,16 +196,16 @@ Ctrl-C stops the cluster and deletes its data."
     }
 }
 
-/// A child, and the pipe whose closing makes it exit.
-type Process = (Child, Option<tokio::process::ChildStdin>);
-
-async fn first_exit(children: &mut [Process]) -> u16 {
-    select_all(children.iter_mut().map(|(child, _)| Box::pin(child.wait()))).await.1 as u16
+/// Waits until a process exits, and returns the number of its machine.
+async fn first_exit(processes: &mut [Process]) -> u16 {
+    let exits = processes.iter_mut().map(|process| Box::pin(process.child.wait()));
+    let (_, machine, _) = select_all(exits).await;
+    machine as u16
 }
 
 fn start_error(log: &Path) -> String {
     let text = fs_err::read_to_string(log).unwrap_or_default();
-    let last_lines: Vec<_> = text.lines().rev().take(5).collect();
-    let last_lines: Vec<_> = last_lines.into_iter().rev().collect();
+    let mut last_lines: Vec<_> = text.lines().rev().take(5).collect();
+    last_lines.reverse();
     format!("a process did not start. Its log ends with:\n{}", last_lines.join("\n"))
 }

@@ -38,7 +38,9 @@ impl Cli {
         match self.command {
             Command::Demo(args) => block_on(demo::run(args)),
             Command::Serve(args) => block_on(serve::run(*args)),
-            Command::Interpreter => Ok(script::run_interpreter().map_err(|it| it.to_string())?),
+            Command::Interpreter => {
+                Ok(script::run_interpreter().map_err(|error| error.to_string())?)
+            }
         }
     }
 }

@@ -73,8 +73,11 @@ pub(super) struct ServeArgs {
 impl ServeArgs {
     /// Returns the address that `CLUSTER SLOTS` reports for this machine.
     pub(super) fn client_address(&self) -> Endpoint {
-        let host = if is_wildcard(&self.listen) { &self.machine.raft } else { &self.listen }.host();
-        self.advertise.clone().unwrap_or_else(|| Endpoint::new(host, self.listen.port()))
+        if let Some(advertised) = &self.advertise {
+            return advertised.clone();
+        }
+        let reachable = if is_wildcard(&self.listen) { &self.machine.raft } else { &self.listen };
+        Endpoint::new(reachable.host(), self.listen.port())
     }
 
     pub(super) fn node_options(&self) -> NodeOptions {
@@ -91,28 +94,21 @@ impl ServeArgs {
 
     /// Reads the password, and raises the limit on open files as far as it can.
     pub(super) fn frontend_config(&self) -> Result<frontend::Config> {
-        let password = self.password_file.as_ref().map(fs_err::read_to_string).transpose()?;
-        let password = password.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
-        if password.as_ref().is_some_and(|password| !(1..=512).contains(&password.len())) {
-            return Err("the password must have 1 to 512 bytes".into());
-        }
+        let password = self.read_password()?;
         if password.is_none() && !self.machine.insecure && !is_loopback(&self.listen)? {
-            let remedy = "add --password-file, or --insecure";
-            return Err(format!(
-                "anyone who can reach {} could read and write: {remedy}",
-                self.listen
-            )
-            .into());
+            let problem = format!("anyone who can reach {} could read and write", self.listen);
+            return Err(format!("{problem}: add --password-file, or --insecure").into());
         }
+
         // Clients must not take the descriptors that the storage needs.
-        let reserved = RESERVED_FILES;
-        let available = raise_file_limit(reserved + u64::from(self.max_clients));
-        let max_clients = available.saturating_sub(reserved).min(self.max_clients.into());
+        let available = raise_file_limit(RESERVED_FILES + u64::from(self.max_clients));
+        let max_clients = available.saturating_sub(RESERVED_FILES).min(self.max_clients.into());
         if max_clients == 0 {
-            return Err(
-                format!("raise `ulimit -n` from {available} to more than {reserved}").into()
-            );
+            let remedy =
+                format!("raise `ulimit -n` from {available} to more than {RESERVED_FILES}");
+            return Err(remedy.into());
         }
+
         let tls_files = self.listen_cert.clone().zip(self.listen_key.clone());
         Ok(frontend::Config {
             me: self.machine.raft.clone(),
@@ -123,18 +119,34 @@ impl ServeArgs {
             tls: tls_files.map(|(cert, key)| frontend::Tls::open(cert, key)).transpose()?,
         })
     }
+
+    fn read_password(&self) -> Result<Option<String>> {
+        let Some(path) = &self.password_file else { return Ok(None) };
+        let text = fs_err::read_to_string(path)?;
+        let password = text.trim_end_matches(['\r', '\n']);
+        if !(1..=512).contains(&password.len()) {
+            return Err("the password must have 1 to 512 bytes".into());
+        }
+        Ok(Some(password.to_owned()))
+    }
 }
 
 /// Returns the limit on open files, after trying to raise it to `wanted`.
 fn raise_file_limit(wanted: u64) -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let (current, raised) = (current.unwrap_or(u64::MAX), wanted.min(maximum.unwrap_or(u64::MAX)));
-    let raise = || setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum }).is_ok();
-    if raised > current && raise() { raised } else { current }
+    let current = current.unwrap_or(u64::MAX);
+    let raised = wanted.min(maximum.unwrap_or(u64::MAX));
+    if raised <= current {
+        return current;
+    }
+    match setrlimit(Resource::Nofile, Rlimit { current: Some(raised), maximum }) {
+        Ok(()) => raised,
+        Err(_) => current,
+    }
 }
 
 fn is_wildcard(address: &Endpoint) -> bool {
-    address.to_string().parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified())
+    address.to_string().parse::<SocketAddr>().is_ok_and(|parsed| parsed.ip().is_unspecified())
 }
 
 fn parse_address(text: &str) -> std::result::Result<Endpoint, ParseError> {

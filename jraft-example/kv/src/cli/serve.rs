@@ -22,12 +22,15 @@ const LOG_MEMORY_BYTES: usize = 96 << 20;
 const CLIENT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(args: ServeArgs) -> Result<()> {
-    let (config, signal) = (args.frontend_config()?, shutdown_signal()?);
+    let config = args.frontend_config()?;
+    let signal = shutdown_signal()?;
     // Each group logs its elections, which would flood a terminal.
     let level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
     let runtime = Runtime::builder().logger(logger(level)).log_memory_bytes(LOG_MEMORY_BYTES);
     let (builder, status) = args.machine.builder("kv", runtime, args.node_options()).await?;
-    status.iter().for_each(|port| say(format_args!("status page at {}", port.url())));
+    if let Some(port) = &status {
+        say(format_args!("status page at {}", port.url()));
+    }
     let listener = TcpListener::bind(args.listen.to_string()).await;
     let listener =
         listener.map_err(|error| format!("cannot listen on {}: {error}", args.listen))?;

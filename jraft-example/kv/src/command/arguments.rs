@@ -60,8 +60,11 @@ impl Arguments {
 
     /// Returns the next argument, which is a key or the name of a field.
     pub(super) fn name(&mut self) -> Parsed<Bytes> {
-        let name = Some(self.next()?).filter(|name| name.len() <= MAX_KEY_BYTES);
-        name.ok_or_else(|| Reply::too_large("the name", MAX_KEY_BYTES))
+        let name = self.next()?;
+        if name.len() > MAX_KEY_BYTES {
+            return Err(Reply::too_large("the name", MAX_KEY_BYTES));
+        }
+        Ok(name)
     }
 
     /// Returns the rest as names with their values.
@@ -101,11 +104,15 @@ impl Arguments {
 }
 
 /// Checks the length of `keys`, and returns their slots.
-pub(super) fn slots_of<'a>(mut keys: impl Iterator<Item = &'a Bytes>) -> Parsed<Slots> {
-    keys.try_fold(Slots::None, |slots, key| match key.len() {
-        ..=MAX_KEY_BYTES => Ok(slots.union(Slots::One(resp_rs::cluster::hash_slot(key)))),
-        _ => Err(Reply::too_large("the key", MAX_KEY_BYTES)),
-    })
+pub(super) fn slots_of<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Parsed<Slots> {
+    let mut slots = Slots::None;
+    for key in keys {
+        if key.len() > MAX_KEY_BYTES {
+            return Err(Reply::too_large("the key", MAX_KEY_BYTES));
+        }
+        slots = slots.union(Slots::One(resp_rs::cluster::hash_slot(key)));
+    }
+    Ok(slots)
 }
 
 fn integer(word: &[u8]) -> Parsed<i64> {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::arguments::{Arguments, Parsed, Unit, excerpt, slots_of, syntax_error};
-use super::types::{Command, Global, Session};
+use super::types::{Command, Credentials, Global, Session};
 use crate::api::{Amount, HashWrite, Program, Scan, Script, Step};
 use crate::api::{Condition, ExpireCondition, Read, SetReply, TtlChange, Write};
 use crate::limits::{MAX_PATTERN_BYTES, MAX_SCRIPT_BYTES};
@@ -24,10 +24,10 @@ struct TtlOption {
 impl TtlOption {
     /// Parses the option `name`. `flag` is the command's option that takes no time.
     fn parse(&mut self, name: String, flag: &str, args: &mut Arguments) -> Parsed<()> {
+        if self.name.as_ref().is_some_and(|earlier| *earlier != name) {
+            return Err(syntax_error());
+        }
         self.time = match name.as_str() {
-            _ if self.name.as_ref().is_some_and(|other| *other != name) => {
-                return Err(syntax_error());
-            }
             "ex" => Some((args.next()?, Unit::Seconds)),
             "px" => Some((args.next()?, Unit::Millis)),
             "exat" => Some((args.next()?, Unit::UnixSeconds)),
@@ -42,18 +42,22 @@ impl TtlOption {
     fn finish(self, args: &Arguments, default: TtlChange, flag: TtlChange) -> Parsed<TtlChange> {
         match self.time {
             Some((time, unit)) => args.positive_ttl(&time, unit).map(TtlChange::Set),
-            None => Ok(self.name.map_or(default, |_| flag)),
+            None if self.name.is_some() => Ok(flag),
+            None => Ok(default),
         }
     }
 }
 
 pub(super) fn set(args: &mut Arguments) -> Parsed<Write> {
-    let (key, value) = (args.next()?, args.next()?);
+    let key = args.next()?;
+    let value = args.next()?;
     if args.len() == 0 {
         return Ok(Write::Put(key, value));
     }
-    let (mut condition, mut ttl, mut reply) =
-        (Condition::Always, TtlOption::default(), SetReply::Status);
+
+    let mut condition = Condition::Always;
+    let mut ttl = TtlOption::default();
+    let mut reply = SetReply::Status;
     while let Some(option) = args.option() {
         match (option.as_str(), &condition) {
             ("nx", Condition::Always | Condition::Absent) => condition = Condition::Absent,
@@ -78,7 +82,9 @@ pub(super) fn set_if(args: &mut Arguments, condition: Condition, reply: SetReply
 }
 
 pub(super) fn set_expiring(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
-    let (key, time, value) = (args.next()?, args.next()?, args.next()?);
+    let key = args.next()?;
+    let time = args.next()?;
+    let value = args.next()?;
     let ttl = TtlChange::Set(args.positive_ttl(&time, unit)?);
     Ok(Write::Set { key, value, condition: Condition::Always, ttl, reply: SetReply::Status })
 }
@@ -88,26 +94,30 @@ pub(super) fn set_many(args: &mut Arguments) -> Parsed<Write> {
 }
 
 pub(super) fn set_fields(args: &mut Arguments) -> Parsed<Write> {
-    let (only_if_absent, returns_ok) = (args.command == "hsetnx", args.command == "hmset");
-    let (key, pairs) = (args.next()?, args.pairs()?);
+    let key = args.next()?;
+    let pairs = args.pairs()?;
+    let only_if_absent = args.command == "hsetnx";
+    let returns_ok = args.command == "hmset";
     Ok(Write::Hash(key, HashWrite::Set { pairs, only_if_absent, returns_ok }))
 }
 
 pub(super) fn increment_field(args: &mut Arguments) -> Parsed<Write> {
-    let (key, name) = (args.next()?, args.name()?);
+    let key = args.next()?;
+    let name = args.name()?;
     let amount = if args.command == "hincrbyfloat" {
         Amount::Float(args.float()?)
     } else {
         Amount::Integer(args.integer()?)
     };
-    if matches!(amount, Amount::Float(it) if it.is_infinite()) {
+    if matches!(amount, Amount::Float(number) if number.is_infinite()) {
         return Err(Reply::error("value is NaN or Infinity"));
     }
     Ok(Write::Hash(key, HashWrite::Increment(name, amount)))
 }
 
 pub(super) fn get_expire(args: &mut Arguments) -> Parsed<Write> {
-    let (key, mut ttl) = (args.next()?, TtlOption::default());
+    let key = args.next()?;
+    let mut ttl = TtlOption::default();
     while let Some(option) = args.option() {
         ttl.parse(option, "persist", args)?;
     }
@@ -125,15 +135,19 @@ pub(super) fn set_range(args: &mut Arguments) -> Parsed<Write> {
 }
 
 pub(super) fn decrement(args: &mut Arguments) -> Parsed<Write> {
-    let (key, amount) = (args.next()?, args.integer()?.checked_neg().map(Amount::Integer));
-    Ok(Write::Increment(key, amount.ok_or_else(|| Reply::error("decrement would overflow"))?))
+    let key = args.next()?;
+    let Some(amount) = args.integer()?.checked_neg() else {
+        return Err(Reply::error("decrement would overflow"));
+    };
+    Ok(Write::Increment(key, Amount::Integer(amount)))
 }
 
 /// The name of `DELIFEQ` in Redis 8, whose clients lack Valkey's.
 pub(super) fn delete_if(args: &mut Arguments) -> Parsed<Write> {
-    match (args.next()?, args.option().as_deref(), args.len()) {
-        (key, None, _) => Ok(Write::Delete(vec![key])),
-        (key, Some("ifeq"), 1) => Ok(Write::DeleteIfEqual(key, args.next()?)),
+    let key = args.next()?;
+    match (args.option().as_deref(), args.len()) {
+        (None, _) => Ok(Write::Delete(vec![key])),
+        (Some("ifeq"), 1) => Ok(Write::DeleteIfEqual(key, args.next()?)),
         _ => Err(syntax_error()),
     }
 }
@@ -144,7 +158,9 @@ pub(super) fn rename(args: &mut Arguments, only_if_absent: bool) -> Parsed<Write
 
 pub(super) fn expire(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
     use ExpireCondition::{Earlier, Expiring, Later, Permanent};
-    let (key, time, mut conditions) = (args.next()?, args.next()?, Vec::new());
+    let key = args.next()?;
+    let time = args.next()?;
+    let mut conditions = Vec::new();
     for option in args.rest() {
         let condition = match excerpt(&option).to_ascii_lowercase().as_str() {
             "nx" => Permanent,
@@ -185,8 +201,10 @@ fn pattern(args: &mut Arguments) -> Parsed<Option<Bytes>> {
 }
 
 pub(super) fn keys(args: &mut Arguments) -> Parsed {
-    let no_keys = Command::Constant(Reply::Array(Vec::new()));
-    Ok(pattern(args)?.map_or(no_keys, |pattern| Command::Global(Global::Keys(pattern))))
+    Ok(match pattern(args)? {
+        Some(pattern) => Command::Global(Global::Keys(pattern)),
+        None => Command::Constant(Reply::Array(Vec::new())),
+    })
 }
 
 pub(super) fn scan(args: &mut Arguments) -> Parsed<Scan> {
@@ -203,6 +221,7 @@ pub(super) fn scan(args: &mut Arguments) -> Parsed<Scan> {
                 scan.type_name = Some(args.option().ok_or_else(syntax_error)?)
             }
             "match" => match pattern(args)? {
+                // Nothing can match, so start after the last name.
                 None => scan.cursor = u64::MAX,
                 pattern => scan.pattern = pattern,
             },
@@ -213,12 +232,15 @@ pub(super) fn scan(args: &mut Arguments) -> Parsed<Scan> {
 }
 
 pub(super) fn eval(args: &mut Arguments, has_source: bool, is_read_only: bool) -> Parsed {
-    let script = match has_source {
-        true => script_source(args)?,
-        false => Script { sha: args.option().unwrap_or_default(), ..Script::default() },
+    let script = if has_source {
+        script_source(args)?
+    } else {
+        Script { sha: args.option().unwrap_or_default(), ..Script::default() }
     };
-    let (count, mut keys) = (args.integer()?, args.rest());
-    let arguments = match usize::try_from(count) {
+
+    let key_count = args.integer()?;
+    let mut keys = args.rest();
+    let arguments = match usize::try_from(key_count) {
         Ok(count) if count <= keys.len() => keys.split_off(count),
         Ok(_) => return Err(Reply::error("Number of keys can't be greater than number of args")),
         Err(_) => return Err(Reply::error("Number of keys can't be negative")),
@@ -247,7 +269,8 @@ pub(super) fn script(args: &mut Arguments) -> Parsed {
 }
 
 pub(super) fn time(args: &mut Arguments) -> Parsed<Reply> {
-    let (seconds, micros) = (args.now_ms / 1000, args.now_ms % 1000 * 1000);
+    let seconds = args.now_ms / 1000;
+    let micros = args.now_ms % 1000 * 1000;
     Ok(Reply::Array(vec![Reply::string(seconds), Reply::string(micros)]))
 }
 
@@ -267,24 +290,29 @@ pub(super) fn ping(args: &mut Arguments) -> Parsed<Reply> {
 }
 
 pub(super) fn hello(args: &mut Arguments) -> Parsed {
-    let protocol = match (args.len() > 0).then(|| args.integer().ok()) {
-        None => None,
-        Some(Some(2)) => Some(Protocol::Resp2),
-        Some(Some(3)) => Some(Protocol::Resp3),
-        Some(Some(_)) => return Err(Reply::Error("NOPROTO unsupported protocol version".into())),
-        Some(None) => {
-            return Err(Reply::error("Protocol version is not an integer or out of range"));
-        }
-    };
-    let (mut credentials, mut name) = (None, None);
+    let protocol = if args.len() > 0 { Some(protocol_version(args)?) } else { None };
+    let mut credentials = None;
+    let mut name = None;
     while let Some(option) = args.option() {
         match option.as_str() {
-            "auth" => credentials = Some((Some(args.next()?), args.next()?)),
+            "auth" => {
+                let user = Some(args.next()?);
+                credentials = Some(Credentials { user, password: args.next()? });
+            }
             "setname" => name = Some(client_name(args)?),
             _ => return Err(Reply::error(format!("Syntax error in HELLO option '{option}'"))),
         }
     }
     Ok(Command::Session(Session::Hello { protocol, credentials, name }))
+}
+
+fn protocol_version(args: &mut Arguments) -> Parsed<Protocol> {
+    match args.integer() {
+        Ok(2) => Ok(Protocol::Resp2),
+        Ok(3) => Ok(Protocol::Resp3),
+        Ok(_) => Err(Reply::Error("NOPROTO unsupported protocol version".into())),
+        Err(_) => Err(Reply::error("Protocol version is not an integer or out of range")),
+    }
 }
 
 pub(super) fn auth(args: &mut Arguments) -> Parsed {
@@ -293,7 +321,7 @@ pub(super) fn auth(args: &mut Arguments) -> Parsed {
         2 => Some(args.next()?),
         _ => return Err(syntax_error()),
     };
-    Ok(Command::Session(Session::Auth((user, args.next()?))))
+    Ok(Command::Session(Session::Auth(Credentials { user, password: args.next()? })))
 }
 
 pub(super) fn select(args: &mut Arguments) -> Parsed<Reply> {
@@ -352,8 +380,9 @@ pub(super) fn config(args: &mut Arguments) -> Parsed {
     let settings =
         [("save", ""), ("appendonly", "yes"), ("appendfsync", "always"), ("databases", "1")];
     let wanted = args.rest();
-    let is_wanted =
-        |name: &str| wanted.iter().any(|it| it == "*" || it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_wanted = |name: &str| {
+        wanted.iter().any(|word| word == "*" || word.eq_ignore_ascii_case(name.as_bytes()))
+    };
     let found = settings.into_iter().filter(|(name, _)| is_wanted(name));
     Ok(Command::Constant(Reply::map(found.map(|(name, value)| (name, Reply::string(value))))))
 }

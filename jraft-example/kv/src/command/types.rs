@@ -67,5 +67,11 @@ pub enum Session {
     Quit,
 }
 
-/// A user name, unless it was omitted, and a password.
-pub type Credentials = (Option<Bytes>, Bytes);
+/// The arguments of `AUTH`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Credentials {
+    /// The name of the user, unless it was omitted.
+    pub user: Option<Bytes>,
+    /// The password of that user.
+    pub password: Bytes,
+}

@@ -51,11 +51,23 @@ struct Connection<'a> {
     buffers: Charge,
     pipeline: Pipeline<'a>,
     /// A command that waits for a conflicting one in the pipeline.
-    held: Option<(Command, Charge, Received)>,
+    held: Option<Held>,
     /// Whether the connection closes after the pending replies.
     is_closing: bool,
-    /// While the server waits for the client: the deadline, and the bytes transferred towards it.
-    progress: Option<(Instant, usize)>,
+    /// Present while the server waits for the client.
+    progress: Option<Progress>,
+}
+
+struct Held {
+    command: Command,
+    charge: Charge,
+    received: Received,
+}
+
+/// How far a client is with transferring `MIN_PROGRESS_BYTES` before its deadline.
+struct Progress {
+    deadline: Instant,
+    bytes: usize,
 }
 
 /// Serves a client until it disconnects, violates a limit, or `stopping` becomes true.
@@ -67,41 +79,45 @@ pub(super) async fn run(
     mut stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
     let mut stop = pin!(async { drop(stopping.wait_for(|is_stopping| *is_stopping).await) });
-    let (mut this, mut needs_flush) = (Connection::new(server, &account), false);
+    let mut connection = Connection::new(server, &account);
+    let mut needs_flush = false;
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
-        let needs_input = this.start_commands();
-        let has_output = needs_flush || !this.output.is_empty();
-        if this.is_closing && this.pipeline.is_empty() && !has_output {
+        let needs_input = connection.start_commands();
+        let has_output = needs_flush || !connection.output.is_empty();
+        if connection.is_closing && connection.pipeline.is_empty() && !has_output {
             break;
         }
-        this.track_progress(needs_input, has_output);
-        let is_idle = needs_input && this.is_idle();
-        let Connection { input, output, pipeline, is_closing, .. } = &mut this;
+        connection.track_progress(needs_input, has_output);
+        let is_idle = needs_input && connection.is_idle();
+        let can_encode = connection.output.len() < MAX_UNSENT_BYTES;
+        let Connection { input, output, pipeline, is_closing, .. } = &mut connection;
         tokio::select! {
             biased;
             // First, so that a client cannot avoid a deadline by keeping the connection busy.
             _ = checks.tick(), if !is_idle => {
-                if this.has_missed_deadline(login_deadline) {
+                if connection.has_missed_deadline(login_deadline) {
                     return Ok(());
                 }
             }
-            first = poll_fn(|it| pipeline.poll_reply(it)), if output.len() < MAX_UNSENT_BYTES => {
-                this.encode(first);
-                poll_fn(|context| this.encode_ready_replies(context)).await;
+            first = poll_fn(|context| pipeline.poll_reply(context)), if can_encode => {
+                connection.encode(first);
+                poll_fn(|context| connection.encode_ready_replies(context)).await;
             }
             written = write(&mut writer, output, &mut needs_flush), if has_output => {
-                this.record_progress(written?);
+                connection.record_progress(written?);
             }
             () = &mut stop, if !*is_closing => *is_closing = true,
             read = reader.read_buf(input), if needs_input => match read? {
                 0 => *is_closing = true,
-                len => this.record_progress(len),
+                len => connection.record_progress(len),
             },
         }
     }
-    drop(this);
+
+    drop(connection);
     let close = async {
         writer.shutdown().await?;
         tokio::io::copy(&mut reader, &mut tokio::io::sink()).await
@@ -146,7 +162,7 @@ impl<'a> Connection<'a> {
     fn start_commands(&mut self) -> bool {
         let mut needs_input = false;
         while !self.is_closing && !needs_input && self.has_room() {
-            if let Some((command, charge, received)) = self.held.take() {
+            if let Some(Held { command, charge, received }) = self.held.take() {
                 self.start(Ok(command), charge, received);
                 if self.held.is_some() {
                     break;
@@ -175,17 +191,20 @@ impl<'a> Connection<'a> {
         let name = request.first().map_or(&[][..], |name| name);
         // A web page can make a browser send an HTTP request with commands in its body.
         if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
-            return self.close_with(Reply::error("this is not an HTTP server"));
+            self.close_with(Reply::error("this is not an HTTP server"));
+            return;
         }
+
         let received = self.received(Spec::position(name));
-        let (bytes, queued_bytes) =
-            (OPERATION_BYTES + command::size(&request), self.transaction.bytes);
-        let command = match self.session.is_authenticated {
-            true => self.transaction.receive(request),
-            false => command::parse(request, unix_ms()),
+        let request_bytes = OPERATION_BYTES + command::size(&request);
+        let queued_bytes = self.transaction.bytes;
+        let command = if self.session.is_authenticated {
+            self.transaction.receive(request)
+        } else {
+            command::parse(request, unix_ms())
         };
         // `EXEC` takes over the memory of its transaction.
-        let bytes = bytes + queued_bytes.saturating_sub(self.transaction.bytes);
+        let bytes = request_bytes + queued_bytes.saturating_sub(self.transaction.bytes);
         self.start(command, self.buffers.account.charge(bytes), received);
     }
 
@@ -206,10 +225,12 @@ impl<'a> Connection<'a> {
                 Reply::Error("LOADING this machine is starting, or waits for `cluster init`".into())
             }
             (Ok(command), ..) if self.pipeline.conflicts_with(&command) => {
-                return self.held = Some((command, charge, received));
+                self.held = Some(Held { command, charge, received });
+                return;
             }
             (Ok(command), _, Some(router)) => {
-                return self.pipeline.start(router, command, charge, received);
+                self.pipeline.start(router, command, charge, received);
+                return;
             }
         };
         self.pipeline.push_reply(reply, charge, received);
@@ -217,7 +238,9 @@ impl<'a> Connection<'a> {
 
     fn close_with(&mut self, error: Reply) {
         self.pipeline.push_reply(error, self.buffers.account.charge(0), self.received(None));
-        (self.decoder, self.input, self.is_closing) = (Decoder::default(), BytesMut::new(), true);
+        self.decoder = Decoder::default();
+        self.input = BytesMut::new();
+        self.is_closing = true;
     }
 
     fn encode(&mut self, (reply, received): (Reply, Received)) {
@@ -265,22 +288,28 @@ impl<'a> Connection<'a> {
 
     /// Sets a deadline while the client must send or read. Otherwise it may delay reading.
     fn track_progress(&mut self, needs_input: bool, has_output: bool) {
-        let is_waiting = needs_input && self.has_large_request()
-            || self.is_closing && has_output
-            || self.output.len() >= MAX_UNSENT_BYTES;
-        let start = || (Instant::now() + STALL_TIMEOUT, 0);
-        self.progress = is_waiting.then(|| self.progress.unwrap_or_else(start));
+        let must_send = needs_input && self.has_large_request();
+        let must_read = (self.is_closing && has_output) || self.output.len() >= MAX_UNSENT_BYTES;
+        if !must_send && !must_read {
+            self.progress = None;
+        } else if self.progress.is_none() {
+            self.progress = Some(Progress { deadline: Instant::now() + STALL_TIMEOUT, bytes: 0 });
+        }
     }
 
     fn record_progress(&mut self, bytes: usize) {
-        let progress = self.progress.map(|(deadline, total)| (deadline, total + bytes));
-        self.progress = progress.filter(|(_, total)| *total < MIN_PROGRESS_BYTES);
+        let Some(progress) = &mut self.progress else { return };
+        progress.bytes += bytes;
+        if progress.bytes >= MIN_PROGRESS_BYTES {
+            self.progress = None;
+        }
     }
 
     fn has_missed_deadline(&self, login_deadline: Instant) -> bool {
         let now = Instant::now();
-        !self.session.is_authenticated && now >= login_deadline
-            || self.progress.is_some_and(|(deadline, _)| now >= deadline)
+        let has_missed_login = !self.session.is_authenticated && now >= login_deadline;
+        let is_stalled = self.progress.as_ref().is_some_and(|progress| now >= progress.deadline);
+        has_missed_login || is_stalled
     }
 }
 

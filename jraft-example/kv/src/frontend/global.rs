@@ -25,7 +25,7 @@ pub(super) async fn execute(
     command: Global,
     charge: Charge,
 ) -> Result {
-    let topology = |format: fn(&Topology<'_>) -> Reply| {
+    let describe = |format: fn(&Topology<'_>) -> Reply| {
         Ok(format(&Topology::new(&router.cluster.topology(), &server.config.me)))
     };
     let account = &charge.account;
@@ -36,10 +36,10 @@ pub(super) async fn execute(
         Global::FlushAll => split::flush(router, account).await,
         Global::Info(sections) => Ok(info(server, router, account, &sections).await),
         Global::ClusterMyId => Ok(Reply::string(node_id(&server.config.me))),
-        Global::ClusterInfo => topology(|it| it.info()),
-        Global::ClusterNodes => topology(|it| it.nodes()),
-        Global::ClusterShards => topology(|it| it.shards()),
-        Global::ClusterSlots => topology(|it| it.slots()),
+        Global::ClusterInfo => describe(|topology| topology.info()),
+        Global::ClusterNodes => describe(|topology| topology.nodes()),
+        Global::ClusterShards => describe(|topology| topology.shards()),
+        Global::ClusterSlots => describe(|topology| topology.slots()),
         Global::ScriptLoad(script) => server.scripts.load(router, script, charge).await,
         Global::ScriptExists(shas) => Ok(server.scripts.exists(router, account, shas).await),
         Global::ScriptFlush => server.scripts.flush(router, charge).await,
@@ -51,10 +51,13 @@ async fn next_page(router: &Router, account: &Arc<Account>, scan: &mut Scan) -> 
     let cursor = std::mem::take(&mut scan.cursor);
     let shard = cursor >> HASH_BITS;
     let Some(queues) = router.shards.get(shard as usize) else { return Ok(Vec::new()) };
-    let read = Read::Scan(Scan { cursor: cursor & ((1 << HASH_BITS) - 1), ..scan.clone() });
+    let first_hash = cursor & ((1 << HASH_BITS) - 1);
+    let read = Read::Scan(Scan { cursor: first_hash, ..scan.clone() });
     let reply = queues.reads.call(read, account.charge(OPERATION_BYTES)).await?;
     let Reply::Array(mut keys) = reply else { return Err(reply) };
-    scan.cursor = match keys.drain(..keys.len().min(1)).next() {
+
+    let next_hash = if keys.is_empty() { None } else { Some(keys.remove(0)) };
+    scan.cursor = match next_hash {
         Some(Reply::Integer(hash @ 1..)) => shard << HASH_BITS | hash.unsigned_abs(),
         _ => ((shard + 1) % router.shards.len() as u64) << HASH_BITS,
     };
@@ -62,7 +65,8 @@ async fn next_page(router: &Router, account: &Arc<Account>, scan: &mut Scan) -> 
 }
 
 async fn scan(router: &Router, account: &Arc<Account>, mut scan: Scan) -> Result {
-    let (mut keys, mut bytes) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut bytes = 0;
     // Continue past the end of a shard, so that a small data set takes one call, as in Redis.
     loop {
         let shard = scan.cursor >> HASH_BITS;
@@ -70,7 +74,8 @@ async fn scan(router: &Router, account: &Arc<Account>, mut scan: Scan) -> Result
         bytes += page.iter().map(Reply::size).sum::<usize>();
         scan.count = scan.count.saturating_sub(page.len() as u64);
         keys.extend(page);
-        if scan.cursor >> HASH_BITS <= shard || scan.count == 0 || bytes > MAX_MESSAGE_BYTES / 8 {
+        let has_reached_next_shard = scan.cursor >> HASH_BITS > shard;
+        if !has_reached_next_shard || scan.count == 0 || bytes > MAX_MESSAGE_BYTES / 8 {
             return Ok(Reply::Array(vec![Reply::string(scan.cursor), Reply::Array(keys)]));
         }
     }
@@ -93,7 +98,8 @@ async fn keys(router: &Router, pattern: Bytes, mut charge: Charge) -> Result {
 }
 
 async fn info(server: &Server, router: &Router, account: &Arc<Account>, wanted: &[Bytes]) -> Reply {
-    let is_named = |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let is_named =
+        |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
     let wants_all = wanted.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
     let about = format!(
         "redis_version:{REDIS_VERSION}\njraft_kv_version:{}\nredis_mode:cluster\nprocess_id:{}\n\
@@ -122,6 +128,7 @@ async fn info(server: &Server, router: &Router, account: &Arc<Account>, wanted: 
     {
         sections.push(("Keyspace", format!("db0:keys={keys}\n")));
     }
+
     sections.retain(|(name, _)| wants_all || is_named(name));
     let text: Vec<_> = sections.iter().map(|(name, lines)| format!("# {name}\n{lines}")).collect();
     Reply::Text(text.join("\n").replace('\n', "\r\n"))

@@ -17,23 +17,33 @@ use super::connection::{self, STALL_TIMEOUT};
 use super::server::Server;
 use crate::memory::Account;
 
-type Clients = HashMap<Id, (Arc<Account>, AbortHandle)>;
+/// The open connections, by the IDs of their tasks.
+type Clients = HashMap<Id, Client>;
+
+struct Client {
+    account: Arc<Account>,
+    task: AbortHandle,
+}
 
 /// Accepts connections until `stop` resolves. Then lets each connection finish the commands that it
 /// has started, and returns when all are closed.
 pub async fn serve(server: Arc<Server>, listener: TcpListener, stop: impl Future<Output = ()>) {
     let (stopping, _) = watch::channel(false);
-    let (mut tasks, mut clients, mut stop) = (JoinSet::new(), Clients::new(), std::pin::pin!(stop));
+    let mut tasks = JoinSet::new();
+    let mut clients = Clients::new();
+    let mut stop = std::pin::pin!(stop);
+
     for id in 1.. {
         server.metrics.connections.store(tasks.len(), Relaxed);
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((socket, _)) if tasks.len() >= server.config.max_clients => reject(&server, socket),
                 Ok((socket, _)) => {
-                    let (server, account) = (Arc::clone(&server), Account::new(&server.budget, id));
+                    let server = Arc::clone(&server);
+                    let account = Account::new(&server.budget, id);
                     let task = run(server, socket, Arc::clone(&account), stopping.subscribe());
                     let task = tasks.spawn(task);
-                    clients.insert(task.id(), (account, task));
+                    clients.insert(task.id(), Client { account, task });
                 }
                 Err(error) => {
                     warn!(server.log, "cannot accept a connection"; "error" => %error);
@@ -48,6 +58,7 @@ pub async fn serve(server: Arc<Server>, listener: TcpListener, stop: impl Future
             () = &mut stop => break,
         }
     }
+
     drop(listener);
     stopping.send_replace(true);
     while tasks.join_next().await.is_some() {}
@@ -57,7 +68,9 @@ fn reject(server: &Server, socket: TcpStream) {
     server.metrics.rejected.fetch_add(1, Relaxed);
     // The socket's buffer is empty, so this does not block.
     let message = b"-ERR max number of clients reached\r\n";
-    drop(socket.into_std().and_then(|mut it| io::Write::write(&mut it, message)));
+    if let Ok(mut socket) = socket.into_std() {
+        drop(io::Write::write(&mut socket, message));
+    }
 }
 
 async fn run(
@@ -80,17 +93,32 @@ async fn run(
 /// Closes connections until the rest fit into the budget: those that have not authenticated, and
 /// then the largest.
 fn evict(server: &Server, clients: &mut Clients) {
-    let rank = |it: &Account| (it.is_authenticated.load(Relaxed), Reverse(it.used()));
-    let mut ranked = Vec::from_iter(clients.iter().map(|(id, (account, _))| (rank(account), *id)));
-    ranked.retain(|((_, bytes), _)| bytes.0 > 0);
-    ranked.sort_by_key(|(rank, _)| *rank);
-    let mut used: usize = ranked.iter().map(|((_, bytes), _)| bytes.0).sum();
-    for ((_, Reverse(bytes)), id) in ranked {
+    /// A copy of the values of an account, which must not change during the sort.
+    struct Usage {
+        id: Id,
+        is_authenticated: bool,
+        bytes: usize,
+    }
+
+    let mut usages = Vec::new();
+    for (id, client) in clients.iter() {
+        let is_authenticated = client.account.is_authenticated.load(Relaxed);
+        let bytes = client.account.used();
+        if bytes > 0 {
+            usages.push(Usage { id: *id, is_authenticated, bytes });
+        }
+    }
+    usages.sort_by_key(|usage| (usage.is_authenticated, Reverse(usage.bytes)));
+
+    let mut used: usize = usages.iter().map(|usage| usage.bytes).sum();
+    for Usage { id, bytes, .. } in usages {
         if used <= server.budget.limit {
             break;
         }
         used -= bytes;
-        clients.remove(&id).into_iter().for_each(|(_, task)| task.abort());
+        if let Some(client) = clients.remove(&id) {
+            client.task.abort();
+        }
         let count = server.metrics.evicted.fetch_add(1, Relaxed) + 1;
         if count.is_power_of_two() {
             warn!(server.log, "closed a connection, because clients exceed --client-memory-mib";

@@ -27,38 +27,62 @@ pub(super) struct Metrics {
     budget: Arc<Budget>,
 }
 
-type Metric = (&'static str, &'static str, fn(&Metrics) -> Samples);
+struct Metric {
+    name: &'static str,
+    help: &'static str,
+    read: fn(&Metrics) -> Samples,
+}
 
 const METRICS: [Metric; 6] = [
-    ("kv_command_seconds", "Time from reading a `command` to its reply", |it| {
-        let names = COMMANDS.iter().map(|spec| spec.name).chain(["unknown"]);
-        let all = labels("command", names).zip(it.latencies.iter().map(Histogram::snapshot));
-        Samples::Histogram(all.filter(|(_, latencies)| latencies.count() > 0).collect())
-    }),
-    ("kv_errors_total", "Error replies, by `code`", |it| counters("code", ERROR_CODES, &it.errors)),
-    ("kv_keys", "Keys in the whole cluster", |it| {
-        Samples::gauge(it.keys.lock().map(|it| it as f64))
-    }),
-    ("kv_connections", "Connected clients", |it| {
-        Samples::gauge(Some(it.connections.load(Relaxed) as f64))
-    }),
-    ("kv_connections_dropped_total", "Connections that were closed because of a `limit`", |it| {
-        counters("limit", ["clients", "memory"], [&it.rejected, &it.evicted])
-    }),
-    ("kv_client_memory_bytes", "Memory of requests and replies", |it| {
-        Samples::gauge(Some(it.budget.used() as f64))
-    }),
+    Metric {
+        name: "kv_command_seconds",
+        help: "Time from reading a `command` to its reply",
+        read: command_latencies,
+    },
+    Metric {
+        name: "kv_errors_total",
+        help: "Error replies, by `code`",
+        read: |metrics| counters("code", ERROR_CODES, &metrics.errors),
+    },
+    Metric {
+        name: "kv_keys",
+        help: "Keys in the whole cluster",
+        read: |metrics| Samples::gauge(metrics.keys.lock().map(|keys| keys as f64)),
+    },
+    Metric {
+        name: "kv_connections",
+        help: "Connected clients",
+        read: |metrics| Samples::gauge(Some(metrics.connections.load(Relaxed) as f64)),
+    },
+    Metric {
+        name: "kv_connections_dropped_total",
+        help: "Connections that were closed because of a `limit`",
+        read: |metrics| {
+            counters("limit", ["clients", "memory"], [&metrics.rejected, &metrics.evicted])
+        },
+    },
+    Metric {
+        name: "kv_client_memory_bytes",
+        help: "Memory of requests and replies",
+        read: |metrics| Samples::gauge(Some(metrics.budget.used() as f64)),
+    },
 ];
 
 impl Metrics {
     pub(super) fn new(budget: Arc<Budget>) -> Arc<Self> {
-        let latencies = (0..=COMMANDS.len()).map(|_| Default::default()).collect();
-        let (errors, connections, rejected, evicted, keys) = Default::default();
-        Arc::new(Self { latencies, errors, connections, rejected, evicted, keys, budget })
+        Arc::new(Self {
+            latencies: (0..=COMMANDS.len()).map(|_| Histogram::default()).collect(),
+            errors: Default::default(),
+            connections: AtomicUsize::new(0),
+            rejected: AtomicUsize::new(0),
+            evicted: AtomicUsize::new(0),
+            keys: Mutex::new(None),
+            budget,
+        })
     }
 
     pub(super) fn register(self: &Arc<Self>, runtime: &Runtime) {
-        for (name, help, read) in METRICS {
+        for Metric { name, help, read } in METRICS {
             let metrics = Arc::clone(self);
             runtime.register_metric(name, help, move || read(&metrics));
         }
@@ -72,6 +96,13 @@ impl Metrics {
             self.errors[code.unwrap_or(0)].fetch_add(1, Relaxed);
         }
     }
+}
+
+/// Returns the histograms of the commands that have been used.
+fn command_latencies(metrics: &Metrics) -> Samples {
+    let names = COMMANDS.iter().map(|spec| spec.name).chain(["unknown"]);
+    let all = labels("command", names).zip(metrics.latencies.iter().map(Histogram::snapshot));
+    Samples::Histogram(all.filter(|(_, latencies)| latencies.count() > 0).collect())
 }
 
 fn labels(

@@ -2,7 +2,8 @@
 //!
 //! The router orders the writes of a shard, its reads and its scripts, but not one kind with
 //! another. So a command waits here for earlier ones of another kind in its slot. A command with
-//! several steps waits for all earlier commands, and all later ones wait for it.
+//! several steps waits for all earlier commands, and all later ones wait for it. The test
+//! `pipeline_keeps_order_within_slot_and_is_answered_after_half_close` checks the order.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -48,7 +49,7 @@ pub(super) struct Received {
 
 impl Received {
     pub(super) fn is_watch(&self) -> bool {
-        self.command.is_some_and(|it| COMMANDS[it].name == "watch")
+        self.command.is_some_and(|position| COMMANDS[position].name == "watch")
     }
 }
 
@@ -56,6 +57,20 @@ struct Started<'a> {
     state: State<'a>,
     request_bytes: usize,
     received: Received,
+}
+
+impl Started<'_> {
+    /// Returns whether all later commands must wait for this one.
+    fn blocks_pipeline(&self) -> bool {
+        matches!(self.state, State::Steps(_)) || self.received.is_watch()
+    }
+
+    /// Returns whether a later command of this kind on these slots could overtake this one.
+    fn conflicts_with(&self, kind: Kind, slots: Slots) -> bool {
+        let State::Queued(own_kind, own_slots, _) = self.state else { return false };
+        let may_overlap = own_slots == slots || [own_slots, slots].contains(&Slots::Several);
+        own_kind != kind && may_overlap
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,11 +102,9 @@ impl<'a> Pipeline<'a> {
         let len = self.commands.len();
         let max_bytes =
             if self.server.budget.is_scarce() { MAX_BYTES_IF_SCARCE } else { MAX_BYTES };
-        let blocks =
-            |it: &Started<'_>| matches!(it.state, State::Steps(_)) || it.received.is_watch();
         len < MAX_COMMANDS
             && self.request_bytes + len * self.reply_bytes < max_bytes
-            && !self.commands.back().is_some_and(blocks)
+            && !self.commands.back().is_some_and(Started::blocks_pipeline)
     }
 
     /// Returns whether `command` must wait for a command in flight.
@@ -103,13 +116,8 @@ impl<'a> Pipeline<'a> {
             Command::Program(_) => (Kind::Program, Slots::Several),
             _ => return false,
         };
-        let overlaps = |other| other == slots || [slots, other].contains(&Slots::Several);
-        let conflicts = |it: &Started<'_>| match it.state {
-            State::Queued(its_kind, its_slots, _) => its_kind != kind && overlaps(its_slots),
-            _ => false,
-        };
-        self.queued.iter().sum::<usize>() > self.queued[kind as usize]
-            && self.commands.iter().any(conflicts)
+        let has_other_kinds = self.queued.iter().sum::<usize>() > self.queued[kind as usize];
+        has_other_kinds && self.commands.iter().any(|started| started.conflicts_with(kind, slots))
     }
 
     /// Starts a command that involves the shards. `charge` covers its arguments.
@@ -120,31 +128,35 @@ impl<'a> Pipeline<'a> {
         mut charge: Charge,
         received: Received,
     ) {
-        let (server, mut request_bytes) = (self.server, charge.bytes());
+        let server = self.server;
+        let mut request_bytes = charge.bytes();
         let state = match command {
             Command::Read(slots, read) => match router.route(slots) {
-                Some(it) => State::Queued(Kind::Read, slots, it.reads.push(read, charge)),
+                Some(shard) => State::Queued(Kind::Read, slots, shard.reads.push(read, charge)),
                 None => State::Steps(split::read(router, read, charge).boxed()),
             },
             Command::Write(slots, write) => match router.route(slots) {
-                Some(it) => State::Queued(Kind::Write, slots, it.writes.push(write, charge)),
+                Some(shard) => State::Queued(Kind::Write, slots, shard.writes.push(write, charge)),
                 None => State::Steps(split::write(router, write, charge).boxed()),
             },
             Command::Program(mut program) => {
                 let is_prepared = server.scripts.prepare(router, &mut program, &mut charge);
                 let slots = program.slots;
                 request_bytes = charge.bytes();
-                match router.route(slots).filter(|_| is_prepared) {
-                    Some(it) => {
-                        State::Queued(Kind::Program, slots, it.programs.push(program, charge))
+                match router.route(slots) {
+                    Some(shard) if is_prepared => {
+                        State::Queued(Kind::Program, slots, shard.programs.push(program, charge))
                     }
-                    None => State::Steps(server.scripts.run(router, program, charge).boxed()),
+                    _ => State::Steps(server.scripts.run(router, program, charge).boxed()),
                 }
             }
-            Command::Global(it) => {
-                State::Steps(global::execute(server, router, it, charge).boxed())
+            Command::Global(command) => {
+                State::Steps(global::execute(server, router, command, charge).boxed())
             }
-            Command::Constant(reply) => return self.push_reply(reply, charge, received),
+            Command::Constant(reply) => {
+                self.push_reply(reply, charge, received);
+                return;
+            }
             Command::Session(_) | Command::Transaction(_) | Command::Completed(_) => {
                 unreachable!("the connection executes these itself")
             }
@@ -163,6 +175,10 @@ impl<'a> Pipeline<'a> {
     }
 
     fn push(&mut self, started: Started<'a>) {
+        assert!(
+            !self.commands.back().is_some_and(Started::blocks_pipeline),
+            "no command starts while `WATCH` or a command with several steps is in flight"
+        );
         if let State::Queued(kind, ..) = started.state {
             self.queued[kind as usize] += 1;
         }
@@ -174,12 +190,14 @@ impl<'a> Pipeline<'a> {
     /// command. The timeout does not wake the task.
     pub(super) fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<(Reply, Received)> {
         let Some(first) = self.commands.front_mut() else { return Poll::Pending };
-        let (received, elapsed) = (first.received, first.received.at.elapsed());
+        let received = first.received;
+        let elapsed = received.at.elapsed();
         let reply = match first.state.poll(context) {
             Poll::Ready(reply) => reply,
             Poll::Pending if elapsed < 2 * self.server.config.timeout => return Poll::Pending,
             Poll::Pending => first.state.timeout_error(),
         };
+
         if let State::Queued(kind, ..) = first.state {
             self.queued[kind as usize] -= 1;
         }

@@ -19,29 +19,36 @@ use crate::script;
 
 type Result = std::result::Result<Reply, Reply>;
 
-/// The sources by their SHA-1, and their total size.
 #[derive(Default)]
-pub(super) struct ScriptCache(Mutex<(HashMap<String, Bytes>, usize)>);
+pub(super) struct ScriptCache(Mutex<Sources>);
+
+#[derive(Default)]
+struct Sources {
+    by_sha: HashMap<String, Bytes>,
+    /// The total size of `by_sha`.
+    bytes: usize,
+}
 
 impl ScriptCache {
     pub(super) fn len(&self) -> usize {
-        self.0.lock().0.len()
+        self.0.lock().by_sha.len()
     }
 
     /// Caches the source of a script, or looks it up if it is absent.
     fn share(&self, script: &mut Script) {
-        let (sources, bytes) = &mut *self.0.lock();
-        match (&script.source, sources.get(&script.sha)) {
-            (None, cached) => script.source = cached.cloned(),
-            (Some(_), Some(_)) => {}
-            (Some(source), None) => {
-                if *bytes > MAX_SCRIPT_CACHE_BYTES {
-                    (*sources, *bytes) = Default::default();
-                }
-                *bytes += OPERATION_BYTES + source.len();
-                sources.insert(script.sha.clone(), source.clone());
-            }
+        let mut sources = self.0.lock();
+        let Some(source) = &script.source else {
+            script.source = sources.by_sha.get(&script.sha).cloned();
+            return;
+        };
+        if sources.by_sha.contains_key(&script.sha) {
+            return;
         }
+        if sources.bytes > MAX_SCRIPT_CACHE_BYTES {
+            *sources = Sources::default();
+        }
+        sources.bytes += OPERATION_BYTES + source.len();
+        sources.by_sha.insert(script.sha.clone(), source.clone());
     }
 
     /// Prepares a program for its queue. Returns `false` if it needs [`run`](Self::run) instead.
@@ -71,13 +78,15 @@ impl ScriptCache {
         mut program: Program,
         mut charge: Charge,
     ) -> Result {
-        for script in scripts(&mut program).filter(|it| it.source.is_none()) {
+        for script in scripts(&mut program).filter(|script| script.source.is_none()) {
             self.find(router, &charge.account, script).await;
             charge.set(charge.bytes() + source_len(script));
         }
         if charge.bytes() > MAX_MESSAGE_BYTES {
             return Err(Reply::too_large("the command with its scripts", MAX_MESSAGE_BYTES));
         }
+
+        // A program without keys runs twice: the first run returns the slot that it accesses.
         loop {
             let queue = &router.route(program.slots).ok_or_else(cross_slot)?.programs;
             let result = queue.call(program.clone(), charge.account.charge(charge.bytes())).await;
@@ -94,7 +103,8 @@ impl ScriptCache {
     /// Looks up the source of a script. If the first shard is down, the client must load it again.
     async fn find(&self, router: &Router, account: &Arc<Account>, script: &mut Script) {
         self.share(script);
-        let (read, charge) = (Read::Script(script.sha.clone()), account.charge(OPERATION_BYTES));
+        let read = Read::Script(script.sha.clone());
+        let charge = account.charge(OPERATION_BYTES);
         if script.source.is_none()
             && let Ok(Reply::Bulk(source)) = router.shards[0].reads.call(read, charge).await
         {
@@ -128,8 +138,9 @@ impl ScriptCache {
     }
 
     pub(super) async fn flush(&self, router: &Router, charge: Charge) -> Result {
-        let result = router.shards[0].writes.call(Write::FlushScripts, charge).await;
-        result.inspect(|_| *self.0.lock() = Default::default())
+        let reply = router.shards[0].writes.call(Write::FlushScripts, charge).await?;
+        *self.0.lock() = Sources::default();
+        Ok(reply)
     }
 }
 

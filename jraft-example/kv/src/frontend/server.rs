@@ -65,7 +65,9 @@ impl Server {
     pub fn open(self: &Arc<Self>, cluster: &Cluster<ShardApi>) {
         self.router.get_or_init(|| Router::start(cluster, self.config.timeout));
         self.metrics.register(cluster.runtime());
-        let (server, account) = (Arc::clone(self), Account::new(&self.budget, /* id */ 0));
+
+        let server = Arc::clone(self);
+        let account = Account::new(&self.budget, /* id */ 0);
         tokio::spawn(async move {
             while let Some(router) = server.router() {
                 let keys = count_keys(router, &account).await.ok();

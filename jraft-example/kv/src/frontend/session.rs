@@ -29,17 +29,22 @@ impl Session {
     ) -> Result<Reply, Reply> {
         use command::Session::{Auth, ClientGetName, ClientId, ClientSetName, Hello, Quit};
         match command {
-            Auth((None, _)) if server.config.password.is_none() => Err(Reply::error(
-                "AUTH <password> called without any password configured for the default user. Are \
-                 you sure your configuration is correct?",
-            )),
+            Auth(Credentials { user: None, .. }) if server.config.password.is_none() => {
+                Err(Reply::error(
+                    "AUTH <password> called without any password configured for the default user. \
+                     Are you sure your configuration is correct?",
+                ))
+            }
             Auth(credentials) => self.authenticate(server, &credentials).map(|()| Reply::Ok),
             Hello { protocol, credentials, name } => {
-                credentials
-                    .map_or(Ok(()), |credentials| self.authenticate(server, &credentials))?;
+                if let Some(credentials) = &credentials {
+                    self.authenticate(server, credentials)?;
+                }
                 self.check_authenticated()?;
                 self.protocol = protocol.unwrap_or(self.protocol);
-                self.name = name.or_else(|| self.name.take()).filter(|name| !name.is_empty());
+                if let Some(name) = name {
+                    self.set_name(name);
+                }
                 Ok(self.greeting())
             }
             Quit => Ok(Reply::Ok),
@@ -47,22 +52,26 @@ impl Session {
             ClientGetName => self.check_authenticated().map(|()| self.name.clone().into()),
             ClientSetName(name) => {
                 self.check_authenticated()?;
-                self.name = Some(name).filter(|name| !name.is_empty());
+                self.set_name(name);
                 Ok(Reply::Ok)
             }
         }
     }
 
     pub(super) fn check_authenticated(&self) -> Result<(), Reply> {
-        let error = || Reply::Error("NOAUTH Authentication required.".into());
-        self.is_authenticated.then_some(()).ok_or_else(error)
+        if !self.is_authenticated {
+            return Err(Reply::Error("NOAUTH Authentication required.".into()));
+        }
+        Ok(())
     }
 
-    fn authenticate(
-        &mut self,
-        server: &Server,
-        (user, password): &Credentials,
-    ) -> Result<(), Reply> {
+    /// Sets the name of the connection. An empty one removes it.
+    fn set_name(&mut self, name: Bytes) {
+        self.name = if name.is_empty() { None } else { Some(name) };
+    }
+
+    fn authenticate(&mut self, server: &Server, credentials: &Credentials) -> Result<(), Reply> {
+        let Credentials { user, password } = credentials;
         if user.as_ref().is_some_and(|user| user != "default") || !server.is_password(password) {
             let message = "WRONGPASS invalid username-password pair or user is disabled.";
             return Err(Reply::Error(message.into()));

@@ -40,7 +40,7 @@ impl<'a> Topology<'a> {
         Self { placement, cluster, me, owners }
     }
 
-    fn address(&self, machine: &Endpoint) -> (&str, i32) {
+    fn host_and_port(&self, machine: &Endpoint) -> (&str, i32) {
         let (host, port) =
             self.placement.machines[machine].metadata.rsplit_once(':').unwrap_or_default();
         (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
@@ -64,27 +64,28 @@ impl<'a> Topology<'a> {
 
     /// Omits the machines that are down, because `redis-benchmark` connects to every master.
     pub(super) fn nodes(&self) -> Reply {
-        let line = |id: &Endpoint| {
-            let ((host, port), version) = (self.address(id), self.placement.version.changes);
-            let flags = if id == self.me { "myself,master" } else { "master" };
-            let ranges = self.owners.get(id).into_iter().flatten();
-            let slots: String = ranges.map(|it| format!(" {}-{}", it.start(), it.end())).collect();
-            let (name, raft_port) = (node_id(id), id.port());
-            format!("{name} {host}:{port}@{raft_port} {flags} - 0 0 {version} connected{slots}\n")
-        };
         let machines = self.placement.machines.keys();
-        Reply::Text(
-            machines
-                .filter(|id| *id == self.me || !self.cluster.down.contains(*id))
-                .map(line)
-                .collect(),
-        )
+        let listed = machines.filter(|id| *id == self.me || !self.cluster.down.contains(*id));
+        Reply::Text(listed.map(|id| self.node_line(id)).collect())
+    }
+
+    /// Returns the line of a machine in `CLUSTER NODES`.
+    fn node_line(&self, id: &Endpoint) -> String {
+        let name = node_id(id);
+        let (host, port) = self.host_and_port(id);
+        let raft_port = id.port();
+        let flags = if id == self.me { "myself,master" } else { "master" };
+        let version = self.placement.version.changes;
+        let ranges = self.owners.get(id).into_iter().flatten();
+        let slots: String =
+            ranges.map(|range| format!(" {}-{}", range.start(), range.end())).collect();
+        format!("{name} {host}:{port}@{raft_port} {flags} - 0 0 {version} connected{slots}\n")
     }
 
     pub(super) fn slots(&self) -> Reply {
         let mut entries = BTreeMap::new();
         for (id, ranges) in &self.owners {
-            let (host, port) = self.address(id);
+            let (host, port) = self.host_and_port(id);
             let node = vec![Reply::string(host), Reply::count(port), Reply::string(node_id(id))];
             for (start, end) in ranges.iter().map(|range| (*range.start(), *range.end())) {
                 let entry =
@@ -96,8 +97,9 @@ impl<'a> Topology<'a> {
     }
 
     pub(super) fn shards(&self) -> Reply {
-        let shard = |(id, ranges): (&&Endpoint, &Vec<RangeInclusive<usize>>)| {
-            let (host, port) = self.address(id);
+        let mut shards = Vec::new();
+        for (id, ranges) in &self.owners {
+            let (host, port) = self.host_and_port(id);
             let node = Reply::map([
                 ("id", Reply::string(node_id(id))),
                 ("port", Reply::count(port)),
@@ -109,8 +111,8 @@ impl<'a> Topology<'a> {
             ]);
             let bounds = ranges.iter().flat_map(|range| [*range.start(), *range.end()]);
             let slots = Reply::Array(bounds.map(Reply::count).collect());
-            Reply::map([("slots", slots), ("nodes", Reply::Array(vec![node]))])
-        };
-        Reply::Array(self.owners.iter().map(shard).collect())
+            shards.push(Reply::map([("slots", slots), ("nodes", Reply::Array(vec![node]))]));
+        }
+        Reply::Array(shards)
     }
 }

@@ -31,7 +31,13 @@ impl Transaction {
     /// Returns the command to start for a request, or its error.
     pub(super) fn receive(&mut self, request: Vec<Bytes>) -> Result<Command, Reply> {
         if self.queued.is_some() {
-            let spec = command::check(&request).inspect_err(|_| self.has_failed = true)?;
+            let spec = match command::check(&request) {
+                Ok(spec) => spec,
+                Err(error) => {
+                    self.has_failed = true;
+                    return Err(error);
+                }
+            };
             match spec.name {
                 "exec" | "discard" | "quit" => {}
                 "multi" => return Err(Reply::error("MULTI calls can not be nested")),
@@ -45,16 +51,18 @@ impl Transaction {
                 }
             }
         }
-        match (command::parse(request, unix_ms())?, self.queued.is_some()) {
-            (Command::Transaction(Multi), _) => self.queued = Some(Vec::new()),
-            (Command::Transaction(Exec), true) => return take(self).into_command(),
-            (Command::Transaction(Exec), false) => return Err(Reply::error("EXEC without MULTI")),
-            (Command::Transaction(Discard), false) => {
+
+        let is_open = self.queued.is_some();
+        match command::parse(request, unix_ms())? {
+            Command::Transaction(Multi) => self.queued = Some(Vec::new()),
+            Command::Transaction(Exec) if is_open => return take(self).into_command(),
+            Command::Transaction(Exec) => return Err(Reply::error("EXEC without MULTI")),
+            Command::Transaction(Discard) if !is_open => {
                 return Err(Reply::error("DISCARD without MULTI"));
             }
-            (Command::Transaction(Discard | Unwatch), _) => *self = Self::default(),
-            (Command::Write(slots, Write::Watch(keys)), _) => return self.watch(slots, keys),
-            (command, _) => return Ok(command),
+            Command::Transaction(Discard | Unwatch) => *self = Self::default(),
+            Command::Write(slots, Write::Watch(keys)) => return self.watch(slots, keys),
+            command => return Ok(command),
         }
         Ok(Command::Completed(Reply::Ok))
     }
@@ -99,18 +107,24 @@ impl Transaction {
             let message = "EXECABORT Transaction discarded because of previous errors.";
             return Err(Reply::Error(message.into()));
         }
-        let (mut slots, mut steps, now_ms) = (self.slots, Vec::new(), unix_ms());
+
+        let now_ms = unix_ms();
+        let mut slots = self.slots;
+        let mut steps = Vec::new();
         for request in self.queued.into_iter().flatten() {
-            let (its_slots, step) = parse_step(request, now_ms);
-            slots = slots.union(its_slots);
+            let (step_slots, step) = parse_step(request, now_ms);
+            slots = slots.union(step_slots);
             steps.push(step);
         }
+
         if steps.iter().any(|step| matches!(step, Step::Script(_))) {
             return Ok(Command::Program(Program { slots, watched: Some(self.watched), steps }));
         }
-        let operation = |step| if let Step::Operation(it) = step { Some(it) } else { None };
-        let operations = steps.into_iter().filter_map(operation).collect();
-        Ok(Command::Write(slots, Write::Transaction(self.watched, operations)))
+        let operations = steps.into_iter().filter_map(|step| match step {
+            Step::Operation(operation) => Some(operation),
+            Step::Script(_) => None,
+        });
+        Ok(Command::Write(slots, Write::Transaction(self.watched, operations.collect())))
     }
 }
 

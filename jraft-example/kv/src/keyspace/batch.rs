@@ -31,7 +31,10 @@ impl Keyspace<'_> {
         let (replies, has_conflict) = self.write_prefix(writes)?;
         if !has_conflict {
             self.header.reservation.release(sender, now);
-        } else if !self.header.reservation.acquire(sender, now) && replies.is_empty() {
+            return Ok(Some(replies));
+        }
+        let is_reserved = self.header.reservation.acquire(sender, now);
+        if !is_reserved && replies.is_empty() {
             return Ok(None);
         }
         Ok(Some(replies))
@@ -39,7 +42,8 @@ impl Keyspace<'_> {
 
     /// Returns the replies, and whether the next write is a script that has conflicted.
     fn write_prefix(&mut self, writes: Vec<Write>) -> io::Result<(Vec<Reply>, bool)> {
-        let (mut replies, mut reply_bytes) = (Vec::with_capacity(writes.len()), 0);
+        let mut replies = Vec::with_capacity(writes.len());
+        let mut reply_bytes = 0;
         for write in writes {
             let is_script = matches!(write, Write::Replay(_));
             let room =
@@ -58,18 +62,14 @@ impl Keyspace<'_> {
 
     /// If a reply is too large to be stored, a failover should affect no other command.
     fn write_if_reply_fits(&mut self, write: Write, room: usize) -> Result {
-        use Write::{GetDelete, GetExpire, Replay, Set, Transaction, Watch};
-        let may_be_undone = matches!(write, Set { reply: SetReply::Previous, .. })
-            || matches!(write, Write::Hash(_, HashWrite::Delete(_)))
-            || matches!(
-                write,
-                GetDelete(_) | GetExpire(..) | Watch(_) | Transaction(..) | Replay(_)
-            );
-        if !may_be_undone {
-            return self.write(write).inspect(|_| self.header.version += 1);
+        if !may_be_undone(&write) {
+            let reply = self.write(write)?;
+            self.header.version += 1;
+            return Ok(reply);
         }
-        self.atomically(|it| {
-            Some(it.write(write)?).filter(|it| it.size() <= room).ok_or(Failure::Retry)
+        self.atomically(|keyspace| {
+            let reply = keyspace.write(write)?;
+            if reply.size() <= room { Ok(reply) } else { Err(Failure::Retry) }
         })
     }
 
@@ -107,7 +107,7 @@ impl Keyspace<'_> {
         if !self.is_unchanged(watched)? {
             return Ok(Reply::NullArray);
         }
-        Self::collect_replies(operations.into_iter().map(|it| self.call(it)))
+        Self::collect_replies(operations.into_iter().map(|operation| self.call(operation)))
     }
 
     pub(super) fn replay(&mut self, replay: Replay) -> Result {
@@ -125,7 +125,8 @@ impl Keyspace<'_> {
 
     /// Returns an array, or fails as soon as it is too large.
     pub(crate) fn collect_replies(items: impl Iterator<Item = Result>) -> Result {
-        let (mut replies, mut bytes) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         for item in items {
             let item = item?;
             item.add_to_array_size(&mut bytes).map_err(Failure::Abort)?;
@@ -135,18 +136,37 @@ impl Keyspace<'_> {
     }
 }
 
+/// Returns whether a write can turn out to have too large a reply, to exceed a limit, or to
+/// conflict, after it has changed rows.
+const fn may_be_undone(write: &Write) -> bool {
+    matches!(
+        write,
+        Write::Set { reply: SetReply::Previous, .. }
+            | Write::Hash(_, HashWrite::Delete(_))
+            | Write::GetDelete(_)
+            | Write::GetExpire(..)
+            | Write::Watch(_)
+            | Write::Transaction(..)
+            | Write::Replay(_)
+    )
+}
+
 /// Computes [`Replay::digest`].
 #[derive(Default)]
-pub(crate) struct ReplyDigest(Sha256, BytesMut);
+pub(crate) struct ReplyDigest {
+    hasher: Sha256,
+    /// Reused for the encoding of each reply.
+    buffer: BytesMut,
+}
 
 impl ReplyDigest {
     pub(crate) fn add(&mut self, reply: &Reply) {
-        reply.encode(Protocol::Resp3, &mut self.1);
-        self.0.update(&self.1);
-        self.1.clear();
+        reply.encode(Protocol::Resp3, &mut self.buffer);
+        self.hasher.update(&self.buffer);
+        self.buffer.clear();
     }
 
     pub(crate) fn finish(self) -> Bytes {
-        self.0.finalize().to_vec().into()
+        self.hasher.finalize().to_vec().into()
     }
 }

@@ -31,15 +31,17 @@ impl Keyspace<'_> {
             HashRead::Values => Reply::Array(self.all_fields(fields, |_, value| value)?),
             HashRead::Scan(scan) => {
                 let (next, rows) = self.scan(&fields.prefix(), scan)?;
-                let page = rows.into_iter().flat_map(<[_; 2]>::from).map(Reply::Bulk).collect();
-                Reply::Array(vec![Reply::string(next), Reply::Array(page)])
+                let words = rows.into_iter().flat_map(|(name, value)| [name, value]);
+                let page = Reply::Array(words.map(Reply::Bulk).collect());
+                Reply::Array(vec![Reply::string(next), page])
             }
         })
     }
 
     fn all_fields<T>(&mut self, fields: Fields, select: fn(Bytes, Reply) -> T) -> Result<Vec<T>> {
-        let (prefix, max_work, mut all) =
-            (fields.prefix(), self.work + MAX_MESSAGE_BYTES, Vec::new());
+        let prefix = fields.prefix();
+        let max_work = self.work + MAX_MESSAGE_BYTES;
+        let mut all = Vec::new();
         for row in self.db.prefix(&prefix) {
             let (row_key, value) = row?;
             let (_, name) = split_row_key(&prefix, &row_key)?;
@@ -54,15 +56,20 @@ impl Keyspace<'_> {
 
     pub(super) fn write_hash(&mut self, key: &[u8], write: HashWrite) -> Result {
         let lookup = self.lookup(key)?;
-        let mut fields = lookup.fields()?.unwrap_or_else(|| {
-            self.header.last_fields_id += 1;
-            Fields { id: self.header.last_fields_id, count: 0 }
-        });
+        let mut fields = match lookup.fields()? {
+            Some(fields) => fields,
+            None => {
+                self.header.last_fields_id += 1;
+                Fields { id: self.header.last_fields_id, count: 0 }
+            }
+        };
+
         let (reply, has_changed) = self.write_fields(&mut fields, write)?;
-        match fields.count {
-            _ if !has_changed => {}
-            0 => self.store(lookup, None),
-            _ => self.store_value(lookup, Value::Hash(fields), TtlChange::Keep),
+        if has_changed {
+            match fields.count {
+                0 => self.store(lookup, None),
+                _ => self.store_value(lookup, Value::Hash(fields), TtlChange::Keep),
+            }
         }
         Ok(reply)
     }
@@ -70,19 +77,23 @@ impl Keyspace<'_> {
     /// Clears the whole range between the neighbours of a field. A scan steps over each single
     /// deletion that is still buffered, which differs between replicas and so cannot be limited.
     fn delete_field(&mut self, fields: Fields, row_key: &[u8]) -> Result<()> {
-        let (start, end) = (fields.prefix(), Fields { id: fields.id + 1, count: 0 }.prefix());
+        let start = fields.prefix();
+        let end = Fields { id: fields.id + 1, count: 0 }.prefix();
         let before = self.db.range(&start[..]..row_key).next_back().transpose()?;
         let after = self.db.range(row_key..&end[..]).nth(1).transpose()?;
-        let bytes: usize = before.iter().chain(&after).map(|it| it.0.len() + it.1.len()).sum();
-        let start = before.map_or(start, |it| it.0.into());
-        let end = after.map_or(end, |it| it.0.into());
+        let neighbours = before.iter().chain(&after);
+        let bytes: usize = neighbours.map(|(key, value)| key.len() + value.len()).sum();
+
+        let start = before.map_or(start, |(key, _)| key.into());
+        let end = after.map_or(end, |(key, _)| key.into());
         self.db.clear_range::<Vec<u8>>((Excluded(start), Excluded(end)));
         self.add_work(SEEK_WORK + bytes)
     }
 
     /// Returns the reply, and whether a field was written.
     fn write_fields(&mut self, fields: &mut Fields, write: HashWrite) -> Result<(Reply, bool)> {
-        let (prefix, old_count) = (fields.prefix(), fields.count);
+        let prefix = fields.prefix();
+        let old_count = fields.count;
         match write {
             HashWrite::Set { pairs, only_if_absent, returns_ok } => {
                 for (name, value) in pairs {

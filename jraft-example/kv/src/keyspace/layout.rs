@@ -74,7 +74,9 @@ impl Header {
     }
 
     pub(super) fn write(self, db: &Transaction) -> io::Result<()> {
-        rmp_serde::to_vec(&self).map(|row| db.put(HEADER, row)).map_err(io::Error::other)
+        let row = rmp_serde::to_vec(&self).map_err(io::Error::other)?;
+        db.put(HEADER, row);
+        Ok(())
     }
 }
 
@@ -115,6 +117,10 @@ impl Item {
         self.value != Value::Absent
     }
 
+    pub(super) fn deadline(&self) -> Option<u64> {
+        self.expiry.map(|expiry| expiry.deadline)
+    }
+
     pub(super) const fn type_name(&self) -> &'static str {
         match self.value {
             Value::String(_) => "string",
@@ -126,7 +132,7 @@ impl Item {
     pub(super) fn encode(&self) -> Vec<u8> {
         let (kind, content): (u8, &[u8]) = match &self.value {
             Value::String(value) => (0, value),
-            Value::Hash(it) => (1, &[it.id, it.count].map(u64::to_be_bytes).concat()),
+            Value::Hash(fields) => (1, &[fields.id, fields.count].map(u64::to_be_bytes).concat()),
             Value::Absent => (2, &[]),
         };
         let mut row = Vec::with_capacity(content.len() + 32);

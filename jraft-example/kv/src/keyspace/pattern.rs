@@ -2,18 +2,23 @@
 
 /// Returns whether `pattern` matches all of `key`, in at most `pattern.len() * key.len()` steps.
 pub(super) fn matches(mut pattern: &[u8], mut key: &[u8]) -> bool {
-    // Only the last `*` is ever retried: it can absorb whatever an earlier one could.
+    // Only the last `*` is ever retried: it can absorb whatever an earlier one could. This holds
+    // the pattern after it, and the part of the key that it has not absorbed.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
-        if let [b'*', rest @ ..] = pattern {
-            (pattern, retry) = (rest, Some((rest, key)));
+        if let [b'*', after_star @ ..] = pattern {
+            pattern = after_star;
+            retry = Some((after_star, key));
             continue;
         }
         let [byte, rest_of_key @ ..] = key else { return pattern.is_empty() };
-        if let Some(rest) = match_byte(pattern, *byte) {
-            (pattern, key) = (rest, rest_of_key);
-        } else if let Some((after_star, [_, later @ ..])) = retry {
-            (pattern, key, retry) = (after_star, later, Some((after_star, later)));
+        if let Some(rest_of_pattern) = match_byte(pattern, *byte) {
+            pattern = rest_of_pattern;
+            key = rest_of_key;
+        } else if let Some((after_star, [_, unabsorbed @ ..])) = retry {
+            pattern = after_star;
+            key = unabsorbed;
+            retry = Some((after_star, unabsorbed));
         } else {
             return false;
         }

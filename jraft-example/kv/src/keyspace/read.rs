@@ -42,10 +42,15 @@ impl Keyspace<'_> {
                 let value = self.lookup(key)?.string()?.unwrap_or_default();
                 Reply::Bulk(substring(&value, *start, *end))
             }
-            Read::Length(key) => Reply::count(self.lookup(key)?.string()?.map_or(0, |it| it.len())),
+            Read::Length(key) => {
+                Reply::count(self.lookup(key)?.string()?.map_or(0, |value| value.len()))
+            }
             Read::Exists(keys) => {
-                let exists = |key: &Bytes| Ok(i64::from(self.lookup(key)?.item().is_some()));
-                Reply::Integer(keys.iter().map(exists).sum::<Result<_>>()?)
+                let mut count = 0;
+                for key in keys {
+                    count += i64::from(self.lookup(key)?.item().is_some());
+                }
+                Reply::Integer(count)
             }
             Read::Type(key) => {
                 Reply::Status(self.lookup(key)?.item().map_or("none", Item::type_name).into())
@@ -64,8 +69,8 @@ impl Keyspace<'_> {
         let Some(item) = lookup.item() else { return Ok(Reply::Integer(-2)) };
         let Some(expiry) = item.expiry else { return Ok(Reply::Integer(-1)) };
         let is_delayed = self.delayed_deadlines.contains(&expiry.deadline);
-        let remaining =
-            expiry.deadline.saturating_sub(if is_delayed { self.header.time } else { self.now });
+        let now = if is_delayed { self.header.time } else { self.now };
+        let remaining = expiry.deadline.saturating_sub(now);
         let ms = if absolute { expiry.unix_ms.try_into().unwrap_or(0) } else { remaining };
         Ok(Reply::count(if in_seconds { ms.saturating_add(500) / 1000 } else { ms }))
     }
@@ -75,7 +80,7 @@ impl Keyspace<'_> {
         let mut reply = vec![Reply::count(next)];
         for (key, row) in rows {
             let item = Item::decode(row)?;
-            let has_type = scan.type_name.as_ref().is_none_or(|it| it == item.type_name());
+            let has_type = scan.type_name.as_ref().is_none_or(|wanted| wanted == item.type_name());
             if has_type && item.exists() && !self.is_expired(&item) {
                 reply.push(Reply::Bulk(key));
             }
@@ -90,19 +95,23 @@ impl Keyspace<'_> {
         scan: &Scan,
     ) -> Result<(u64, Vec<(Bytes, Bytes)>)> {
         let range = row_key(prefix, scan.cursor, &[])..row_key(prefix, u64::MAX, &[]);
-        let (mut rows, mut previous_hash, max_work) = (Vec::new(), None, self.work + PAGE_BYTES);
+        let max_work = self.work + PAGE_BYTES;
+        let mut rows = Vec::new();
+        let mut previous_hash: Option<u64> = None;
         for (examined, row) in (0..).zip(self.db.range(range)) {
             let (row_key, row) = row?;
             let (hash, name) = split_row_key(prefix, &row_key)?;
             let is_full = examined >= scan.count || self.work >= max_work;
             // A cursor cannot point between two names with the same hash.
-            if previous_hash.replace(hash).is_some_and(|it| it != hash) && is_full {
+            if is_full && previous_hash.is_some_and(|previous| previous != hash) {
                 self.add_work(row.len())?;
                 return Ok((hash, rows));
             }
+            previous_hash = Some(hash);
+
             let steps = name.len() * scan.pattern.as_ref().map_or(0, Bytes::len);
             self.add_work(name.len() + row.len() + steps / MATCH_STEPS_PER_BYTE)?;
-            if scan.pattern.as_ref().is_none_or(|it| pattern::matches(it, &name)) {
+            if scan.pattern.as_ref().is_none_or(|glob| pattern::matches(glob, &name)) {
                 rows.push((name, row));
             }
         }

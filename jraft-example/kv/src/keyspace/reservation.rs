@@ -1,7 +1,8 @@
 //! Reserves a shard for a sender whose script has conflicted, so that its next attempt succeeds.
 //!
 //! Senders get the reservation in the order in which they had to wait. That order includes the
-//! senders of plain writes, so scripts starve neither each other nor those.
+//! senders of plain writes, so scripts starve neither each other nor those. The test
+//! `senders_reserve_the_shard_in_the_order_in_which_they_waited` checks this.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,8 +26,10 @@ pub(super) struct Reservation {
 impl Reservation {
     /// Returns whether `sender` may execute a batch, and queues it otherwise.
     pub(super) fn admit(&mut self, sender: SenderId, now: u64) -> bool {
-        if let Some(first) = self.queue.first().filter(|_| self.deadline <= now) {
-            self.release(*first, now);
+        if self.deadline <= now
+            && let Some(&first) = self.queue.first()
+        {
+            self.release(first, now);
         }
         let is_admitted = !self.is_held || self.is_first(sender);
         if !is_admitted {
@@ -43,7 +46,8 @@ impl Reservation {
         }
         self.enqueue(sender);
         if self.is_first(sender) {
-            (self.is_held, self.deadline) = (true, now + TIMEOUT_MS);
+            self.is_held = true;
+            self.deadline = now + TIMEOUT_MS;
         }
         self.is_held
     }
@@ -51,9 +55,10 @@ impl Reservation {
     /// Removes `sender` from the queue, and ends its reservation if it has one.
     pub(super) fn release(&mut self, sender: SenderId, now: u64) {
         if self.is_first(sender) {
-            (self.is_held, self.deadline) = (false, now + TIMEOUT_MS);
+            self.is_held = false;
+            self.deadline = now + TIMEOUT_MS;
         }
-        self.queue.retain(|it| *it != sender);
+        self.queue.retain(|queued| *queued != sender);
     }
 
     fn is_first(&self, sender: SenderId) -> bool {

@@ -1,4 +1,6 @@
 //! Looks up and stores keys, and keeps their count, their fields and the expiry index up to date.
+//!
+//! The tests `shard_matches_model` and `fields_are_deleted_with_their_key` check that these agree.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -94,14 +96,16 @@ impl Lookup<'_> {
     pub(super) fn string(&self) -> Result<Option<Bytes>> {
         match self.item().map(|item| &item.value) {
             Some(Value::String(value)) => Ok(Some(value.clone())),
-            other => other.map_or(Ok(None), |_| Err(wrong_type())),
+            Some(_) => Err(wrong_type()),
+            None => Ok(None),
         }
     }
 
     pub(super) fn fields(&self) -> Result<Option<Fields>> {
         match self.item().map(|item| &item.value) {
             Some(Value::Hash(fields)) => Ok(Some(*fields)),
-            other => other.map_or(Ok(None), |_| Err(wrong_type())),
+            Some(_) => Err(wrong_type()),
+            None => Ok(None),
         }
     }
 }
@@ -142,10 +146,17 @@ impl<'db> Keyspace<'db> {
 
     /// Runs `f` as one write with a limit on its work, and undoes it if it fails.
     pub(crate) fn atomically(&mut self, f: impl FnOnce(&mut Self) -> Result) -> Result {
-        let (header, now) = (self.header.clone(), self.now);
+        let header = self.header.clone();
+        let now = self.now;
         self.max_work = self.work + MAX_WORK_BYTES;
-        let result = self.db.savepoint(|| f(self)).inspect_err(|_| self.header = header);
-        (self.now, self.max_work) = (now, usize::MAX);
+
+        let result = self.db.savepoint(|| f(self));
+        if result.is_err() {
+            self.header = header;
+        }
+
+        self.now = now;
+        self.max_work = usize::MAX;
         self.delayed_deadlines.clear();
         self.header.version += 1;
         result
@@ -161,7 +172,8 @@ impl<'db> Keyspace<'db> {
 
     pub(super) fn get_row(&mut self, row_key: &[u8]) -> Result<Option<Bytes>> {
         let row = self.db.get(row_key)?;
-        self.add_work(row_key.len() + row.as_ref().map_or(0, Bytes::len)).map(|()| row)
+        self.add_work(row_key.len() + row.as_ref().map_or(0, Bytes::len))?;
+        Ok(row)
     }
 
     pub(super) fn put_row(&mut self, row_key: &[u8], row: &[u8]) {
@@ -178,8 +190,10 @@ impl<'db> Keyspace<'db> {
 
     pub(super) fn is_expired(&mut self, item: &Item) -> bool {
         // A script sees its own writes, however late it is committed.
-        let expiry = item.expiry.filter(|_| item.version != self.header.version);
-        let Some(Expiry { deadline, .. }) = expiry else { return false };
+        if item.version == self.header.version {
+            return false;
+        }
+        let Some(Expiry { deadline, .. }) = item.expiry else { return false };
         self.is_outdated |= self.header.time < deadline && deadline <= self.now;
         deadline <= self.header.time
     }
@@ -198,7 +212,10 @@ impl<'db> Keyspace<'db> {
         let expiry = match ttl {
             TtlChange::Keep => lookup.item().and_then(|item| item.expiry),
             TtlChange::Clear => None,
-            TtlChange::Set(ttl) if ttl.ms == 0 => return self.store(lookup, None),
+            TtlChange::Set(ttl) if ttl.ms == 0 => {
+                self.store(lookup, None);
+                return;
+            }
             TtlChange::Set(ttl) => Some(self.expiry_after(ttl)),
         };
         self.store(lookup, Some(Item { value, expiry, version: self.header.version }));
@@ -216,9 +233,10 @@ impl<'db> Keyspace<'db> {
 
     pub(super) fn store_keeping_fields(&mut self, lookup: Lookup<'_>, item: Option<Item>) {
         let Lookup { key, row_key, stored, .. } = lookup;
-        let [from, to] = [&stored, &item].map(|it| Some(it.as_ref()?.expiry?.deadline));
-        if from != to {
-            self.move_in_expiry_index(key, from, to);
+        let old_deadline = stored.as_ref().and_then(Item::deadline);
+        let new_deadline = item.as_ref().and_then(Item::deadline);
+        if old_deadline != new_deadline {
+            self.move_in_expiry_index(key, old_deadline, new_deadline);
         }
         self.header.count += u64::from(item.as_ref().is_some_and(Item::exists));
         self.header.count -= u64::from(stored.as_ref().is_some_and(Item::exists));
@@ -234,7 +252,9 @@ impl<'db> Keyspace<'db> {
         }
         if let Some(deadline) = to {
             self.db.put(row_key(EXPIRY_INDEX, deadline, key), []);
-            self.header.next_deadline = self.header.next_deadline.into_iter().chain(to).min();
+            if self.header.next_deadline.is_none_or(|next| deadline < next) {
+                self.header.next_deadline = Some(deadline);
+            }
         }
     }
 
@@ -242,15 +262,19 @@ impl<'db> Keyspace<'db> {
     pub(super) fn clear(&mut self) {
         if self.header.count > 0 {
             self.db.clear_range(ITEMS..);
-            (self.header.count, self.header.next_deadline) = (0, None);
+            self.header.count = 0;
+            self.header.next_deadline = None;
         }
     }
 
     /// Sets the time. If it has advanced, deletes a batch of expired keys, the oldest first.
     pub(crate) fn advance_time(&mut self, now: u64) -> io::Result<()> {
-        let has_advanced = std::mem::replace(&mut self.header.time, now) < now;
-        let due = self.header.next_deadline.take_if(|it| has_advanced && *it <= now);
-        let Some(start) = due.map(|it| row_key(EXPIRY_INDEX, it, &[])) else { return Ok(()) };
+        let has_advanced = self.header.time < now;
+        self.header.time = now;
+        let due = self.header.next_deadline.take_if(|next| has_advanced && *next <= now);
+        let Some(first_deadline) = due else { return Ok(()) };
+
+        let start = row_key(EXPIRY_INDEX, first_deadline, &[]);
         for (deleted, row) in self.db.range(&start[..]..).enumerate() {
             let (row_key, _) = row?;
             let (deadline, key) = split_row_key(EXPIRY_INDEX, &row_key)?;
@@ -260,8 +284,12 @@ impl<'db> Keyspace<'db> {
                 self.db.clear_range(&start[..]..&row_key[..]);
                 break;
             }
-            let result = self.lookup(&key).map(|lookup| self.store(lookup, None));
-            Failure::resolve(result.map(|()| Reply::Ok))?;
+            match self.lookup(&key) {
+                Ok(lookup) => self.store(lookup, None),
+                Err(Failure::Io(error)) => return Err(error),
+                // A lookup can otherwise only exceed the limit on work, and none is set here.
+                Err(_) => {}
+            }
         }
         Ok(())
     }

@@ -25,7 +25,8 @@ impl Keyspace<'_> {
             Write::GetDelete(key) => Ok(self.delete_if(&key, |_| true)?.into()),
             Write::GetExpire(key, ttl) => {
                 let value = self.lookup(&key)?.string()?;
-                self.change_ttl_if(&key, ttl, |_| ttl != TtlChange::Keep).map(|_| value.into())
+                self.change_ttl_if(&key, ttl, |_| ttl != TtlChange::Keep)?;
+                Ok(value.into())
             }
             Write::Append(key, suffix) => self.modify(&key, |old| {
                 let old = old.unwrap_or_default();
@@ -96,11 +97,13 @@ impl Keyspace<'_> {
     }
 
     fn set_many(&mut self, pairs: Vec<(Bytes, Bytes)>, only_if_absent: bool) -> Result {
-        // Read a repeated key only once, because it may hold a large expired value.
-        for key in BTreeSet::from_iter(pairs.iter().filter(|_| only_if_absent).map(|(key, _)| key))
-        {
-            if self.lookup(key)?.item().is_some() {
-                return Ok(false.into());
+        if only_if_absent {
+            // Read a repeated key only once, because it may hold a large expired value.
+            let keys: BTreeSet<_> = pairs.iter().map(|(key, _)| key).collect();
+            for key in keys {
+                if self.lookup(key)?.item().is_some() {
+                    return Ok(false.into());
+                }
             }
         }
         for (key, value) in pairs {
@@ -179,7 +182,8 @@ impl Keyspace<'_> {
     }
 
     fn rename(&mut self, from: &[u8], to: &[u8], only_if_absent: bool) -> Result {
-        let (source, target) = (self.lookup(from)?, self.lookup(to)?);
+        let source = self.lookup(from)?;
+        let target = self.lookup(to)?;
         let item = source.item().cloned().ok_or_else(|| Reply::error("no such key"))?;
         if only_if_absent && target.item().is_some() {
             return Ok(false.into());
@@ -237,8 +241,9 @@ fn increment_integer(old: Option<&[u8]>, amount: i64) -> Update {
 /// IEEE 754 addition and Rust's formatting give the same bytes on every platform.
 fn increment_float(old: Option<&[u8]>, amount: f64) -> Update {
     let old = old.map_or(Some(0.0), parse_float);
+    let old = old.ok_or_else(|| Reply::error("value is not a valid float"))?;
     // Adding zero turns -0 into 0.
-    let new = old.ok_or_else(|| Reply::error("value is not a valid float"))? + amount + 0.0;
+    let new = old + amount + 0.0;
     if !new.is_finite() {
         return Err(Reply::error("increment would produce NaN or Infinity"));
     }

@@ -113,7 +113,9 @@ impl Reply {
             }
             (Self::Array(items), _) => {
                 put_line(out, '*', items.len());
-                items.iter().for_each(|item| item.encode(protocol, out));
+                for item in items {
+                    item.encode(protocol, out);
+                }
             }
             (Self::Map(fields), _) => {
                 match protocol {

@@ -45,12 +45,10 @@ impl Decoder {
             match input.first() {
                 None => return Ok(None),
                 Some(b'*') => {
-                    let Some((count, header)) = peek_header(input, "multibulk")? else {
-                        return Ok(None);
-                    };
-                    input.advance(header);
+                    let Some(header) = peek_header(input, "multibulk")? else { return Ok(None) };
+                    input.advance(header.line_len);
                     // Redis ignores empty and null arrays.
-                    self.missing = usize::try_from(count).unwrap_or(0);
+                    self.missing = usize::try_from(header.number).unwrap_or(0);
                     if self.missing > MAX_ARGUMENTS {
                         return fail(format!("more than {MAX_ARGUMENTS} arguments"));
                     }
@@ -82,35 +80,49 @@ impl Decoder {
             Some(b'$') => {}
             Some(other) => return fail(format!("expected '$', got '{}'", other.escape_ascii())),
         }
-        let Some((len, header)) = peek_header(input, "bulk")? else { return Ok(false) };
-        let Ok(len) = usize::try_from(len) else { return fail("invalid bulk length") };
+        let Some(header) = peek_header(input, "bulk")? else { return Ok(false) };
+        let Ok(len) = usize::try_from(header.number) else { return fail("invalid bulk length") };
         if len > MAX_VALUE_BYTES {
             return fail(format!("an argument of {len} bytes exceeds the limit {MAX_VALUE_BYTES}"));
         }
         if self.bytes + len > MAX_MESSAGE_BYTES {
             return fail(format!("the command exceeds the limit of {MAX_MESSAGE_BYTES} bytes"));
         }
-        let Some(line) = input.get(header..header + len + 2) else { return Ok(false) };
+
+        let end = header.line_len + len + 2;
+        let Some(line) = input.get(header.line_len..end) else { return Ok(false) };
         let Some(argument) = line.strip_suffix(b"\r\n") else {
             return fail("an argument is longer than its header says");
         };
         // A slice would keep the whole input buffer allocated while the command is queued.
         self.arguments.push(Bytes::copy_from_slice(argument));
-        input.advance(header + len + 2);
+        input.advance(end);
         self.bytes += len;
         self.missing -= 1;
         Ok(true)
     }
 }
 
-/// Returns the number in a line such as `$123`, and the length of the line.
-fn peek_header(input: &[u8], kind: &str) -> Result<Option<(i64, usize)>, ProtocolError> {
+/// A line such as `$123`.
+struct Header {
+    number: i64,
+    /// The length of the line, including its end.
+    line_len: usize,
+}
+
+/// Parses the header at the start of `input`. Returns `None` if it is incomplete.
+fn peek_header(input: &[u8], kind: &str) -> Result<Option<Header>, ProtocolError> {
     let end = input.iter().take(MAX_HEADER_BYTES).position(|&byte| byte == b'\n');
     if end.is_none() && input.len() < MAX_HEADER_BYTES {
         return Ok(None);
     }
-    let parse = |end: usize| Some((parse_integer(input[1..end].strip_suffix(b"\r")?)?, end + 1));
-    end.and_then(parse).map_or_else(|| fail(format!("invalid {kind} length")), |it| Ok(Some(it)))
+    if let Some(end) = end
+        && let Some(digits) = input[1..end].strip_suffix(b"\r")
+        && let Some(number) = parse_integer(digits)
+    {
+        return Ok(Some(Header { number, line_len: end + 1 }));
+    }
+    fail(format!("invalid {kind} length"))
 }
 
 /// Removes a line from `input` and splits it into words.
@@ -122,7 +134,9 @@ fn take_inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError
             fail("too big inline request")
         };
     };
-    let (mut rest, mut words) = (input[..end].trim_ascii(), Vec::new());
+
+    let mut rest = input[..end].trim_ascii();
+    let mut words = Vec::new();
     while !rest.is_empty() {
         let Some(word) = take_word(&mut rest) else { return fail("unbalanced quotes in request") };
         words.push(word.into());
@@ -134,7 +148,8 @@ fn take_inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError
 
 /// Removes a word, which may be quoted as in `redis-cli`. Returns `None` if a quote is not closed.
 fn take_word(rest: &mut &[u8]) -> Option<Vec<u8>> {
-    let (mut word, mut quote) = (Vec::new(), None);
+    let mut word = Vec::new();
+    let mut quote = None;
     loop {
         let (byte, len) = match (quote, *rest) {
             (None, []) => return Some(word),

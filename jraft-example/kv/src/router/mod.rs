@@ -36,16 +36,19 @@ pub(crate) struct Queues {
 impl Router {
     /// Spawns the workers. A batch fails if its shard does not respond within `timeout`.
     pub fn start(cluster: &ClusterClient<ShardApi>, timeout: Duration) -> Self {
+        let for_commands = cluster.with_timeout(timeout);
         // The queries of one client are answered in order, and a script must not delay reads.
-        let [cluster, for_scripts] = [(); 2].map(|()| cluster.with_timeout(timeout));
-        let first_placement = cluster.topology().placement;
-        let start = |number| Queues {
-            writes: Queue::start(Writes::new(cluster.shard(number)), timeout),
-            reads: Queue::start(Reads(cluster.shard(number)), timeout),
-            programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout),
-        };
-        let shards = (0..first_placement.shards.len()).map(start).collect();
-        Self { cluster, first_placement, shards }
+        let for_scripts = cluster.with_timeout(timeout);
+        let first_placement = for_commands.topology().placement;
+        let mut shards = Vec::new();
+        for number in 0..first_placement.shards.len() {
+            shards.push(Queues {
+                writes: Queue::start(Writes::new(for_commands.shard(number)), timeout),
+                reads: Queue::start(Reads(for_commands.shard(number)), timeout),
+                programs: Queue::start(Programs::new(for_scripts.shard(number)), timeout),
+            });
+        }
+        Self { cluster: for_commands, first_placement, shards }
     }
 
     /// Returns the number of the shard that stores a hash slot.

@@ -87,15 +87,22 @@ impl Writes {
     ) -> Result<Option<Vec<Reply>>, Error> {
         let mut replies = vec![error; writes.len()];
         let deletions = writes.into_iter().enumerate().filter(|(_, write)| write.frees_space());
-        let (positions, deletions): (Vec<_>, _) = deletions.unzip();
+        let (positions, deletions): (Vec<usize>, Vec<Write>) = deletions.unzip();
         if positions.is_empty() {
             return Ok(Some(replies));
         }
-        Ok(self.shard.propose(Batch(deletions, self.id)).await?.map(|executed| {
-            replies.truncate(positions.get(executed.len()).copied().unwrap_or(usize::MAX));
-            positions.into_iter().zip(executed).for_each(|(at, reply)| replies[at] = reply);
-            replies
-        }))
+
+        let Some(executed) = self.shard.propose(Batch(deletions, self.id)).await? else {
+            return Ok(None);
+        };
+        let first_unexecuted = positions.get(executed.len()).copied();
+        for (position, reply) in positions.into_iter().zip(executed) {
+            replies[position] = reply;
+        }
+        if let Some(position) = first_unexecuted {
+            replies.truncate(position);
+        }
+        Ok(Some(replies))
     }
 }
 
@@ -129,17 +136,16 @@ impl Programs {
         costs: &mut Costs,
     ) -> Result<Vec<Evaluation>, Reply> {
         // A slow program runs alone, because the results of others would become outdated.
-        let (batch, limit) = match batch.iter().take_while(|it| costs.get(it) < TIME_SLICE).count()
-        {
-            0 => (&batch[..1], MAX_SCRIPT_TIME),
-            fast => (&batch[..fast], TIME_SLICE),
-        };
+        let fast_len = batch.iter().take_while(|queued| costs.get(queued) < TIME_SLICE).count();
+        let batch = &batch[..fast_len.max(1)];
+        let limit = if fast_len == 0 { MAX_SCRIPT_TIME } else { TIME_SLICE };
+
         let query = Query::Evaluate(operations(batch), limit);
-        let Answer::Evaluate(mut evaluations) =
-            self.commits.shard.query(query).await.map_err(not_executed)?
-        else {
+        let answer = self.commits.shard.query(query).await.map_err(not_executed)?;
+        let Answer::Evaluate(mut evaluations) = answer else {
             return Err(not_executed("the answer is of the wrong kind"));
         };
+
         for (queued, evaluation) in batch.iter().zip(&mut evaluations) {
             costs.set(queued, evaluation.elapsed);
             if evaluation.reply.is_none() && limit == MAX_SCRIPT_TIME {
@@ -147,14 +153,15 @@ impl Programs {
                 evaluation.reply = Some(Reply::error(message));
             }
         }
-        evaluations.pop_if(|it| it.reply.is_none());
+        evaluations.pop_if(|last| last.reply.is_none());
         Ok(evaluations)
     }
 }
 
 impl Sender<Program> for Programs {
     async fn send(&mut self, batch: &[Queued<Program>], costs: &mut Costs) -> Replies {
-        let (mut replies, mut writes) = (Vec::new(), Vec::new());
+        let mut replies = Vec::new();
+        let mut writes = Vec::new();
         for evaluation in self.evaluate(batch, costs).await? {
             replies.extend(evaluation.reply);
             writes.extend(evaluation.replay.map(Write::Replay));
@@ -163,12 +170,15 @@ impl Sender<Program> for Programs {
         if writes.is_empty() && !self.may_have_reservation {
             return Ok(replies);
         }
+
         // The programs that need a commit are the last ones.
         let tentative = replies.split_off(replies.len() - writes.len());
         let results = self.commits.propose(|| writes.clone()).await;
         self.may_have_reservation = results.len() < tentative.len();
-        let confirm = |(result, reply)| if result == Reply::Ok { reply } else { result };
-        replies.extend(results.into_iter().zip(tentative).map(confirm));
+        for (result, reply) in results.into_iter().zip(tentative) {
+            let is_committed = result == Reply::Ok;
+            replies.push(if is_committed { reply } else { result });
+        }
         Ok(replies)
     }
 }

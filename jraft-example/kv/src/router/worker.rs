@@ -2,6 +2,8 @@
 //!
 //! If expensive operations cut batches short, every second batch starts with the cheapest
 //! connections, and the others with the oldest operations. So no connection can starve another.
+//! The tests `cheap_command_overtakes_pipeline_of_expensive_ones` and
+//! `short_script_overtakes_queue_of_endless_ones` check this.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
@@ -30,8 +32,10 @@ pub(crate) type Response = oneshot::Receiver<(Reply, Charge)>;
 
 /// Waits for the reply to an operation, and releases its memory.
 pub(crate) async fn reply(response: &mut Response) -> Reply {
-    let stopped = |_| Reply::Error("UNKNOWN the server is shutting down".into());
-    response.await.map_or_else(stopped, |(reply, _)| reply)
+    match response.await {
+        Ok((reply, _charge)) => reply,
+        Err(_) => Reply::Error("UNKNOWN the server is shutting down".into()),
+    }
 }
 
 /// Returns the error for a command that is safe to retry. Cluster clients do so by themselves.
@@ -98,35 +102,43 @@ impl<O: Send + Sync + 'static> Queue<O> {
 }
 
 async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
-    let (mut costs, mut max_len, mut partial_batches) = (Costs::default(), MAX_BATCH_LEN, 0_u64);
+    let mut costs = Costs::default();
+    let mut max_len = MAX_BATCH_LEN;
     let mut failed_attempts = 0;
+    let mut is_sorted_by_cost = false;
     let mut cleanups = interval(CLEANUP_INTERVAL);
     cleanups.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while let Some(batch) = backlog.next_batch(max_len).await {
-        let replies = {
+        let result = {
             let mut send = pin!(sender.send(&batch, &mut costs));
             loop {
                 tokio::select! {
                     biased;
-                    result = &mut send => break result.unwrap_or_else(|it| vec![it; batch.len()]),
+                    result = &mut send => break result,
                     _ = cleanups.tick() => backlog.update(),
                 }
             }
         };
-        let (executed, mut rest) = (replies.len(), batch.into_iter());
-        replies.into_iter().zip(&mut rest).for_each(|(reply, queued)| queued.complete(reply));
-        let is_partial = rest.len() > 0;
+        let replies = result.unwrap_or_else(|error| vec![error; batch.len()]);
+
+        let executed = replies.len();
+        let is_partial = executed < batch.len();
+        let mut rest = batch.into_iter();
+        for (reply, queued) in replies.into_iter().zip(&mut rest) {
+            queued.complete(reply);
+        }
+        for queued in rest.rev() {
+            backlog.waiting.push_front(queued);
+        }
+
         // The rest of a batch is sent again, so keep it short.
-        max_len = MAX_BATCH_LEN.min(if is_partial && executed > 0 {
-            2 * executed + 32
-        } else {
-            2 * max_len
-        });
-        rest.rev().for_each(|queued| backlog.waiting.push_front(queued));
+        let next_len = if is_partial && executed > 0 { 2 * executed + 32 } else { 2 * max_len };
+        max_len = next_len.min(MAX_BATCH_LEN);
         failed_attempts = if executed == 0 { (failed_attempts + 1) % MAX_ATTEMPTS } else { 0 };
         if is_partial && failed_attempts == 0 {
-            partial_batches += 1;
-            backlog.sort((partial_batches % 2 == 1).then_some(&costs));
+            is_sorted_by_cost = !is_sorted_by_cost;
+            backlog.sort(is_sorted_by_cost.then_some(&costs));
         }
     }
 }
@@ -141,30 +153,32 @@ struct Backlog<O> {
 impl<O> Backlog<O> {
     fn update(&mut self) {
         self.waiting.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()));
-        self.waiting.retain(|it| !it.charge.account.is_closed.load(Relaxed));
+        self.waiting.retain(|queued| !queued.charge.account.is_closed.load(Relaxed));
     }
 
     /// Sorts by cost, if given, and then by age. Each connection keeps its order.
     fn sort(&mut self, costs: Option<&Costs>) {
         self.update();
-        let cost = |it: &_| costs.map(|costs| costs.get(it).as_millis() / 10);
-        self.waiting.make_contiguous().sort_by_cached_key(|it| (cost(it), it.queued_at));
+        self.waiting.make_contiguous().sort_by_cached_key(|queued| {
+            let rounded_cost = costs.map(|costs| costs.get(queued).as_millis() / 10);
+            (rounded_cost, queued.queued_at)
+        });
     }
 
     /// Waits for a batch, and rejects the operations that have waited too long.
     async fn next_batch(&mut self, max_len: usize) -> Option<Vec<Queued<O>>> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.is_empty() {
             if self.waiting.is_empty() {
                 self.waiting.shrink_to(MAX_BATCH_LEN);
                 self.waiting.push_back(self.receiver.recv().await?);
             }
             self.waiting.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()).take(max_len));
+
             let now = Instant::now();
             while batch.len() < max_len
-                && let Some(next) = self
-                    .waiting
-                    .pop_front_if(|it| bytes == 0 || bytes + it.charge.bytes() <= MAX_BATCH_BYTES)
+                && let Some(next) = self.waiting.pop_front_if(|next| next.fits_after(bytes))
             {
                 if now - next.queued_at < self.timeout {
                     bytes += next.charge.bytes();
@@ -179,6 +193,11 @@ impl<O> Backlog<O> {
 }
 
 impl<O> Queued<O> {
+    /// Returns whether this operation may be added to a batch of the given size.
+    const fn fits_after(&self, batch_bytes: usize) -> bool {
+        batch_bytes == 0 || batch_bytes + self.charge.bytes() <= MAX_BATCH_BYTES
+    }
+
     fn complete(mut self, reply: Reply) {
         self.charge.set(reply.size());
         // The connection may have closed.

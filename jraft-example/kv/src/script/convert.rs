@@ -16,8 +16,9 @@ const RESP3_TAGS: [&str; 5] = ["double", "map", "set", "big_number", "verbatim_s
 
 /// Converts the arguments of `redis.call`.
 pub(super) fn to_request(arguments: &[Value]) -> std::result::Result<Vec<Bytes>, Reply> {
+    let mut request = Vec::with_capacity(arguments.len());
     let mut total = 0;
-    let convert = |argument: &Value| {
+    for argument in arguments {
         let bytes: Bytes = match argument {
             Value::String(text) => text.as_bytes().to_vec().into(),
             Value::Integer(number) => number.to_string().into(),
@@ -27,14 +28,16 @@ pub(super) fn to_request(arguments: &[Value]) -> std::result::Result<Vec<Bytes>,
                 return Err(Reply::error(message));
             }
         };
-        total += bytes.len();
-        match (bytes.len(), total) {
-            (..=MAX_VALUE_BYTES, ..=MAX_MESSAGE_BYTES) => Ok(bytes),
-            (..=MAX_VALUE_BYTES, _) => Err(Reply::too_large("the command", MAX_MESSAGE_BYTES)),
-            _ => Err(Reply::too_large("an argument", MAX_VALUE_BYTES)),
+        if bytes.len() > MAX_VALUE_BYTES {
+            return Err(Reply::too_large("an argument", MAX_VALUE_BYTES));
         }
-    };
-    arguments.iter().map(convert).collect()
+        total += bytes.len();
+        if total > MAX_MESSAGE_BYTES {
+            return Err(Reply::too_large("the command", MAX_MESSAGE_BYTES));
+        }
+        request.push(bytes);
+    }
+    Ok(request)
 }
 
 pub(super) fn to_lua(lua: &Lua, reply: Reply) -> Result<Value> {
@@ -64,7 +67,6 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply) -> Result<Value> {
 /// Converts the result of a script, and subtracts its size from `room`. A small table can stand
 /// for a huge reply, by containing another one many times.
 pub(super) fn to_reply(value: Value, depth: usize, room: &mut usize) -> Result<Reply> {
-    let mut items = None;
     let reply = match value {
         Value::Boolean(true) => Reply::Integer(1),
         Value::Integer(number) => Reply::count(number),
@@ -78,17 +80,28 @@ pub(super) fn to_reply(value: Value, depth: usize, room: &mut usize) -> Result<R
             }
             _ if depth == MAX_DEPTH => Reply::error("reached lua stack limit"),
             _ => {
-                let convert = |item: Result<Value>| to_reply(item?, depth + 1, room);
-                items = Some(table.sequence_values().map(convert).collect::<Result<_>>()?);
-                Reply::Array(Vec::new())
+                let mut items = Vec::new();
+                for item in table.sequence_values::<Value>() {
+                    items.push(to_reply(item?, depth + 1, room)?);
+                }
+                // The items have already been subtracted.
+                subtract_size(&Reply::Array(Vec::new()), room)?;
+                return Ok(Reply::Array(items));
             }
         },
         _ => Reply::Null,
     };
-    let too_large =
-        || Error::external(format!("the reply exceeds the limit of {MAX_MESSAGE_BYTES} bytes"));
-    *room = room.checked_sub(reply.size()).ok_or_else(too_large)?;
-    Ok(items.map_or(reply, Reply::Array))
+    subtract_size(&reply, room)?;
+    Ok(reply)
+}
+
+fn subtract_size(reply: &Reply, room: &mut usize) -> Result<()> {
+    let Some(remaining) = room.checked_sub(reply.size()) else {
+        let message = format!("the reply exceeds the limit of {MAX_MESSAGE_BYTES} bytes");
+        return Err(Error::external(message));
+    };
+    *room = remaining;
+    Ok(())
 }
 
 pub(super) fn to_json(_: &Lua, value: Value) -> Result<String> {
@@ -98,9 +111,9 @@ pub(super) fn to_json(_: &Lua, value: Value) -> Result<String> {
 fn json_value(value: Value, depth: usize) -> Result<Json> {
     let problem = match value {
         _ if value.is_nil() || value.is_null() => return Ok(Json::Null),
-        Value::Boolean(it) => return Ok(it.into()),
-        Value::Integer(it) => return Ok(it.into()),
-        Value::Number(it) if it.is_finite() => return Ok(it.into()),
+        Value::Boolean(flag) => return Ok(flag.into()),
+        Value::Integer(number) => return Ok(number.into()),
+        Value::Number(number) if number.is_finite() => return Ok(number.into()),
         Value::Number(_) => "NaN or infinity",
         Value::String(text) => match text.to_str() {
             Ok(text) => return Ok((*text).into()),
@@ -115,8 +128,10 @@ fn json_value(value: Value, depth: usize) -> Result<Json> {
 
 /// As in `cjson`, a table is an array if it has keys, and all are positive integers.
 fn json_table(table: &Table, depth: usize) -> Result<Json> {
-    let keys =
-        table.pairs::<Value, Value>().map(|pair| pair.ok()?.0.as_usize().filter(|it| *it > 0));
+    let keys = table.pairs::<Value, Value>().map(|pair| {
+        let (key, _) = pair.ok()?;
+        key.as_usize().filter(|index| *index > 0)
+    });
     let indexes = keys.collect::<Option<Vec<_>>>().unwrap_or_default();
     match indexes.iter().max() {
         Some(&len) if len > 10.max(2 * indexes.len()) => {

@@ -29,10 +29,10 @@ pub(crate) async fn evaluate(
     db: rows::Transaction,
     now: u64,
     programs: Vec<Program>,
-    time: Duration,
+    time_limit: Duration,
 ) -> io::Result<Vec<Evaluation>> {
     run_blocking(&EVALUATIONS, move || {
-        evaluate_batch(&mut Keyspace::new(&db, now)?, programs, time)
+        evaluate_batch(&mut Keyspace::new(&db, now)?, programs, time_limit)
     })
     .await
 }
@@ -40,8 +40,10 @@ pub(crate) async fn evaluate(
 /// Checks the syntax of a script, and returns `OK` or the error.
 pub(crate) async fn compile(script: Script) -> Reply {
     let compile = move || {
-        let (request, mut time) = (Request::Compile(script), MAX_SCRIPT_TIME);
-        let reply = Failure::resolve(process::execute(&request, &mut time, |_| Ok(Reply::Null)))?;
+        let request = Request::Compile(script);
+        let mut time_left = MAX_SCRIPT_TIME;
+        let result = process::execute(&request, &mut time_left, |_| Ok(Reply::Null));
+        let reply = Failure::resolve(result)?;
         reply.ok_or_else(|| io::Error::other("the script takes too long to compile"))
     };
     run_blocking(&COMPILATIONS, compile).await.unwrap_or_else(Reply::error)
@@ -53,28 +55,40 @@ async fn run_blocking<T: Send + 'static>(
     f: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let permit = limit.acquire().await;
-    tokio::task::spawn_blocking(move || f().inspect(|_| drop(permit))).await?
+    let task = tokio::task::spawn_blocking(move || {
+        // The thread keeps the permit even if the caller is cancelled.
+        let _permit = permit;
+        f()
+    });
+    task.await?
 }
 
 fn evaluate_batch(
     keyspace: &mut Keyspace<'_>,
     programs: Vec<Program>,
-    time: Duration,
+    time_limit: Duration,
 ) -> io::Result<Vec<Evaluation>> {
-    let (mut evaluations, mut bytes, mut needs_commit) = (Vec::new(), 0, false);
     let deadline = Instant::now() + BATCH_TIME;
+    let mut evaluations = Vec::new();
+    let mut bytes = 0;
+    let mut needs_commit = false;
     for program in programs {
-        let mut recorder = Recorder { slots: program.slots, time, ..Recorder::default() };
+        let mut recorder =
+            Recorder { slots: program.slots, time_left: time_limit, ..Recorder::default() };
         let result = keyspace.atomically(|keyspace| recorder.run(keyspace, program));
-        let elapsed = time - recorder.time;
+        let elapsed = time_limit - recorder.time_left;
         if result.is_err() {
             recorder = Recorder::default();
         }
-        let (reply, operations) = (Failure::resolve(result)?, recorder.operations);
+        let reply = Failure::resolve(result)?;
+
+        let operations = recorder.operations;
+        let has_written =
+            operations.iter().any(|operation| matches!(operation, Operation::Write(_)));
         // All later programs may have seen the writes of this one.
-        needs_commit |=
-            keyspace.is_outdated || operations.iter().any(|it| matches!(it, Operation::Write(_)));
+        needs_commit |= keyspace.is_outdated || has_written;
         let replay = Replay { time: keyspace.now, operations, digest: recorder.digest.finish() };
+
         bytes += recorder.bytes + reply.as_ref().map_or(0, Reply::size);
         let is_last = reply.is_none() || bytes + keyspace.work >= BATCH_BYTES;
         let replay = needs_commit.then_some(replay);
@@ -90,8 +104,7 @@ fn evaluate_batch(
 #[derive(Default)]
 struct Recorder {
     slots: Slots,
-    /// What remains of the time limit.
-    time: Duration,
+    time_left: Duration,
     operations: Vec<Operation>,
     /// The size of the commands that scripts have called.
     bytes: usize,
@@ -102,9 +115,14 @@ impl Recorder {
     fn run(&mut self, keyspace: &mut Keyspace<'_>, program: Program) -> Result {
         let Program { watched, mut steps, .. } = program;
         let Some(watched) = watched else {
-            return steps.pop().map_or(Ok(Reply::Null), |step| self.run_step(keyspace, step));
+            // Outside a transaction, the only step is a script.
+            return match steps.pop() {
+                Some(step) => self.run_step(keyspace, step),
+                None => Ok(Reply::Null),
+            };
         };
-        if self.record(keyspace, Operation::Read(Read::IsUnchanged(watched)))? == false.into() {
+        let is_unchanged = self.record(keyspace, Operation::Read(Read::IsUnchanged(watched)))?;
+        if is_unchanged == Reply::from(false) {
             return Ok(Reply::NullArray);
         }
         Keyspace::collect_replies(steps.into_iter().map(|step| self.run_step(keyspace, step)))
@@ -117,10 +135,12 @@ impl Recorder {
                 Ok(Reply::Error("NOSCRIPT No matching script. Please use EVAL.".into()))
             }
             Step::Script(script) => {
-                let (is_read_only, mut time, now_ms) = (script.is_read_only, self.time, unix_ms());
+                let is_read_only = script.is_read_only;
+                let now_ms = unix_ms();
+                let mut time_left = self.time_left;
                 let call = |request| self.call(keyspace, request, is_read_only, now_ms);
-                let result = process::execute(&Request::Run(script), &mut time, call);
-                self.time = time;
+                let result = process::execute(&Request::Run(script), &mut time_left, call);
+                self.time_left = time_left;
                 result
             }
         }
@@ -160,29 +180,34 @@ impl Recorder {
 
     fn record(&mut self, keyspace: &mut Keyspace<'_>, operation: Operation) -> Result {
         self.operations.push(operation.clone());
-        keyspace.call(operation).inspect(|reply| self.digest.add(reply))
+        let reply = keyspace.call(operation)?;
+        self.digest.add(&reply);
+        Ok(reply)
     }
 }
 
 /// Returns the operation of a command, or its reply if it needs no keyspace.
 fn parse_call(request: Vec<Bytes>, now_ms: i64) -> std::result::Result<(Slots, Operation), Reply> {
     const NOT_ALLOWED: &str = "This Redis command is not allowed from script";
-    let problem = match request.first().map(|name| Spec::find(name).ok_or(name)) {
-        None => "Please specify at least one argument for this redis lib call",
-        Some(Err(name)) => {
-            let name = String::from_utf8_lossy(name);
-            &format!("Unknown Redis command called from script: '{name:.64}'")
-        }
-        Some(Ok(spec)) if !spec.accepts(request.len()) => {
-            "Wrong number of args calling Redis command from script"
-        }
-        Some(Ok(spec)) if !spec.is_composable() => NOT_ALLOWED,
-        Some(Ok(_)) => match command::parse(request, now_ms)? {
-            Command::Read(slots, read) => return Ok((slots, Operation::Read(read))),
-            Command::Write(slots, write) => return Ok((slots, Operation::Write(write))),
-            Command::Constant(reply) => return Err(reply),
-            _ => NOT_ALLOWED,
-        },
+    let Some(name) = request.first() else {
+        return Err(Reply::error("Please specify at least one argument for this redis lib call"));
     };
-    Err(Reply::error(problem))
+    let Some(spec) = Spec::find(name) else {
+        let name = String::from_utf8_lossy(name);
+        let message = format!("Unknown Redis command called from script: '{name:.64}'");
+        return Err(Reply::error(message));
+    };
+    if !spec.accepts(request.len()) {
+        return Err(Reply::error("Wrong number of args calling Redis command from script"));
+    }
+    if !spec.is_composable() {
+        return Err(Reply::error(NOT_ALLOWED));
+    }
+
+    match command::parse(request, now_ms)? {
+        Command::Read(slots, read) => Ok((slots, Operation::Read(read))),
+        Command::Write(slots, write) => Ok((slots, Operation::Write(write))),
+        Command::Constant(reply) => Err(reply),
+        _ => Err(Reply::error(NOT_ALLOWED)),
+    }
 }

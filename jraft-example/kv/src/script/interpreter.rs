@@ -19,14 +19,21 @@ use crate::resp::Reply;
 /// Above this, the interpreter is replaced, so that the next script has the full memory.
 const IDLE_MEMORY_BYTES: usize = 2 << 20;
 
+struct Sandbox {
+    lua: Lua,
+    /// The function that `sandbox.lua` returns.
+    run_script: Function,
+}
+
 /// Serves requests until the server exits.
 pub(crate) fn run() -> mlua::Result<()> {
     let socket = Rc::new(UnixStream::from(stdin().as_fd().try_clone_to_owned()?));
-    let (mut lua, mut run_script) = create_sandbox(Rc::clone(&socket))?;
+    let mut sandbox = create_sandbox(Rc::clone(&socket))?;
     restrict_process()?;
     send(&*socket, &Event::Started)?;
     loop {
-        let event = match execute(&lua, &run_script, receive(stdin().lock())?) {
+        let request = receive(stdin().lock())?;
+        let event = match execute(&sandbox, request) {
             Ok(reply) => Event::Returned(reply),
             Err(mlua::Error::MemoryError(_)) => {
                 Event::Aborted(Reply::too_large("the script's memory", MAX_SCRIPT_MEMORY_BYTES))
@@ -34,8 +41,8 @@ pub(crate) fn run() -> mlua::Result<()> {
             Err(error) => Event::Aborted(Reply::error(error)),
         };
         send(&*socket, &event)?;
-        if lua.used_memory() > IDLE_MEMORY_BYTES {
-            (lua, run_script) = create_sandbox(Rc::clone(&socket))?;
+        if sandbox.lua.used_memory() > IDLE_MEMORY_BYTES {
+            sandbox = create_sandbox(Rc::clone(&socket))?;
         }
     }
 }
@@ -59,21 +66,22 @@ fn restrict_process() -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the interpreter, and the function that `sandbox.lua` returns.
-fn create_sandbox(socket: Rc<UnixStream>) -> mlua::Result<(Lua, Function)> {
+fn create_sandbox(socket: Rc<UnixStream>) -> mlua::Result<Sandbox> {
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
     lua.set_memory_limit(MAX_SCRIPT_MEMORY_BYTES)?;
     let call = move |lua: &Lua, arguments: Variadic<Value>| {
         let reply = match convert::to_request(&arguments) {
             Ok(request) => {
-                send(&*socket, &Event::Call(request)).and_then(|()| receive(stdin().lock()))?
+                send(&*socket, &Event::Call(request))?;
+                receive(stdin().lock())?
             }
             Err(error) => error,
         };
         convert::to_lua(lua, reply)
     };
     let sha1 =
-        |_: &Lua, it: LuaString| Ok(sha1_smol::Sha1::from(it.as_bytes()).digest().to_string());
+        |_: &Lua, text: LuaString| Ok(sha1_smol::Sha1::from(text.as_bytes()).digest().to_string());
+
     let host = lua.create_table()?;
     host.set("call", lua.create_function(call)?)?;
     host.set("sha1", lua.create_function(sha1)?)?;
@@ -81,21 +89,27 @@ fn create_sandbox(socket: Rc<UnixStream>) -> mlua::Result<(Lua, Function)> {
     host.set("from_json", lua.create_function(convert::from_json)?)?;
     host.set("null", lua.null())?;
     let run_script = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").call(host)?;
-    Ok((lua, run_script))
+    Ok(Sandbox { lua, run_script })
 }
 
-fn execute(lua: &Lua, run_script: &Function, request: Request) -> mlua::Result<Reply> {
+fn execute(sandbox: &Sandbox, request: Request) -> mlua::Result<Reply> {
+    let Sandbox { lua, run_script } = sandbox;
     let is_compile_only = matches!(request, Request::Compile(_));
     let (Request::Compile(script) | Request::Run(script)) = request;
-    let list = |it: Vec<Bytes>| {
-        convert::to_lua(lua, Reply::Array(it.into_iter().map(Reply::Bulk).collect()))
-    };
     let source = lua.create_string(script.source.unwrap_or_default())?;
-    let (keys, arguments, seed) = (list(script.keys)?, list(script.arguments)?, fastrand::i32(..));
+    let keys = to_lua_list(lua, script.keys)?;
+    let arguments = to_lua_list(lua, script.arguments)?;
+    let seed = fastrand::i32(..);
+
     let (is_out_of_memory, result): (bool, Value) =
         run_script.call((script.sha, source, keys, arguments, seed, is_compile_only))?;
     if is_out_of_memory {
         return Err(mlua::Error::MemoryError(String::new()));
     }
-    convert::to_reply(result, /* depth */ 0, &mut { MAX_MESSAGE_BYTES })
+    let mut room = MAX_MESSAGE_BYTES;
+    convert::to_reply(result, /* depth */ 0, &mut room)
+}
+
+fn to_lua_list(lua: &Lua, words: Vec<Bytes>) -> mlua::Result<Value> {
+    convert::to_lua(lua, Reply::Array(words.into_iter().map(Reply::Bulk).collect()))
 }

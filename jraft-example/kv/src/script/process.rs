@@ -25,24 +25,30 @@ const LOW_PRIORITY: i32 = 10;
 
 static IDLE: Mutex<Vec<Process>> = Mutex::new(Vec::new());
 
-/// Executes a request, and subtracts its duration from `time`. `call` executes the commands of the
-/// script. Fails with [`Failure::Retry`] if the time runs out.
+/// Executes a request, and subtracts its duration from `time_left`. `call` executes the commands of
+/// the script. Fails with [`Failure::Retry`] if the time runs out.
 pub(super) fn execute(
     request: &Request,
-    time: &mut Duration,
+    time_left: &mut Duration,
     call: impl FnMut(Vec<Bytes>) -> Result,
 ) -> Result {
     let mut process = Process::reuse_or_start().map_err(|error| {
         Failure::Abort(Reply::error(format!("cannot start the Lua interpreter: {error}")))
     })?;
-    process.set_time_limit(*time);
+    process.set_time_limit(*time_left);
     let result = process.execute(request, call);
-    *time = time.saturating_sub(process.socket.get_ref().used);
+    let used = process.socket.get_ref().used;
+    *time_left = time_left.saturating_sub(used);
+
     match result {
-        // Only a privileged process could restore the priority.
-        Ok(result) if process.socket.get_ref().used > HIGH_PRIORITY_TIME => result,
-        Ok(result) => result.inspect(|_| IDLE.lock().push(process)),
-        Err(_) if time.is_zero() => Err(Failure::Retry),
+        Ok(result) => {
+            // Only a privileged process could restore a lowered priority.
+            if result.is_ok() && used <= HIGH_PRIORITY_TIME {
+                IDLE.lock().push(process);
+            }
+            result
+        }
+        Err(_) if time_left.is_zero() => Err(Failure::Retry),
         Err(_) => Err(Failure::Abort(Reply::error("the script crashed the Lua interpreter"))),
     }
 }
@@ -68,24 +74,33 @@ impl Process {
         stream.set_read_timeout(Some(CHECK_INTERVAL))?;
         stream.set_write_timeout(Some(START_TIMEOUT))?;
         // This link stays valid when an upgrade replaces the file.
-        let program = Some(PathBuf::from("/proc/self/exe")).filter(|it| it.exists());
-        let child = Command::new(program.map_or_else(std::env::current_exe, Ok)?)
+        let link = PathBuf::from("/proc/self/exe");
+        let program = if link.exists() { link } else { std::env::current_exe()? };
+        let child = Command::new(program)
             .arg0("jraft-kv")
             .arg("interpreter")
             .stdin(OwnedFd::from(remote))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
-        let (pid, checked_at) = (None, Instant::now());
-        let socket =
-            TimedSocket { stream, pid, limit: START_TIMEOUT, used: Duration::ZERO, checked_at };
+
+        let socket = TimedSocket {
+            stream,
+            pid: None,
+            limit: START_TIMEOUT,
+            used: Duration::ZERO,
+            checked_at: Instant::now(),
+        };
         let mut process = Self { child, socket: BufReader::new(socket) };
-        receive::<Event>(&mut process.socket).map(|_| process)
+        receive::<Event>(&mut process.socket)?;
+        Ok(process)
     }
 
     fn set_time_limit(&mut self, limit: Duration) {
         let socket = self.socket.get_mut();
-        (socket.limit, socket.used, socket.checked_at) = (limit, Duration::ZERO, Instant::now());
+        socket.limit = limit;
+        socket.used = Duration::ZERO;
+        socket.checked_at = Instant::now();
         socket.pid = Some(Pid::from_child(&self.child));
     }
 
@@ -112,7 +127,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        drop(self.child.kill().and_then(|()| self.child.wait()));
+        if self.child.kill().is_ok() {
+            drop(self.child.wait());
+        }
     }
 }
 
@@ -129,11 +146,14 @@ struct TimedSocket {
 impl Read for TimedSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.used < self.limit {
-            let (result, now) = (self.stream.read(buffer), Instant::now());
+            let result = self.stream.read(buffer);
+            let now = Instant::now();
             // A pause of this process or of its disk is not the script's fault.
-            let elapsed = (now - self.checked_at).min(4 * CHECK_INTERVAL);
-            (self.used, self.checked_at) = (self.used + elapsed, now);
-            if let Some(pid) = self.pid.take_if(|_| self.used > HIGH_PRIORITY_TIME) {
+            self.used += (now - self.checked_at).min(4 * CHECK_INTERVAL);
+            self.checked_at = now;
+            if self.used > HIGH_PRIORITY_TIME
+                && let Some(pid) = self.pid.take()
+            {
                 _ = setpriority_process(Some(pid), LOW_PRIORITY);
             }
             if !result.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
