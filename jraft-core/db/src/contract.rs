@@ -41,8 +41,10 @@ pub fn check<F: Fixture>(dir: &Path) {
     ];
     for (name, test) in tests {
         let dir = dir.join(name);
-        let result = Subject::open(Location::new(&dir, group("g"))).and_then(|it| test(it, &dir));
-        result.unwrap_or_else(|error| panic!("the store failed in the test of {name}: {error}"));
+        let subject = Subject::<F>::open(Location::new(&dir, group("g")));
+        if let Err(error) = subject.and_then(|subject| test(subject, &dir)) {
+            panic!("the store failed in the test of {name}: {error}");
+        }
     }
 }
 
@@ -63,9 +65,11 @@ impl<F: Fixture> Subject<F> {
     /// Commits `value` as the rows `keys`, and as the metadata with key 0.
     fn write(&self, keys: Range<u32>, value: &str) -> io::Result<()> {
         let transaction = self.store.begin()?;
-        keys.for_each(|key| F::put(&transaction, key, value));
-        self.store
-            .commit(transaction, &MetadataChange { delete: 0..0, put: vec![(0, value.into())] })
+        for key in keys {
+            F::put(&transaction, key, value);
+        }
+        let metadata = MetadataChange { delete: 0..0, put: vec![(0, value.into())] };
+        self.store.commit(transaction, &metadata)
     }
 
     /// Returns row 0 and the first metadata, or empty strings if they are missing.
@@ -80,62 +84,66 @@ impl<F: Fixture> Subject<F> {
     }
 }
 
-fn transactions<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
-    assert_eq!(it.read()?, ["", ""], "a new store must be empty");
-    it.write(0..1, "a")?;
-    assert_eq!(it.read()?, ["a", "a"], "a commit must be visible");
-    F::put(&it.store.begin()?, 0, "b");
-    it.write(1..2, "a")?;
-    assert_eq!(it.read()?, ["a", "a"], "a dropped transaction must be rolled back");
-    it.store.clear()?;
-    assert_eq!(it.read()?, ["", ""], "`clear` must delete the data and the metadata");
+fn transactions<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    assert_eq!(subject.read()?, ["", ""], "a new store must be empty");
+    subject.write(0..1, "a")?;
+    assert_eq!(subject.read()?, ["a", "a"], "a commit must be visible");
+    F::put(&subject.store.begin()?, 0, "b");
+    subject.write(1..2, "a")?;
+    assert_eq!(subject.read()?, ["a", "a"], "a dropped transaction must be rolled back");
+    subject.store.clear()?;
+    assert_eq!(subject.read()?, ["", ""], "`clear` must delete the data and the metadata");
     Ok(())
 }
 
-fn metadata<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
+fn metadata<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    let store = &subject.store;
     let entry = |key: u64| (key, key.to_string().into_bytes());
     let put = [0, 1, 2, 255, 256, 1 << 62].map(entry).into();
-    it.store.commit(it.store.begin()?, &MetadataChange { delete: 1..1, put })?;
-    it.store.commit(it.store.begin()?, &MetadataChange { delete: 1..256, put: vec![entry(2)] })?;
+    store.commit(store.begin()?, &MetadataChange { delete: 1..1, put })?;
+    store.commit(store.begin()?, &MetadataChange { delete: 1..256, put: vec![entry(2)] })?;
+
     for (min_key, key) in [(0, 0), (1, 2), (3, 256), (257, 1 << 62)] {
         let rule = "`metadata` must return the next key, and a commit must delete before it puts";
         assert_eq!(
-            it.store.metadata(min_key)?,
+            store.metadata(min_key)?,
             Some(entry(key)),
             "{rule}: from {min_key}, after deleting 1..256"
         );
     }
-    assert_eq!(it.store.metadata((1 << 62) + 1)?, None, "there must be no further metadata");
+    assert_eq!(store.metadata((1 << 62) + 1)?, None, "there must be no further metadata");
     Ok(())
 }
 
-fn views<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
-    it.write(0..1000, "a")?;
-    let (expected, view) = (it.export()?, it.store.view()?);
-    it.write(0..2000, "b")?;
-    it.store.sync()?;
-    it.store.clear()?;
-    it.write(0..10, "c")?;
-    it.store.maintain()?;
-    it.store.sync()?;
+fn views<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    subject.write(0..1000, "a")?;
+    let expected = subject.export()?;
+    let view = subject.store.view()?;
+    subject.write(0..2000, "b")?;
+    subject.store.sync()?;
+    subject.store.clear()?;
+    subject.write(0..10, "c")?;
+    subject.store.maintain()?;
+    subject.store.sync()?;
     assert!(export::<F::Store>(&view)? == expected, "later changes must not affect a view");
 
     // Views of both the cleared and the current data outlive the store.
-    let views = (view, it.store.view()?);
-    drop(it.store);
-    let it = Subject::<F>::open(it.location)?;
-    it.write(0..10, "d")?;
-    it.store.sync()?;
-    drop((views, it.store));
-    let reopened = Subject::<F>::open(it.location)?;
+    let views = [view, subject.store.view()?];
+    drop(subject.store);
+    let subject = Subject::<F>::open(subject.location)?;
+    subject.write(0..10, "d")?;
+    subject.store.sync()?;
+    drop(views);
+    drop(subject.store);
+    let reopened = Subject::<F>::open(subject.location)?;
     assert_eq!(reopened.read()?, ["d", "d"], "an old view must not affect a reopened store");
     Ok(())
 }
 
-fn durability<F: Fixture>(it: Subject<F>, dir: &Path) -> io::Result<()> {
-    it.write(0..100, "synced")?;
-    it.store.sync()?;
-    it.write(0..100, "unsynced")?;
+fn durability<F: Fixture>(subject: Subject<F>, dir: &Path) -> io::Result<()> {
+    subject.write(0..100, "synced")?;
+    subject.store.sync()?;
+    subject.write(0..100, "unsynced")?;
     copy_dir(dir, &dir.with_extension("crashed"))?;
     let crashed = Subject::<F>::open(Location::new(dir.with_extension("crashed"), group("g")))?;
     let [row, metadata] = crashed.read()?;
@@ -144,67 +152,83 @@ fn durability<F: Fixture>(it: Subject<F>, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn exports<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
-    let (other, value) = (it.other_group("h")?, "long value".repeat(100));
-    other.store.import(&mut &it.export()?[..])?;
-    it.write(0..3000, &value)?;
+fn exports<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    let other = subject.other_group("h")?;
+    let value = "long value".repeat(100);
+    other.store.import(&mut &subject.export()?[..])?;
+    subject.write(0..3000, &value)?;
     other.write(0..1000, &value)?;
     other.store.sync()?;
     other.write(1000..3000, &value)?;
     other.write(0..0, "other metadata")?;
-    let exported = it.export()?;
+    let exported = subject.export()?;
     assert!(other.export()? == exported, "an export must not depend on transactions or metadata");
+
     other.store.clear()?;
     other.store.import(&mut &exported[..])?;
     assert_eq!(other.read()?, [&value, ""], "an import must restore the data, and no metadata");
     assert_eq!(F::get(&other.store.view()?, 2999), Some(value), "an import must be complete");
-    it.write(2999..3001, "later")?;
+
+    subject.write(2999..3001, "later")?;
     other.write(2999..3001, "later")?;
-    assert!(other.export()? == it.export()?, "an imported store must continue like the original");
+    assert!(
+        other.export()? == subject.export()?,
+        "an imported store must continue like the original"
+    );
     Ok(())
 }
 
-fn streams<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
+fn streams<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     let large = "x".repeat(2 << 20);
-    it.write(0..1, "")?;
-    it.write(1..2, &large)?;
-    assert!(it.read()? == ["", &large], "large metadata must be stored");
-    let mut exported = it.export()?;
-    let result = F::Store::export(&it.store.view()?, &mut &mut vec![0; exported.len() - 1][..]);
+    subject.write(0..1, "")?;
+    subject.write(1..2, &large)?;
+    assert!(subject.read()? == ["", &large], "large metadata must be stored");
+
+    let mut exported = subject.export()?;
+    let mut short_output = vec![0; exported.len() - 1];
+    let result = F::Store::export(&subject.store.view()?, &mut short_output.as_mut_slice());
     assert!(result.is_err(), "an export must fail if its output is incomplete");
-    it.store.clear()?;
+
+    subject.store.clear()?;
     let (first, second) = exported.split_at(exported.len() / 2);
-    it.store.import(&mut io::Read::chain(first, second))?;
-    let view = it.store.view()?;
+    subject.store.import(&mut io::Read::chain(first, second))?;
+    let view = subject.store.view()?;
     let is_equal = [0, 1].map(|key| F::get(&view, key)) == [String::new(), large].map(Some);
     assert!(is_equal, "an import must restore empty and large values, also from short reads");
-    it.store.clear()?;
+
+    subject.store.clear()?;
     exported[0] ^= 1;
-    assert!(it.store.import(&mut &exported[..]).is_err(), "an export must start with its format");
+    let result = subject.store.import(&mut &exported[..]);
+    assert!(result.is_err(), "an export must start with its format");
     Ok(())
 }
 
-fn groups<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
+fn groups<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     // The name of one group is a prefix of the other's.
-    let other = it.other_group("g1")?;
+    let other = subject.other_group("g1")?;
     other.write(0..1, "other")?;
-    assert_eq!(it.read()?, ["", ""], "groups must not share data");
-    it.store.clear()?;
-    it.write(0..1, "a")?;
-    it.store.sync()?;
-    drop(it.store);
-    it.location.destroy()?;
+    assert_eq!(subject.read()?, ["", ""], "groups must not share data");
+    subject.store.clear()?;
+    subject.write(0..1, "a")?;
+    subject.store.sync()?;
+    drop(subject.store);
+    subject.location.destroy()?;
     assert_eq!(other.other_group("g")?.read()?, ["", ""], "a destroyed group must start empty");
     assert_eq!(other.read()?, ["other", "other"], "other groups must keep their data");
     Ok(())
 }
 
-fn concurrency<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
+fn concurrency<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     thread::scope(|scope| {
-        let syncs = scope.spawn(|| (0..20).try_for_each(|_| it.store.sync()));
+        let syncs = scope.spawn(|| -> io::Result<()> {
+            for _ in 0..20 {
+                subject.store.sync()?;
+            }
+            Ok(())
+        });
         for round in (0..100).map(|round| round.to_string()) {
-            it.write(0..10, &round)?;
-            let view = it.store.view()?;
+            subject.write(0..10, &round)?;
+            let view = subject.store.view()?;
             scope.spawn(move || assert_eq!(F::get(&view, 9), Some(round), "a view must be stable"));
         }
         syncs.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -213,7 +237,8 @@ fn concurrency<F: Fixture>(it: Subject<F>, _: &Path) -> io::Result<()> {
 
 fn export<S: Store>(view: &S::View) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    S::export(view, &mut bytes).map(|()| bytes)
+    S::export(view, &mut bytes)?;
+    Ok(bytes)
 }
 
 fn group(name: &str) -> GroupId {
@@ -222,9 +247,15 @@ fn group(name: &str) -> GroupId {
 
 fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
-    fs::read_dir(from)?.try_for_each(|entry| {
+    for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        let (from, to) = (from.join(&name), to.join(name));
-        if from.is_dir() { copy_dir(&from, &to) } else { fs::copy(from, to).map(drop) }
-    })
+        let source = from.join(&name);
+        let target = to.join(name);
+        if source.is_dir() {
+            copy_dir(&source, &target)?;
+        } else {
+            fs::copy(source, target)?;
+        }
+    }
+    Ok(())
 }

@@ -16,7 +16,8 @@ pub(crate) struct DirLock(File);
 
 impl DirLock {
     pub(crate) fn acquire(path: &Path) -> io::Result<Self> {
-        let (dir, deadline) = (File::open(path)?, Instant::now() + LOCK_TIMEOUT);
+        let dir = File::open(path)?;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match dir.try_lock() {
                 Ok(()) => return Ok(Self(dir)),
@@ -42,7 +43,8 @@ pub(crate) fn remove_if_exists(path: &Path) -> io::Result<()> {
 
 /// Writes a length of four bytes, and then `bytes`.
 pub(crate) fn write_field(output: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
-    output.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_be_bytes())?;
+    let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+    output.write_all(&len.to_be_bytes())?;
     output.write_all(bytes)
 }
 
@@ -56,17 +58,17 @@ pub(crate) fn read_field(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
 
 pub(crate) fn read_array<const N: usize>(input: &mut dyn BufRead) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    input.read_exact(&mut bytes).map(|()| bytes)
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Reads the first line of an export, which names its format.
 pub(crate) fn check_format(input: &mut dyn BufRead, expected: &str) -> io::Result<()> {
     let mut line = Vec::new();
     input.take(64).read_until(b'\n', &mut line)?;
-    match String::from_utf8_lossy(&line) {
-        found if found == expected => Ok(()),
-        found => {
-            Err(io::Error::other(format!("expected the format {expected:?}, found {found:?}")))
-        }
+    let found = String::from_utf8_lossy(&line);
+    if found != expected {
+        return Err(io::Error::other(format!("expected the format {expected:?}, found {found:?}")));
     }
+    Ok(())
 }

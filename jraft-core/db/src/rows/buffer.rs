@@ -21,11 +21,20 @@ pub(super) struct Buffers {
 }
 
 impl Buffers {
+    /// Returns the changes of `group`, which may be none.
+    pub(super) fn changes_of(&self, group: &GroupId) -> Buffer {
+        self.by_group.get(group).cloned().unwrap_or_default()
+    }
+
     pub(super) fn append(&mut self, group: &GroupId, changes: &Buffer) {
         let buffer = self.by_group.entry(group.clone()).or_default();
         self.rows -= buffer.rows.size();
-        changes.cleared.iter().for_each(|(start, end)| buffer.clear(start.clone()..end.clone()));
-        changes.rows.iter().for_each(|(key, value)| buffer.set(key.clone(), value.clone()));
+        for (start, end) in &changes.cleared {
+            buffer.clear(start.clone()..end.clone());
+        }
+        for (key, value) in &changes.rows {
+            buffer.set(key.clone(), value.clone());
+        }
         self.rows += buffer.rows.size();
         self.written_bytes += changes.written_bytes;
     }
@@ -57,9 +66,13 @@ impl Buffer {
         while let Some(key) = self.next_key(&range, /* is_reverse */ false).cloned() {
             self.rows.remove_mut(&key);
         }
-        while let Some(other) = self.last_cleared(&range.end).filter(|it| it.end >= range.start) {
-            self.cleared.remove_mut(&other.start);
-            range = range.start.min(other.start)..range.end.max(other.end);
+
+        // Merge the range with those that it overlaps or touches.
+        while let Some(cleared) = self.last_cleared(&range.end)
+            && cleared.end >= range.start
+        {
+            self.cleared.remove_mut(&cleared.start);
+            range = range.start.min(cleared.start)..range.end.max(cleared.end);
         }
         self.cleared.insert_mut(range.start, range.end);
     }
@@ -80,6 +93,7 @@ impl Buffer {
     pub(super) fn next_key(&self, range: &Range<Bytes>, is_reverse: bool) -> Option<&Bytes> {
         let bounds = (Included(&range.start[..]), Excluded(&range.end[..]));
         let mut rows = self.rows.range::<[u8], _>(bounds);
-        if is_reverse { rows.next_back() } else { rows.next() }.map(|(key, _)| key)
+        let row = if is_reverse { rows.next_back() } else { rows.next() };
+        row.map(|(key, _)| key)
     }
 }

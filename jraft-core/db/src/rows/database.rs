@@ -52,6 +52,10 @@ impl State {
             || self.active.rows >= self.flush_rows
             || self.requested_commits > self.durable_commits
     }
+
+    fn has_changes_of(&self, group: &GroupId) -> bool {
+        self.active.by_group.contains_key(group) || self.flushing.by_group.contains_key(group)
+    }
 }
 
 impl Database {
@@ -59,8 +63,7 @@ impl Database {
     pub(super) fn contents(&self, group: &GroupId) -> io::Result<([Buffer; 2], Arc<FileView>)> {
         let state = self.wait_until(|state| state.file.is_some())?;
         let file = state.file.clone().expect("the wait has ensured this");
-        let buffers = [&state.active, &state.flushing].map(|it| it.by_group.get(group).cloned());
-        Ok((buffers.map(Option::unwrap_or_default), file))
+        Ok(([state.active.changes_of(group), state.flushing.changes_of(group)], file))
     }
 
     pub(super) fn commit(&self, group: &GroupId, changes: &Buffer) -> io::Result<()> {
@@ -80,7 +83,7 @@ impl Database {
     pub(super) fn sync(&self, group: &GroupId) -> io::Result<()> {
         let mut state = self.wait_until(|_| true)?;
         // A group must be able to start while the changes of others wait for disk space.
-        if [&state.active, &state.flushing].iter().all(|it| !it.by_group.contains_key(group)) {
+        if !state.has_changes_of(group) {
             return Ok(());
         }
         let commits = state.commits;
@@ -98,27 +101,36 @@ impl Database {
     /// Accesses the file. After an error all commits fail, so an application that ignores the error
     /// cannot make this member diverge.
     pub(super) fn fail_on_error<T>(&self, access: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let on_panic = |_| Err(io::Error::other("redb has panicked: the file is probably corrupt"));
-        catch_unwind(AssertUnwindSafe(access)).unwrap_or_else(on_panic).inspect_err(|error| {
+        let result = catch_unwind(AssertUnwindSafe(access)).unwrap_or_else(|_| {
+            Err(io::Error::other("redb has panicked: the file is probably corrupt"))
+        });
+        if let Err(error) = &result {
             self.state.lock().failure.get_or_insert_with(|| error.to_string());
             self.progress.notify_all();
-        })
+        }
+        result
     }
 
     fn wait_until(&self, is_ready: impl Fn(&State) -> bool) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.state.lock();
-        let mut full_since = None;
+        let mut full_since: Option<Instant> = None;
         loop {
-            full_since =
-                self.access.is_disk_full().then(|| full_since.unwrap_or_else(Instant::now));
-            match &state.failure {
-                Some(failure) => return Err(io::Error::other(failure.clone())),
-                None if is_ready(&state) => return Ok(state),
-                None if full_since.is_some_and(|it| it.elapsed() >= FULL_DISK_TIMEOUT) => {
-                    return Err(io::ErrorKind::StorageFull.into());
-                }
-                None => _ = self.progress.wait_for(&mut state, FULL_DISK_CHECK_INTERVAL),
+            if !self.access.is_disk_full() {
+                full_since = None;
+            } else if full_since.is_none() {
+                full_since = Some(Instant::now());
             }
+
+            if let Some(failure) = &state.failure {
+                return Err(io::Error::other(failure.clone()));
+            }
+            if is_ready(&state) {
+                return Ok(state);
+            }
+            if full_since.is_some_and(|since| since.elapsed() >= FULL_DISK_TIMEOUT) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.progress.wait_for(&mut state, FULL_DISK_CHECK_INTERVAL);
         }
     }
 }

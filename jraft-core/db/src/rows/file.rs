@@ -64,7 +64,7 @@ impl RowFile {
             transaction.set_quick_repair(true);
             let mut table = transaction.open_table(ROWS)?;
             for buffer in changes {
-                let (added, removed) = apply(&mut table, buffer)?;
+                let SizeChange { added, removed } = apply(&mut table, buffer)?;
                 self.live_bytes = (self.live_bytes + added).saturating_sub(removed);
             }
             drop(table);
@@ -82,17 +82,23 @@ impl RowFile {
             result => result.map_err(io::Error::other)?,
         };
         self.peak_bytes = self.live_bytes;
-        self.write(&[]).map(|()| true)
+        self.write(&[])?;
+        Ok(true)
     }
 }
 
-/// Returns the bytes that were added and removed.
-fn apply(table: &mut redb::Table<'_, Slice, Slice>, changes: &Buffer) -> redb::Result<(u64, u64)> {
-    let size = |key: &[u8], stored: &[u8]| (ROW_OVERHEAD_BYTES + key.len() + stored.len()) as u64;
-    let (mut added, mut removed) = (0, 0);
+/// The bytes that a write has added to the file and removed from it.
+struct SizeChange {
+    added: u64,
+    removed: u64,
+}
+
+fn apply(table: &mut redb::Table<'_, Slice, Slice>, changes: &Buffer) -> redb::Result<SizeChange> {
+    let mut added = 0;
+    let mut removed = 0;
     for (start, end) in &changes.cleared {
         table.retain_in(&start[..]..&end[..], |key, stored| {
-            removed += size(key, stored);
+            removed += row_size(key, stored);
             false
         })?;
     }
@@ -102,10 +108,14 @@ fn apply(table: &mut redb::Table<'_, Slice, Slice>, changes: &Buffer) -> redb::R
             Some(stored) => table.insert(&key[..], &stored[..])?,
             None => table.remove(&key[..])?,
         };
-        removed += old.map_or(0, |old| size(key, old.value()));
-        added += stored.map_or(0, |stored| size(key, &stored));
+        removed += old.map_or(0, |old| row_size(key, old.value()));
+        added += stored.map_or(0, |stored| row_size(key, &stored));
     }
-    Ok((added, removed))
+    Ok(SizeChange { added, removed })
+}
+
+const fn row_size(key: &[u8], stored: &[u8]) -> u64 {
+    (ROW_OVERHEAD_BYTES + key.len() + stored.len()) as u64
 }
 
 fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
@@ -192,7 +202,8 @@ impl FileAccess {
     fn write(&self, write: impl Fn() -> io::Result<()>) -> Result<(), BackendError> {
         loop {
             let result = self.unless_closed(&write);
-            let is_full = result.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull);
+            let is_full =
+                result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
             self.is_disk_full.store(is_full, Ordering::Relaxed);
             if !is_full || !self.is_running.load(Ordering::Relaxed) {
                 return Ok(result?);

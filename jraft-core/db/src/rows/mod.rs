@@ -98,7 +98,8 @@ impl Rows {
 
     fn delete_destroyed_groups(&self) -> io::Result<()> {
         self.location.collect_destroyed(|group| {
-            self.delete_group(group).and_then(|()| self.database().sync(group))
+            self.delete_group(group)?;
+            self.database().sync(group)
         })
     }
 
@@ -126,7 +127,8 @@ impl Store for Rows {
     }
 
     fn commit(&self, transaction: Transaction, metadata: &MetadataChange) -> io::Result<()> {
-        let (mut changes, MetadataChange { delete, put }) = (transaction.into_changes(), metadata);
+        let MetadataChange { delete, put } = metadata;
+        let mut changes = transaction.into_changes();
         if !delete.is_empty() {
             changes.clear(self.metadata_key(delete.start)..self.metadata_key(delete.end));
         }
@@ -141,7 +143,8 @@ impl Store for Rows {
         let Some((key, value)) = view.range(min_key.to_be_bytes()..).next().transpose()? else {
             return Ok(None);
         };
-        Ok(Some((u64::from_be_bytes(key[..].try_into().map_err(io::Error::other)?), value.into())))
+        let key = u64::from_be_bytes(key[..].try_into().map_err(io::Error::other)?);
+        Ok(Some((key, value.into())))
     }
 
     fn view(&self) -> io::Result<View> {
@@ -154,10 +157,12 @@ impl Store for Rows {
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
         output.write_all(FORMAT.as_bytes())?;
-        view.prefix([]).try_for_each(|row| {
+        for row in view.prefix([]) {
             let (key, value) = row?;
-            write_field(output, &key).and_then(|()| write_field(output, &value))
-        })
+            write_field(output, &key)?;
+            write_field(output, &value)?;
+        }
+        Ok(())
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
@@ -179,7 +184,8 @@ impl Store for Rows {
 
     fn maintain(&self) -> io::Result<()> {
         self.database().check()?;
-        self.shared.collecting.try_lock().map_or(Ok(()), |_guard| self.delete_destroyed_groups())
+        let Some(_guard) = self.shared.collecting.try_lock() else { return Ok(()) };
+        self.delete_destroyed_groups()
     }
 
     fn on_destroyed(location: &Location) -> io::Result<()> {
@@ -197,7 +203,8 @@ fn open_shared(location: &Location) -> io::Result<Rows> {
         data_prefix: prefix(location.group(), DATA),
         metadata_prefix: prefix(location.group(), METADATA),
     };
-    // This group may be one of them.
+    // This group may itself have been destroyed.
     let _guard = shared.collecting.lock();
-    rows.delete_destroyed_groups().map(|()| rows)
+    rows.delete_destroyed_groups()?;
+    Ok(rows)
 }

@@ -1,6 +1,8 @@
 //! Reads and writes of the application. A read merges the buffers with the file.
+//!
+//! The test `transactions_and_views_match_model` checks that later writes do not affect a view.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::ops::{Bound, Deref, Range, RangeBounds};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -86,11 +88,12 @@ impl View {
             Bound::Excluded(key) => successor(&self.full_key(key)),
             Bound::Unbounded => self.prefix.clone(),
         };
-        start..match range.end_bound() {
+        let end = match range.end_bound() {
             Bound::Included(key) => successor(&self.full_key(key)),
             Bound::Excluded(key) => self.full_key(key),
             Bound::Unbounded => self.prefix_range([]).end,
-        }
+        };
+        start..end
     }
 }
 
@@ -110,22 +113,22 @@ impl Transaction {
         // The key and the value share one allocation.
         let mut row = Bytes::from([&self.prefix[..], key.as_ref(), value.as_ref()].concat());
         let key = row.split_to(self.prefix.len() + key.as_ref().len());
-        self.buffers.borrow_mut()[0].set(key, Some(row));
+        self.changes().set(key, Some(row));
     }
 
     /// Deletes a row, if it exists.
     pub fn delete(&self, key: impl AsRef<[u8]>) {
-        self.buffers.borrow_mut()[0].set(self.full_key(key), None);
+        self.changes().set(self.full_key(key), None);
     }
 
     /// Deletes the rows whose keys are in `range`. The work is done in the background.
     pub fn clear_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) {
-        self.buffers.borrow_mut()[0].clear(self.full_range(range));
+        self.changes().clear(self.full_range(range));
     }
 
     /// Deletes the rows whose keys start with `prefix`. The work is done in the background.
     pub fn clear_prefix(&self, prefix: impl AsRef<[u8]>) {
-        self.buffers.borrow_mut()[0].clear(self.prefix_range(prefix));
+        self.changes().clear(self.prefix_range(prefix));
     }
 
     /// Runs `f`, and undoes its writes if it fails. Calls can be nested.
@@ -133,8 +136,16 @@ impl Transaction {
     /// # Errors
     /// Returns the error of `f`.
     pub fn savepoint<T, E>(&self, f: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        let saved = self.buffers.borrow()[0].clone();
-        f().inspect_err(|_| self.buffers.borrow_mut()[0] = saved)
+        let saved = self.changes().clone();
+        let result = f();
+        if result.is_err() {
+            *self.changes() = saved;
+        }
+        result
+    }
+
+    fn changes(&self) -> RefMut<'_, Buffer> {
+        RefMut::map(self.buffers.borrow_mut(), |[changes, ..]| changes)
     }
 
     pub(super) fn into_changes(self) -> Buffer {
@@ -164,26 +175,28 @@ pub struct Scan {
 
 impl Scan {
     fn advance(&mut self, is_reverse: bool) -> io::Result<Option<Row>> {
-        let nearest = |a: Option<Bytes>, b: Option<Bytes>| {
-            let keys = a.into_iter().chain(b);
-            if is_reverse { keys.max() } else { keys.min() }
-        };
         while !self.range.is_empty() {
-            let (in_file, mut value) = self.peek_file(is_reverse)?.unzip();
+            let (key_in_file, mut value) = self.peek_file(is_reverse)?.unzip();
             let buffers = self.view.buffers.get_mut();
-            let keys = buffers.each_ref().map(|it| it.next_key(&self.range, is_reverse).cloned());
-            let Some(key) = keys.iter().cloned().fold(in_file, nearest) else { break };
+            let next_keys =
+                buffers.each_ref().map(|buffer| buffer.next_key(&self.range, is_reverse).cloned());
+            let candidates = next_keys.iter().flatten().cloned().chain(key_in_file);
+            let Some(key) = nearest(candidates, is_reverse) else { break };
+
             // The keys for which this step finds the result.
             let mut done = key.clone()..successor(&key);
-            let mut next_written = None;
-            for (buffer, next_key) in buffers.iter().zip(keys) {
-                next_written = nearest(next_written, next_key);
+            let mut next_written: Option<Bytes> = None;
+            // The newest buffer that has written or cleared the key determines its value.
+            for (buffer, next_key) in buffers.iter().zip(next_keys) {
+                next_written = nearest(next_written.into_iter().chain(next_key), is_reverse);
                 if let Some(written) = buffer.rows.get(&key) {
                     value.clone_from(written);
                     break;
                 }
                 if let Some(cleared) = buffer.cleared_around(&key) {
-                    (done, value, self.cursor) = (cleared, None, None);
+                    done = cleared;
+                    value = None;
+                    self.cursor = None;
                     // Rows may have been written into the range since.
                     if let Some(next) = next_written {
                         done = done.start.max(successor(&next))..done.end.min(next);
@@ -191,10 +204,11 @@ impl Scan {
                     break;
                 }
             }
+
             if is_reverse {
-                self.range.end = done.start
+                self.range.end = done.start;
             } else {
-                self.range.start = done.end
+                self.range.start = done.end;
             }
             if let Some(value) = value {
                 return Ok(Some((key.slice(self.view.prefix.len()..), value)));
@@ -205,18 +219,27 @@ impl Scan {
 
     fn peek_file(&mut self, is_reverse: bool) -> io::Result<Option<Row>> {
         self.view.database.fail_on_error(|| {
-            let cursor = match self.cursor.take().filter(|it| it.is_reverse == is_reverse) {
-                Some(cursor) => cursor,
-                None => self.view.file.cursor(&self.range, is_reverse)?,
+            let cursor = match self.cursor.take() {
+                Some(cursor) if cursor.is_reverse == is_reverse => cursor,
+                _ => self.view.file.cursor(&self.range, is_reverse)?,
             };
             self.cursor.insert(cursor).peek_in(&self.range)
         })
     }
 
     fn next_item(&mut self, is_reverse: bool) -> Option<io::Result<Row>> {
-        // A caller that skips errors must not loop forever.
-        self.advance(is_reverse).inspect_err(|_| self.range = Range::default()).transpose()
+        let result = self.advance(is_reverse);
+        if result.is_err() {
+            // A caller that skips errors must not loop forever.
+            self.range = Range::default();
+        }
+        result.transpose()
     }
+}
+
+/// Returns the key that a scan in the given direction reaches first.
+fn nearest(keys: impl Iterator<Item = Bytes>, is_reverse: bool) -> Option<Bytes> {
+    if is_reverse { keys.max() } else { keys.min() }
 }
 
 impl Iterator for Scan {

@@ -59,7 +59,9 @@ impl Drop for WriterThread {
         self.database.access.is_running.store(false, Ordering::Relaxed);
         drop(state);
         self.database.work.notify_one();
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(thread) = self.thread.take() {
+            drop(thread.join());
+        }
     }
 }
 
@@ -75,18 +77,22 @@ struct Writer {
 
 impl Writer {
     fn open(dir: PathBuf, location: Location) -> io::Result<Self> {
-        let (lock, database) = (DirLock::acquire(&dir)?, Arc::<Database>::default());
+        let lock = DirLock::acquire(&dir)?;
         remove_if_exists(&dir.join(NEW_FILE))?;
         if !dir.join(FILE).try_exists()? {
             RowFile::open(&dir.join(NEW_FILE), 0, Arc::default())?.write(&[])?;
             fs::rename(dir.join(NEW_FILE), dir.join(FILE))?;
         }
         lock.sync()?;
+
+        let database = Arc::<Database>::default();
         let file = RowFile::open(&dir.join(FILE), location.cache_bytes(), database.access.clone())?;
         database.access.is_running.store(true, Ordering::Relaxed);
-        let (flushed_at, no_shrink_before) = (Instant::now(), Instant::now());
-        let writer = Self { database, file, dir, location, flushed_at, no_shrink_before, lock };
-        writer.publish().map(|()| writer)
+        let now = Instant::now();
+        let writer =
+            Self { database, file, dir, location, flushed_at: now, no_shrink_before: now, lock };
+        writer.publish()?;
+        Ok(writer)
     }
 
     fn run(&mut self) -> io::Result<()> {
@@ -110,7 +116,8 @@ impl Writer {
 
     fn close(self) {
         let view = self.database.state.lock().file.take();
-        drop((view, self.file));
+        drop(view);
+        drop(self.file);
         *self.database.access.is_closed.write() = true;
     }
 
@@ -125,21 +132,27 @@ impl Writer {
         if state.commits == state.durable_commits || !(is_time || state.is_flush_due()) {
             return Ok(Vec::new());
         }
+
+        assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
         state.flushing = mem::take(&mut state.active);
         let changes: Vec<_> = state.flushing.by_group.values().cloned().collect();
         let commits = state.commits;
         drop(state);
+
         self.file.write(&changes)?;
         self.database.state.lock().durable_commits = commits;
         self.flushed_at = Instant::now();
-        self.publish().map(|()| changes)
+        self.publish()?;
+        Ok(changes)
     }
 
     /// Shows the current contents of the file to new views.
     fn publish(&self) -> io::Result<()> {
         let view = self.file.view()?;
         let mut state = self.database.state.lock();
-        let _old = (state.file.replace(view), mem::take(&mut state.flushing));
+        // These two are dropped after the lock is released, because that can take long.
+        let _old_buffers = mem::take(&mut state.flushing);
+        let _old_view = state.file.replace(view);
         drop(state);
         self.database.progress.notify_all();
         Ok(())
@@ -149,17 +162,24 @@ impl Writer {
         let RowFile { live_bytes, peak_bytes, .. } = self.file;
         let deleted_bytes = peak_bytes - live_bytes;
         self.location.set_reusable_bytes(deleted_bytes);
-        let (started_at, space) = (Instant::now(), self.location.disk_space()?);
+
+        let started_at = Instant::now();
+        let space = self.location.disk_space()?;
         let file_bytes = self.dir.join(FILE).metadata()?.blocks() * 512;
-        let (min_deleted, max_file_bytes) = match space.is_low {
-            true => ((peak_bytes / 128).max(1 << 20), 3 * live_bytes + (16 << 20)),
-            false => ((peak_bytes / 8).max(16 << 20), 6 * live_bytes + (128 << 20)),
+        let min_deleted_bytes = if space.is_low {
+            (peak_bytes / 128).max(1 << 20)
+        } else {
+            (peak_bytes / 8).max(16 << 20)
         };
+        let max_file_bytes =
+            if space.is_low { 3 * live_bytes + (16 << 20) } else { 6 * live_bytes + (128 << 20) };
         // The file also grows without deletions while an old view exists.
         let is_oversized = file_bytes > max_file_bytes;
-        if !(is_oversized || deleted_bytes >= min_deleted) || started_at < self.no_shrink_before {
+        let is_due = is_oversized || deleted_bytes >= min_deleted_bytes;
+        if !is_due || started_at < self.no_shrink_before {
             return Ok(());
         }
+
         let is_worth_blocking = is_oversized || deleted_bytes >= space.free_bytes;
         if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
             self.replace_with_copy()?;
@@ -181,11 +201,16 @@ impl Writer {
     }
 
     fn replace_with_copy(&mut self) -> io::Result<()> {
-        let (path, new_path) = (self.dir.join(FILE), self.dir.join(NEW_FILE));
-        let copy = RowFile::open(&new_path, COPY_STEP_BYTES as u64, Arc::default());
-        if !copy.map_or(Ok(false), |copy| self.copy_to(copy))? {
+        let path = self.dir.join(FILE);
+        let new_path = self.dir.join(NEW_FILE);
+        let is_copied = match RowFile::open(&new_path, COPY_STEP_BYTES as u64, Arc::default()) {
+            Ok(copy) => self.copy_to(copy)?,
+            Err(_) => false,
+        };
+        if !is_copied {
             return remove_if_exists(&new_path);
         }
+
         fs::rename(new_path, &path)?;
         self.lock.sync()?;
         self.file =
@@ -199,13 +224,15 @@ impl Writer {
         // Every key starts with an ASCII character.
         let mut remaining = Bytes::new()..Bytes::from_static(&[u8::MAX]);
         loop {
-            let (mut changes, mut step) = (self.flush_if_due()?, Buffer::default());
+            let mut changes = self.flush_if_due()?;
+            let mut step = Buffer::default();
             let mut cursor = self.file.view()?.cursor(&remaining, /* is_reverse */ false)?;
             while step.written_bytes < COPY_STEP_BYTES {
                 let Some((key, value)) = cursor.peek_in(&remaining)? else { break };
                 remaining.start = successor(&key);
                 step.set(key, Some(value));
             }
+
             let is_last = step.written_bytes < COPY_STEP_BYTES;
             changes.push(step);
             let is_written = copy.write(&changes).is_ok();

@@ -87,7 +87,8 @@ impl Connection {
                 Err(error.to_string())
             }
         };
-        self.control("RELEASE attempt").map(|()| result)
+        self.control("RELEASE attempt")?;
+        Ok(result)
     }
 
     pub(super) fn check_not_rolled_back(&self) -> Result<()> {
@@ -132,10 +133,13 @@ impl Deref for Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         let is_reusable = self.is_autocommit() || self.control("ROLLBACK").is_ok();
-        if let Some(pool) = self.pool.upgrade().filter(|_| is_reusable) {
+        if is_reusable && let Some(pool) = self.pool.upgrade() {
             let mut idle = pool.idle.lock();
-            let raw = self.raw.take_if(|_| idle.len() < MAX_IDLE_CONNECTIONS);
-            idle.extend(raw.map(|raw| (raw, Arc::clone(&self.rules))));
+            if idle.len() < MAX_IDLE_CONNECTIONS
+                && let Some(raw) = self.raw.take()
+            {
+                idle.push(IdleConnection { raw, rules: Arc::clone(&self.rules) });
+            }
         }
     }
 }
@@ -145,7 +149,13 @@ impl Drop for Connection {
 pub(super) struct Pool {
     path: PathBuf,
     is_writable: bool,
-    idle: Mutex<Vec<(rusqlite::Connection, Arc<Rules>)>>,
+    idle: Mutex<Vec<IdleConnection>>,
+}
+
+#[derive(Debug)]
+struct IdleConnection {
+    raw: rusqlite::Connection,
+    rules: Arc<Rules>,
 }
 
 impl Pool {
@@ -159,7 +169,10 @@ impl Pool {
 
     pub(super) fn connect(self: &Arc<Self>) -> io::Result<Connection> {
         let idle = self.idle.lock().pop();
-        let (raw, rules) = idle.map_or_else(|| self.open(), Ok).map_err(io_error)?;
+        let IdleConnection { raw, rules } = match idle {
+            Some(idle) => idle,
+            None => self.open().map_err(io_error)?,
+        };
         Ok(Connection { raw: Some(raw), rules, pool: Arc::downgrade(self) })
     }
 
@@ -167,10 +180,11 @@ impl Pool {
         self.idle.lock().clear();
     }
 
-    fn open(&self) -> Result<(rusqlite::Connection, Arc<Rules>)> {
-        let access = match self.is_writable {
-            true => OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
-            false => OpenFlags::SQLITE_OPEN_READ_ONLY,
+    fn open(&self) -> Result<IdleConnection> {
+        let access = if self.is_writable {
+            OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE
+        } else {
+            OpenFlags::SQLITE_OPEN_READ_ONLY
         };
         let is_new = !self.path.metadata().is_ok_and(|file| file.len() > 0);
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
@@ -179,11 +193,14 @@ impl Pool {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         db.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
         if self.is_writable {
-            // The first statement writes, so it would keep a member on a full disk from starting.
-            db.execute_batch(if is_new { "PRAGMA auto_vacuum = INCREMENTAL" } else { "" })?;
+            // This statement writes, so it would keep a member on a full disk from starting.
+            if is_new {
+                db.execute_batch("PRAGMA auto_vacuum = INCREMENTAL")?;
+            }
             db.execute_batch(WRITER_SETTINGS)?;
             db.busy_timeout(BUSY_TIMEOUT)?;
         }
-        Rules::install(&mut db, self.is_writable).map(|rules| (db, rules))
+        let rules = Rules::install(&mut db, self.is_writable)?;
+        Ok(IdleConnection { raw: db, rules })
     }
 }

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! Row IDs and the order of the indexes are preserved, because they affect the results of queries.
+//! The test `imported_database_continues_like_original` checks this.
 
 use std::io::{self, BufRead, Write};
 
@@ -20,61 +21,97 @@ const FORMAT: &str = "jraft sqlite 1\n";
 /// The application's part of the schema.
 const SCHEMA: &str = "sqlite_schema WHERE name NOT GLOB 'sqlite_*' AND name != 'jraft_metadata'";
 
+/// Precedes the parameters of each execution of a statement.
+const EXECUTION: u8 = 1;
+const END_OF_STATEMENT: u8 = 0;
+
+// The types of values.
+const NULL: u8 = 0;
+const INTEGER: u8 = 1;
+const REAL: u8 = 2;
+const TEXT: u8 = 3;
+const BLOB: u8 = 4;
+
+/// A statement of an export.
+struct Step {
+    sql: String,
+    /// The query whose rows are the parameters. Without one, the statement is executed once.
+    parameter_query: Option<String>,
+}
+
+impl Step {
+    const fn once(sql: String) -> Self {
+        Self { sql, parameter_query: None }
+    }
+}
+
 pub(super) fn export(db: &Connection, output: &mut dyn Write) -> io::Result<()> {
     output.write_all(FORMAT.as_bytes())?;
-    for (statement, parameters) in plan(db).map_err(io_error)? {
-        write_field(output, statement.as_bytes())?;
-        match parameters {
+    for step in plan(db).map_err(io_error)? {
+        write_field(output, step.sql.as_bytes())?;
+        match step.parameter_query {
             Some(query) => write_rows(db, &query, output)?,
-            None => output.write_all(&[1])?,
+            None => output.write_all(&[EXECUTION])?,
         }
-        output.write_all(&[0])?;
+        output.write_all(&[END_OF_STATEMENT])?;
     }
     Ok(())
 }
 
-/// Returns the statements of an export, each with the query for its parameters if it has any.
-fn plan(db: &Connection) -> rusqlite::Result<Vec<(String, Option<String>)>> {
-    let definitions = |condition| {
-        let sql = format!("SELECT sql FROM {SCHEMA} AND {condition} ORDER BY rowid");
-        strings(db, &sql, []).map(|all| all.into_iter().map(|sql| (sql, None)))
-    };
-    let mut plan: Vec<_> = definitions("type != 'trigger'")?.collect();
+/// Returns the statements of an export.
+fn plan(db: &Connection) -> rusqlite::Result<Vec<Step>> {
+    let mut plan = definitions(db, "type != 'trigger'")?;
     for table in tables(db)? {
         plan.push(copy_table(db, &table)?);
     }
     // The insertions have changed the counters of `AUTOINCREMENT`.
-    plan.push(("DELETE FROM sqlite_sequence".to_owned(), None));
+    plan.push(Step::once("DELETE FROM sqlite_sequence".to_owned()));
     plan.push(copy_table(db, "sqlite_sequence")?);
     // Triggers come last, so that the import does not fire them.
-    plan.extend(definitions("type = 'trigger'")?);
+    plan.extend(definitions(db, "type = 'trigger'")?);
     Ok(plan)
 }
 
-fn copy_table(db: &Connection, table: &str) -> rusqlite::Result<(String, Option<String>)> {
-    let names = |sql| strings(db, sql, [table]).map(|all| all.into_iter().map(|it| quote(&it)));
+/// Returns the statements that create the objects of the schema that satisfy `condition`.
+fn definitions(db: &Connection, condition: &str) -> rusqlite::Result<Vec<Step>> {
+    let query = format!("SELECT sql FROM {SCHEMA} AND {condition} ORDER BY rowid");
+    Ok(strings(db, &query, [])?.into_iter().map(Step::once).collect())
+}
+
+fn copy_table(db: &Connection, table: &str) -> rusqlite::Result<Step> {
     // This list omits generated columns.
-    let mut columns: Vec<_> = names("SELECT name FROM pragma_table_info(?1)")?.collect();
-    let order: Vec<_> = if has_row_ids(db, table)? {
+    let mut columns = quoted_names(db, "SELECT name FROM pragma_table_info(?1)", table)?;
+    let order = if has_row_ids(db, table)? {
         let unused_alias = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
                             WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1))";
         let row_id: String = db.query_row(unused_alias, [table], |row| row.get(0))?;
         columns.push(row_id.clone());
-        vec![row_id]
+        row_id
     } else {
-        names("SELECT name FROM pragma_table_info(?1) WHERE pk > 0 ORDER BY pk")?.collect()
+        let primary_key = "SELECT name FROM pragma_table_info(?1) WHERE pk > 0 ORDER BY pk";
+        quoted_names(db, primary_key, table)?.join(",")
     };
-    let (table, parameters) = (quote(table), vec!["?"; columns.len()].join(","));
-    let (columns, order) = (columns.join(","), order.join(","));
-    let insert = format!("INSERT INTO {table}({columns}) VALUES({parameters})");
-    Ok((insert, Some(format!("SELECT {columns} FROM {table} ORDER BY {order}"))))
+
+    let table = quote(table);
+    let parameters = vec!["?"; columns.len()].join(",");
+    let columns = columns.join(",");
+    Ok(Step {
+        sql: format!("INSERT INTO {table}({columns}) VALUES({parameters})"),
+        parameter_query: Some(format!("SELECT {columns} FROM {table} ORDER BY {order}")),
+    })
+}
+
+/// Runs a query whose parameter is `table`, and quotes the names that it returns.
+fn quoted_names(db: &Connection, query: &str, table: &str) -> rusqlite::Result<Vec<String>> {
+    Ok(strings(db, query, [table])?.iter().map(|name| quote(name)).collect())
 }
 
 fn write_rows(db: &Connection, query: &str, output: &mut dyn Write) -> io::Result<()> {
     let mut statement = db.prepare(query).map_err(io_error)?;
-    let (columns, mut rows) = (statement.column_count(), statement.raw_query());
+    let columns = statement.column_count();
+    let mut rows = statement.raw_query();
     while let Some(row) = rows.next().map_err(io_error)? {
-        output.write_all(&[1])?;
+        output.write_all(&[EXECUTION])?;
         for column in 0..columns {
             write_value(row.get_ref(column).map_err(io_error)?, output)?;
         }
@@ -83,13 +120,24 @@ fn write_rows(db: &Connection, query: &str, output: &mut dyn Write) -> io::Resul
 }
 
 fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Result<()> {
-    let mut tag = |tag| output.write_all(&[tag]);
     match value {
-        ValueRef::Null => tag(0),
-        ValueRef::Integer(number) => tag(1).and_then(|()| output.write_all(&number.to_be_bytes())),
-        ValueRef::Real(number) => tag(2).and_then(|()| output.write_all(&number.to_be_bytes())),
-        ValueRef::Text(bytes) => tag(3).and_then(|()| write_field(output, bytes)),
-        ValueRef::Blob(bytes) => tag(4).and_then(|()| write_field(output, bytes)),
+        ValueRef::Null => output.write_all(&[NULL]),
+        ValueRef::Integer(number) => {
+            output.write_all(&[INTEGER])?;
+            output.write_all(&number.to_be_bytes())
+        }
+        ValueRef::Real(number) => {
+            output.write_all(&[REAL])?;
+            output.write_all(&number.to_be_bytes())
+        }
+        ValueRef::Text(bytes) => {
+            output.write_all(&[TEXT])?;
+            write_field(output, bytes)
+        }
+        ValueRef::Blob(bytes) => {
+            output.write_all(&[BLOB])?;
+            write_field(output, bytes)
+        }
     }
 }
 
@@ -102,7 +150,7 @@ pub(super) fn import(db: &Connection, input: &mut dyn BufRead) -> io::Result<()>
     while !input.fill_buf()?.is_empty() {
         let sql = String::from_utf8(read_field(input)?).map_err(io::Error::other)?;
         let mut statement = db.prepare(&sql).map_err(io_error)?;
-        while read_array(input)? == [1] {
+        while read_array(input)? == [EXECUTION] {
             bytes += bind_row(&mut statement, input)?;
             statement.raw_execute().map_err(io_error)?;
             if bytes >= IMPORT_BATCH_BYTES {
@@ -119,13 +167,13 @@ fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Resul
     let mut size = 0;
     for parameter in 1..=statement.parameter_count() {
         let [tag] = read_array(input)?;
-        let field = if matches!(tag, 3 | 4) { read_field(input)? } else { Vec::new() };
+        let field = if matches!(tag, TEXT | BLOB) { read_field(input)? } else { Vec::new() };
         let value = match tag {
-            0 => ValueRef::Null,
-            1 => ValueRef::Integer(i64::from_be_bytes(read_array(input)?)),
-            2 => ValueRef::Real(f64::from_be_bytes(read_array(input)?)),
-            3 => ValueRef::Text(&field),
-            4 => ValueRef::Blob(&field),
+            NULL => ValueRef::Null,
+            INTEGER => ValueRef::Integer(i64::from_be_bytes(read_array(input)?)),
+            REAL => ValueRef::Real(f64::from_be_bytes(read_array(input)?)),
+            TEXT => ValueRef::Text(&field),
+            BLOB => ValueRef::Blob(&field),
             _ => return Err(io::Error::other(format!("unknown type of value: {tag}"))),
         };
         statement.raw_bind_parameter(parameter, value).map_err(io_error)?;

@@ -69,8 +69,9 @@ pub type Transaction = Connection;
 /// The read-only connection that a read receives.
 pub type View = Connection;
 
-/// The database, its write-ahead log, and the index of that log.
-const FILES: [&str; 3] = ["state.sqlite", "state.sqlite-wal", "state.sqlite-shm"];
+const DATABASE_FILE: &str = "state.sqlite";
+const WAL_FILE: &str = "state.sqlite-wal";
+const WAL_INDEX_FILE: &str = "state.sqlite-shm";
 /// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
 const MAX_WAL_BYTES: u64 = 8 << 20;
 /// How long commands wait for the reads that have let that log grow much larger.
@@ -102,11 +103,13 @@ struct Database {
 
 impl Database {
     fn open(dir: &Path, lock: &DirLock) -> io::Result<Arc<Self>> {
-        let [path, wal, _] = FILES.map(|name| dir.join(name));
-        let (readers, writer) = (Pool::read_only(&path), Pool::writable(&path));
+        let path = dir.join(DATABASE_FILE);
+        let readers = Pool::read_only(&path);
+        let writer = Pool::writable(&path);
         writer.connect()?.unrestricted(create_internal_tables).map_err(io_error)?;
         lock.sync()?;
-        Ok(Arc::new(Self { readers, writer, wal: File::open(wal)?, waited_at_bytes: 0.into() }))
+        let wal = File::open(dir.join(WAL_FILE))?;
+        Ok(Arc::new(Self { readers, writer, wal, waited_at_bytes: AtomicU64::new(0) }))
     }
 }
 
@@ -124,7 +127,9 @@ impl Sqlite {
         self.with_writer(|db| {
             db.busy_timeout(timeout)?;
             let is_busy = pragma(db, "wal_checkpoint(TRUNCATE)");
-            db.busy_timeout(BUSY_TIMEOUT).and(is_busy).map(|is_busy| is_busy == 0)
+            // The timeout is restored even if the checkpoint has failed.
+            db.busy_timeout(BUSY_TIMEOUT)?;
+            Ok(is_busy? == 0)
         })
     }
 
@@ -136,8 +141,10 @@ impl Sqlite {
         let must_wait = bytes / 2 > waited_at_bytes.load(Ordering::Relaxed).max(2 * MAX_WAL_BYTES);
         let timeout = if must_wait { MAX_WAIT_FOR_READS } else { BUSY_TIMEOUT };
         let is_small = bytes <= MAX_WAL_BYTES || self.truncate_wal(timeout)?;
-        if is_small || must_wait {
-            waited_at_bytes.store(if is_small { 0 } else { bytes }, Ordering::Relaxed);
+        if is_small {
+            waited_at_bytes.store(0, Ordering::Relaxed);
+        } else if must_wait {
+            waited_at_bytes.store(bytes, Ordering::Relaxed);
         }
         Ok(is_small)
     }
@@ -164,8 +171,11 @@ impl Store for Sqlite {
         let result = db.unrestricted(|db| write_metadata(db, metadata));
         let result = result.and_then(|()| db.control("COMMIT")).map_err(io_error);
         drop(db);
-        // Release the space that the failed transaction has taken.
-        result.inspect_err(|_| drop(self.truncate_wal(BUSY_TIMEOUT)))
+        if result.is_err() {
+            // Release the space that the failed transaction has taken.
+            drop(self.truncate_wal(BUSY_TIMEOUT));
+        }
+        result
     }
 
     fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
@@ -176,9 +186,9 @@ impl Store for Sqlite {
 
     fn view(&self) -> io::Result<View> {
         let db = self.database().readers.connect()?;
+        db.control("BEGIN").map_err(io_error)?;
         // SQLite chooses the state at the first read, not at `BEGIN`.
-        let read = |()| db.query_row("SELECT 1 FROM sqlite_schema", [], |_| Ok(()));
-        db.control("BEGIN").and_then(read).map_err(io_error)?;
+        db.query_row("SELECT 1 FROM sqlite_schema", [], |_| Ok(())).map_err(io_error)?;
         Ok(db)
     }
 
@@ -192,17 +202,19 @@ impl Store for Sqlite {
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
         // The import changes settings, so it does not use the application's connection.
-        let db = Pool::writable(&self.dir.join(FILES[0])).connect()?;
+        let db = Pool::writable(&self.dir.join(DATABASE_FILE)).connect()?;
         db.unrestricted(|db| dump::import(db, input))
     }
 
     /// Deletes the files, which open views can continue to read.
     fn clear(&self) -> io::Result<()> {
         // SQLite discards a log without its database, but the reverse could be a corrupt state.
-        remove_if_exists(&self.dir.join(FILES[0]))?;
+        remove_if_exists(&self.dir.join(DATABASE_FILE))?;
         self.lock.sync()?;
-        FILES.iter().try_for_each(|name| remove_if_exists(&self.dir.join(name)))?;
+        remove_if_exists(&self.dir.join(WAL_FILE))?;
+        remove_if_exists(&self.dir.join(WAL_INDEX_FILE))?;
         self.lock.sync()?;
+
         // The new files may need the space of the old ones.
         let old = self.database();
         old.readers.close_idle();
@@ -217,7 +229,7 @@ impl Store for Sqlite {
             return Ok(());
         }
         let deadline = Instant::now() + MAX_VACUUM_TIME;
-        let file_bytes = self.dir.join(FILES[0]).metadata()?.len().cast_signed();
+        let file_bytes = self.dir.join(DATABASE_FILE).metadata()?.len().cast_signed();
         self.with_writer(|db| {
             while pragma(db, "freelist_count")? > MAX_FREE_PAGES && Instant::now() < deadline {
                 db.pragma(None, "incremental_vacuum", MAX_FREE_PAGES, |_| Ok(()))?;
@@ -232,7 +244,7 @@ impl Store for Sqlite {
 
     fn before_entry(&self, db: &Transaction) -> io::Result<()> {
         // Only a statement can set these two values without unsafe code.
-        if (db.last_insert_rowid(), db.changes()) == (-1, 1) {
+        if db.last_insert_rowid() == -1 && db.changes() == 1 {
             return Ok(());
         }
         db.check_not_rolled_back().map_err(io_error)?;
@@ -248,7 +260,8 @@ impl Store for Sqlite {
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         let result = migration();
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
-        result.and_then(|()| check_migration(db))
+        result?;
+        check_migration(db)
     }
 
     fn check_conversion(&self, db: &Transaction) -> io::Result<()> {
@@ -289,15 +302,8 @@ fn pragma(db: &rusqlite::Connection, name: &str) -> rusqlite::Result<i64> {
 /// Checks the existing rows, and the clauses of the schema that the authorizer does not see.
 fn check_migration(db: &Connection) -> Result<(), ApplyError> {
     for sql in dump::strings(db, "SELECT upper(sql) FROM sqlite_schema WHERE sql NOT NULL", [])? {
-        let words = sql.split(|it: char| it.is_whitespace() || "(),".contains(it));
-        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
-        for pair in words.windows(2) {
-            if let ["INITIALLY", "DEFERRED"] | ["CONFLICT" | "RAISE" | "OR", "ROLLBACK"] = pair {
-                let clause = pair.join(" ");
-                return Err(
-                    format!("not allowed in a replicated database: {clause} in {sql}").into()
-                );
-            }
+        if let Some(clause) = refused_clause(&sql) {
+            return Err(format!("not allowed in a replicated database: {clause} in {sql}").into());
         }
     }
     dump::check_virtual_columns(db)?;
@@ -305,4 +311,17 @@ fn check_migration(db: &Connection) -> Result<(), ApplyError> {
         Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
         None => Ok(()),
     }
+}
+
+/// Returns the first clause whose effect depends on which commands share a transaction. `sql` must
+/// be in upper case.
+fn refused_clause(sql: &str) -> Option<String> {
+    let is_separator = |symbol: char| symbol.is_whitespace() || "(),".contains(symbol);
+    let words: Vec<_> = sql.split(is_separator).filter(|word| !word.is_empty()).collect();
+    for pair in words.windows(2) {
+        if let ["INITIALLY", "DEFERRED"] | ["CONFLICT" | "RAISE" | "OR", "ROLLBACK"] = pair {
+            return Some(pair.join(" "));
+        }
+    }
+    None
 }

@@ -1,4 +1,6 @@
 //! Refuses the statements whose effect could differ between members.
+//!
+//! The test `refuses_statements_that_could_differ_between_members` has examples.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -56,9 +58,10 @@ pub(super) struct Rules {
 impl Rules {
     pub(super) fn install(db: &mut Connection, is_writable: bool) -> Result<Arc<Self>> {
         let rules = Arc::new(Self::default());
-        let (for_statements, for_commits) = (Arc::clone(&rules), Arc::clone(&rules));
+        let for_statements = Arc::clone(&rules);
         db.authorizer(Some(move |context: AuthContext<'_>| for_statements.authorize(context)))?;
         // After a statement has rolled the transaction back, the next would commit by itself.
+        let for_commits = Arc::clone(&rules);
         db.commit_hook(Some(move || !for_commits.is_suspended.load(Ordering::Relaxed)))?;
         if is_writable {
             replace_functions(db)?;
@@ -82,10 +85,12 @@ impl Rules {
     /// Runs `f`, and fails if it has written the row ID after which SQLite chooses IDs at random.
     pub(super) fn reject_max_row_id<T>(&self, f: impl FnOnce() -> Result<T>) -> Result<T> {
         let outer = self.has_written_max_row_id.swap(false, Ordering::Relaxed);
-        match (f(), self.has_written_max_row_id.swap(outer, Ordering::Relaxed)) {
-            (Err(error), true) if !is_deterministic(&error) => Err(error),
-            (_, true) => Err(reject(format!("the row ID {} is not allowed", i64::MAX))),
-            (result, false) => result,
+        let result = f();
+        let has_written = self.has_written_max_row_id.swap(outer, Ordering::Relaxed);
+        match result {
+            Err(error) if !is_deterministic(&error) => Err(error),
+            _ if has_written => Err(reject(format!("the row ID {} is not allowed", i64::MAX))),
+            result => result,
         }
     }
 
@@ -100,8 +105,10 @@ impl Rules {
     }
 
     fn authorize(&self, context: AuthContext<'_>) -> Authorization {
-        let refusal = refusal(context).filter(|_| !self.is_suspended.load(Ordering::Relaxed));
-        let Some(reason) = refusal else { return Authorization::Allow };
+        if self.is_suspended.load(Ordering::Relaxed) {
+            return Authorization::Allow;
+        }
+        let Some(reason) = refusal(context) else { return Authorization::Allow };
         *self.refusal.lock() = Some(reason);
         Authorization::Deny
     }
@@ -156,26 +163,37 @@ fn replace_functions(db: &Connection) -> Result<()> {
 
 /// Checks the arguments of a date function, and calls it on a connection that has the `original`.
 fn call_date(name: &str, call: &Context<'_>, original: &OnceCell<Connection>) -> Result<Value> {
-    let arguments: Vec<_> = (0..call.len()).map(|i| call.get_raw(i)).collect();
-    let rest = arguments.get(usize::from(name == "strftime")..).unwrap_or_default();
-    let (times, modifiers) = rest.split_at(rest.len().min(if name == "timediff" { 2 } else { 1 }));
-    let has_any = |values: &[ValueRef<'_>], words: &[&str]| {
-        // SQLite reads a text or a blob up to its first zero byte.
-        let texts = values.iter().filter_map(|it| it.as_bytes().ok()?.split(|it| *it == 0).next());
-        texts.filter_map(|it| str::from_utf8(it).ok()).any(|text| is_any_of(text, words))
-    };
+    let arguments: Vec<_> = (0..call.len()).map(|index| call.get_raw(index)).collect();
+    let format_count = usize::from(name == "strftime");
+    let time_count = if name == "timediff" { 2 } else { 1 };
+    let after_format = arguments.get(format_count..).unwrap_or_default();
+    let (times, modifiers) = after_format.split_at(after_format.len().min(time_count));
     if times.is_empty() || has_any(times, &["now", "subsec", "subsecond"]) {
         return refuse(&format!("{name}() of the current time"), USE_GROUP_TIME);
     }
     if has_any(modifiers, &["localtime", "utc"]) {
         return refuse(&format!("{name}() in the local time zone"), "add a fixed offset");
     }
+
     let db = match original.get() {
         Some(db) => db,
-        None => Connection::open_in_memory().map(|db| original.get_or_init(|| db))?,
+        None => {
+            let db = Connection::open_in_memory()?;
+            original.get_or_init(|| db)
+        }
     };
     let sql = format!("SELECT {name}({})", vec!["?"; arguments.len()].join(","));
     db.prepare_cached(&sql)?.query_row(params_from_iter(arguments), |row| row.get(0))
+}
+
+/// Returns whether SQLite would read one of `values` as one of `words`.
+fn has_any(values: &[ValueRef<'_>], words: &[&str]) -> bool {
+    values.iter().any(|value| {
+        let Ok(bytes) = value.as_bytes() else { return false };
+        // SQLite reads a text or a blob up to its first zero byte.
+        let len = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
+        str::from_utf8(&bytes[..len]).is_ok_and(|text| is_any_of(text, words))
+    })
 }
 
 fn refuse(what: &str, remedy: &str) -> Result<Value> {
@@ -184,7 +202,7 @@ fn refuse(what: &str, remedy: &str) -> Result<Value> {
 }
 
 fn is_any_of(word: &str, words: &[&str]) -> bool {
-    words.iter().any(|it| it.eq_ignore_ascii_case(word))
+    words.iter().any(|candidate| candidate.eq_ignore_ascii_case(word))
 }
 
 /// Returns the error with which a closure of [`attempt`](super::Connection::attempt) rejects its
