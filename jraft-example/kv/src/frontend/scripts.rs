@@ -86,7 +86,7 @@ impl ScriptCache {
             return Err(Reply::too_large("the command with its scripts", MAX_MESSAGE_BYTES));
         }
 
-        // A program without keys runs twice: the first run returns the slot that it accesses.
+        // A program that names no keys fails with the slot that it accesses, and then runs again.
         loop {
             let queue = &router.route(program.slots).ok_or_else(cross_slot)?.programs;
             let result = queue.call(program.clone(), charge.account.charge(charge.bytes())).await;

@@ -134,7 +134,7 @@ async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
 
         // The rest of a batch is sent again, so keep it short.
         let next_len = if is_partial && executed > 0 { 2 * executed + 32 } else { 2 * max_len };
-        max_len = next_len.min(MAX_BATCH_LEN);
+        max_len = MAX_BATCH_LEN.min(next_len);
         failed_attempts = if executed == 0 { (failed_attempts + 1) % MAX_ATTEMPTS } else { 0 };
         if is_partial && failed_attempts == 0 {
             is_sorted_by_cost = !is_sorted_by_cost;
