@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use jraft_core::storage::{
@@ -22,12 +22,14 @@ use jraft_core::storage::{
 use jraft_core::{ApplyError, Entries, GroupId, LogIndex, RaftGroupService, StateMachine};
 
 /// Opens the log of each group and makes writes durable.
-struct KvEngine(Arc<Kv>);
+struct KvEngine {
+    kv: Arc<Kv>,
+}
 
 impl LogEngine for KvEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        let log = KvLog { kv: Arc::clone(&self.0), group: group.clone() };
-        let (first, last) = self.0.bounds(group);
+        let log = KvLog { kv: Arc::clone(&self.kv), group: group.clone() };
+        let (first, last) = self.kv.bounds(group);
         // Reads the stored entries to build the summary of the log that a node needs at startup.
         let recovered = Recovered::scan(&log, first, last)?;
         Ok(OpenedLog::new(Box::new(log.clone()), Arc::new(log), recovered))
@@ -35,7 +37,7 @@ impl LogEngine for KvEngine {
 
     fn sync(&mut self, done: SyncCallback) {
         // Blocking is allowed: the engine runs on a dedicated thread.
-        done.finish(self.0.fsync());
+        done.finish(self.kv.fsync());
     }
 }
 
@@ -130,20 +132,22 @@ impl Kv {
         Ok(())
     }
 
-    fn entries(&self) -> std::sync::MutexGuard<'_, BTreeMap<(GroupId, LogIndex), Vec<u8>>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<(GroupId, LogIndex), Vec<u8>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A state machine that treats each entry as a line of text, and counts the lines.
 #[derive(Default)]
-struct LineCounter(usize);
+struct LineCounter {
+    lines: usize,
+}
 
 impl StateMachine for LineCounter {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            self.0 += 1;
-            entry.reply(self.0);
+            self.lines += 1;
+            entry.reply(self.lines);
         }
         Ok(())
     }
@@ -155,14 +159,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let me = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8081".to_owned());
     let service = RaftGroupService::builder("lines", me.as_str())
         .initial_conf(me.as_str())
-        .log_engine(&SharedLogEngine::new(KvEngine(Arc::clone(&kv))))
+        .log_engine(&SharedLogEngine::new(KvEngine { kv: Arc::clone(&kv) }))
         .start(LineCounter::default())
         .await?;
+
     service.node().watch().until(|status| status.leader.is_some()).await?;
     for line in ["one", "two", "three"] {
         let count: usize = service.node().propose(line).await?;
         println!("{line} is line {count}");
     }
+
     service.shutdown().await?;
     let (first, last) = kv.bounds(&"lines".parse()?);
     println!("the store holds entries {first} to {last}");

@@ -19,7 +19,8 @@ struct LeaderListener;
 
 impl StateMachine for LeaderListener {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        entries.for_each(drop);
+        // There is no state to change, so only consume the entries.
+        for _entry in entries {}
         Ok(())
     }
 
@@ -34,11 +35,16 @@ impl StateMachine for LeaderListener {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let Ok([_, me, peers, data]) = <[String; 4]>::try_from(Vec::from_iter(std::env::args())) else {
+    let args: Vec<String> = std::env::args().collect();
+    let [_, me, peers, data] = args.as_slice() else {
         bail!("arguments: ME PEERS DATA_DIR");
     };
-    let builder = RaftGroupService::builder("election", me).initial_conf(peers).data_dir(data);
-    let service = builder.start(LeaderListener).await?;
+    let service = RaftGroupService::builder("election", me.as_str())
+        .initial_conf(peers.as_str())
+        .data_dir(data)
+        .start(LeaderListener)
+        .await?;
+
     tokio::select! {
         status = service.stopped() => bail!(status),
         // A graceful shutdown transfers leadership.

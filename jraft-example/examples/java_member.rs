@@ -13,7 +13,9 @@
 //! counter.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
-use std::{env::args, error::Error, io::stdin, time::Duration};
+use std::error::Error;
+use std::io::stdin;
+use std::time::Duration;
 
 use jraft_core::rpc::{Access, UserClient, UserMessage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
@@ -21,25 +23,27 @@ use jraft_core::{
     ApplyError, Entries, Node, RaftGroupService, Runtime, StateMachine, Status, Term,
 };
 
-struct Counter(i64);
+struct Counter {
+    total: i64,
+}
 
 impl StateMachine for Counter {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         for entry in entries {
-            self.0 += i64::from_be_bytes(entry.data()[..].try_into()?);
-            entry.reply(self.0);
+            self.total += i64::from_be_bytes(entry.data()[..].try_into()?);
+            entry.reply(self.total);
         }
         Ok(())
     }
 
     // Snapshots are exchanged between Rust and Java members, so both write the same files.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let total = self.0.to_be_bytes();
+        let total = self.total.to_be_bytes();
         Some(SaveSnapshot::new(move |writer| Ok(writer.write("total", &total)?)))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.0 = i64::from_be_bytes(snapshot.read("total")?[..].try_into()?);
+        self.total = i64::from_be_bytes(snapshot.read("total")?[..].try_into()?);
         Ok(())
     }
 
@@ -56,9 +60,10 @@ impl StateMachine for Counter {
 /// response is the new total.
 const ADD: &str = "demo.Add";
 
-/// Sends the number to the leader, which may be a Rust or a Java member. As in SOFAJRaft, only the
-/// leader accepts commands.
-async fn add(node: &Node, client: &UserClient, number: i64) -> Result<i64, Box<dyn Error>> {
+/// Sends the number in `line` to the leader, which may be a Rust or a Java member. As in SOFAJRaft,
+/// only the leader accepts commands.
+async fn add(node: &Node, client: &UserClient, line: &str) -> Result<i64, Box<dyn Error>> {
+    let number: i64 = line.parse()?;
     let timeout = Duration::from_secs(10);
     let leader = node.wait_for_leader(timeout).await?;
     let request = UserMessage::new(ADD, number.to_be_bytes().to_vec());
@@ -68,25 +73,26 @@ async fn add(node: &Node, client: &UserClient, number: i64) -> Result<i64, Box<d
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, me, peers, data] =
-        args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
+    let args: Vec<String> = std::env::args().collect();
+    let [_, me, peers, data] = args.as_slice() else {
+        return Err("arguments: ME PEERS DATA_DIR".into());
+    };
     let runtime = Runtime::new()?;
-    let service = RaftGroupService::builder("counter", me)
-        .initial_conf(peers)
+    let service = RaftGroupService::builder("counter", me.as_str())
+        .initial_conf(peers.as_str())
         .data_dir(data)
         .runtime(&runtime)
-        .start(Counter(0))
+        .start(Counter { total: 0 })
         .await?;
     service.on_request(ADD, Access::Anyone, |node, request| async move {
         let total: i64 = node.propose(request.body).await?;
         Ok(UserMessage::new(ADD, total.to_be_bytes().to_vec()))
     })?;
+
+    let client = runtime.user_client();
     for line in stdin().lines() {
-        match line?.trim().parse() {
-            Ok(number) => match add(service.node(), &runtime.user_client(), number).await {
-                Ok(total) => println!("{total}"),
-                Err(error) => println!("{error}"),
-            },
+        match add(service.node(), &client, line?.trim()).await {
+            Ok(total) => println!("{total}"),
             Err(error) => println!("{error}"),
         }
     }

@@ -19,11 +19,13 @@
 //! The store tolerates the failure of one member. Killing and restarting all members loses no data.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
-use std::{collections::BTreeMap, env::args, error::Error};
+use std::collections::BTreeMap;
+use std::error::Error;
 
+use axum::Router;
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
 use axum::routing::{get, post};
-use axum::{Router, http::StatusCode};
 use jraft_core::{App, AppHandle, RaftGroupService};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -69,34 +71,48 @@ async fn remove(store: StoreHandle, Path(key): Path<String>) -> Response {
 }
 
 async fn watch(store: StoreHandle, Path(key): Path<String>) -> Response {
-    let name = key.clone();
-    let old = store.read(move |store| store.0.get(&name).cloned()).await.map_err(http_error)?;
+    let key_to_read = key.clone();
+    let old =
+        store.read(move |store| store.0.get(&key_to_read).cloned()).await.map_err(http_error)?;
+
+    // `wait_for` calls the closure after each change of the state, until it returns `Some`.
     let changed = store.wait_for(move |store| {
         let new = store.0.get(&key);
-        (new != old.as_ref()).then(|| new.cloned())
+        if new == old.as_ref() { None } else { Some(new.cloned()) }
     });
-    Ok(changed.await.map_err(http_error)?.unwrap_or_else(|| "removed\n".to_owned()))
+    match changed.await.map_err(http_error)? {
+        Some(value) => Ok(value),
+        None => Ok("removed\n".to_owned()),
+    }
 }
 
 async fn snapshot(store: StoreHandle) -> Response {
-    let log_id = store.node().snapshot().await;
-    let log_id = log_id.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")))?;
-    Ok(format!("saved up to entry {}\n", log_id.index))
+    match store.node().snapshot().await {
+        Ok(log_id) => Ok(format!("saved up to entry {}\n", log_id.index)),
+        Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))),
+    }
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, http, me, peers, data] =
-        args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: HTTP ME PEERS DATA_DIR")?;
-    let builder = RaftGroupService::builder("kv", me).initial_conf(peers).data_dir(data);
-    let service = builder.start_app(Store::default()).await?;
+    let args: Vec<String> = std::env::args().collect();
+    let [_, http, me, peers, data] = args.as_slice() else {
+        return Err("arguments: HTTP ME PEERS DATA_DIR".into());
+    };
+    let service = RaftGroupService::builder("kv", me.as_str())
+        .initial_conf(peers.as_str())
+        .data_dir(data)
+        .start_app(Store::default())
+        .await?;
+
     let routes = Router::new()
         .route("/kv/{*key}", get(read).put(write).delete(remove))
         .route("/watch/{*key}", get(watch))
         .route("/snapshot", post(snapshot))
         .with_state(service.handle().clone());
-    let listener = tokio::net::TcpListener::bind(&http).await?;
+    let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
     println!("listening on http://{http}");
+
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     tokio::select! {
         result = async { axum::serve(listener, routes).await } => result?,

@@ -29,7 +29,9 @@
     reason = "examples print their results and are not node code"
 )]
 
-use std::{collections::BTreeMap, env::args, error::Error, time::Duration};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -88,7 +90,9 @@ impl App for Locks {
                 Some(lock.clone())
             }
             Command::Release { name, owner } => {
-                self.held.retain(|held, lock| *held != name || lock.owner != owner);
+                if self.held.get(&name).is_some_and(|lock| lock.owner == owner) {
+                    self.held.remove(&name);
+                }
                 self.held.get(&name).cloned()
             }
         }
@@ -162,18 +166,25 @@ async fn readiness(locks: LocksHandle) -> Response {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, http, me, peers, data] =
-        args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: HTTP ME PEERS DATA_DIR")?;
-    let builder = RaftGroupService::builder("locks", me).initial_conf(peers).data_dir(data);
-    let service = builder.start_app(Locks::default()).await?;
+    let args: Vec<String> = std::env::args().collect();
+    let [_, http, me, peers, data] = args.as_slice() else {
+        return Err("arguments: HTTP ME PEERS DATA_DIR".into());
+    };
+    let service = RaftGroupService::builder("locks", me.as_str())
+        .initial_conf(peers.as_str())
+        .data_dir(data)
+        .start_app(Locks::default())
+        .await?;
+
     let routes = Router::new()
         .route("/locks/{name}/{owner}/{seconds}", routing::put(acquire))
         .route("/locks/{name}/{owner}", routing::delete(release))
         .route("/free/{name}", routing::get(wait_until_free))
         .route("/readyz", routing::get(readiness))
         .with_state(service.handle().clone());
-    let listener = tokio::net::TcpListener::bind(&http).await?;
+    let listener = tokio::net::TcpListener::bind(http.as_str()).await?;
     println!("listening on http://{http}");
+
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
     let server = axum::serve(listener, routes).with_graceful_shutdown(async {
         SHUTDOWN.wait().await;
@@ -184,6 +195,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
     }
+
     // Finish the requests in progress while the node still runs, but do not wait for a client that
     // has stalled.
     SHUTDOWN.set(())?;

@@ -14,7 +14,11 @@
 //! process was down. Do not reuse a name before `destroy` has succeeded.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
-use std::{collections::BTreeMap, env::args, error::Error, io::stdin, sync::Arc, time::Duration};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::stdin;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jraft_core::rpc::{Access, UserMessage};
@@ -56,9 +60,13 @@ struct Host {
 impl Host {
     /// Starts a group from the data directory, or creates it there.
     async fn start(&self, runtime: &Runtime, group: GroupId) -> Result<(GroupId, Bank)> {
-        let builder = RaftGroupService::builder(group.clone(), self.me.as_str());
-        let builder = builder.runtime(runtime).initial_conf(self.peers.clone());
-        Ok((group, builder.data_dir(&self.data).start_app(Accounts::default()).await?))
+        let bank = RaftGroupService::builder(group.clone(), self.me.as_str())
+            .runtime(runtime)
+            .initial_conf(self.peers.clone())
+            .data_dir(&self.data)
+            .start_app(Accounts::default())
+            .await?;
+        Ok((group, bank))
     }
 
     /// Executes `create GROUP` or `destroy GROUP` in this process.
@@ -67,7 +75,8 @@ impl Host {
         let group: GroupId = group.parse()?;
         let mut banks = self.banks.lock().await;
         if command == "create" && !banks.contains_key(&group) {
-            banks.extend([self.start(runtime, group).await?]);
+            let (group, bank) = self.start(runtime, group).await?;
+            banks.insert(group, bank);
         } else if command == "destroy"
             && let Some(bank) = banks.remove(&group)
         {
@@ -79,9 +88,11 @@ impl Host {
     /// Executes a typed line, and returns the text to print.
     async fn execute(&self, runtime: &Runtime, line: &str) -> Result<String> {
         const USAGE: &str = "usage: create BANK | destroy BANK | list | BANK/NAME NUMBER";
-        match line.split(' ').collect::<Vec<_>>()[..] {
+        let words: Vec<&str> = line.split(' ').collect();
+        match words[..] {
             ["list"] => {
-                let names = Vec::from_iter(self.banks.lock().await.keys().map(GroupId::to_string));
+                let banks = self.banks.lock().await;
+                let names: Vec<String> = banks.keys().map(GroupId::to_string).collect();
                 Ok(format!("banks: {}", names.join(" ")))
             }
             ["create" | "destroy", _] => {
@@ -94,21 +105,35 @@ impl Host {
             // The prefix of the key selects the group. Any member of the group accepts the command.
             [key, delta] => {
                 let (group, name) = key.split_once('/').ok_or(USAGE)?;
-                let (group, delta): (GroupId, _) = (group.parse()?, delta.parse()?);
-                let bank = self.banks.lock().await.get(&group).map(|bank| bank.handle().clone());
-                let balance = bank.ok_or("no such bank")?.propose((name.to_owned(), delta)).await?;
+                let group: GroupId = group.parse()?;
+                let delta: i64 = delta.parse()?;
+                let bank = self.find(&group).await.ok_or("no such bank")?;
+                let balance = bank.propose((name.to_owned(), delta)).await?;
                 Ok(format!("{key} has {balance}"))
             }
             _ => Err(USAGE.into()),
         }
     }
+
+    /// Returns a clone of a group's handle, so that the caller does not hold the lock.
+    async fn find(&self, group: &GroupId) -> Option<AppHandle<Accounts>> {
+        let banks = self.banks.lock().await;
+        banks.get(group).map(|bank| bank.handle().clone())
+    }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let [_, me, peers, data] =
-        args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
-    let host = Arc::new(Host { me, peers: peers.parse()?, data, banks: Mutex::default() });
+    let args: Vec<String> = std::env::args().collect();
+    let [_, me, peers, data] = args.as_slice() else {
+        return Err("arguments: ME PEERS DATA_DIR".into());
+    };
+    let host = Arc::new(Host {
+        me: me.clone(),
+        peers: peers.parse()?,
+        data: data.clone(),
+        banks: Mutex::default(),
+    });
     let runtime = Runtime::new()?;
 
     // Start the stored groups concurrently, so that they share their fsyncs.
@@ -121,16 +146,19 @@ async fn main() -> Result<()> {
     runtime.on_request(MANAGE, Access::Member, move |runtime, request| {
         let host = Arc::clone(&shared_host);
         async move {
-            let result = host.manage(&runtime, &request.body).await;
-            result.map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
-            Ok(UserMessage::new(MANAGE, ""))
+            match host.manage(&runtime, &request.body).await {
+                Ok(()) => Ok(UserMessage::new(MANAGE, "")),
+                Err(error) => Err(Status::new(RaftError::EINVAL, error.to_string())),
+            }
         }
     })?;
     runtime.listen(host.me.as_str()).await?;
 
     for line in stdin().lines() {
-        let result = host.execute(&runtime, line?.trim()).await;
-        println!("{}", result.unwrap_or_else(|error| error.to_string()));
+        match host.execute(&runtime, line?.trim()).await {
+            Ok(text) => println!("{text}"),
+            Err(error) => println!("{error}"),
+        }
     }
     runtime.shutdown().await?;
     Ok(())

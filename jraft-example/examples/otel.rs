@@ -9,7 +9,8 @@
 //! `Runtime::serve_status`.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
-use std::{env::args, error::Error, io::stdin};
+use std::error::Error;
+use std::io::stdin;
 
 use jraft_core::{App, RaftGroupService, Runtime, tracing_logger};
 use opentelemetry_appender_tracing::layer::OpenTelemetryTracingBridge;
@@ -34,8 +35,11 @@ impl App for Counter {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, me, peers, data] =
-        args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
+    let args: Vec<String> = std::env::args().collect();
+    let [_, me, peers, data] = args.as_slice() else {
+        return Err("arguments: ME PEERS DATA_DIR".into());
+    };
+
     let exporter = LogExporter::builder().with_http().build()?;
     let log_provider = SdkLoggerProvider::builder().with_batch_exporter(exporter).build();
     // Nodes log to the target `jraft`, and this program logs to `otel`. Without a filter, the
@@ -47,13 +51,19 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .with(OpenTelemetryTracingBridge::new(&log_provider))
         .init();
 
-    // These two lines connect the library to `tracing`. They need its `tracing` feature.
+    // The logger of this runtime connects the library to `tracing`. It needs the feature `tracing`.
     let runtime = Runtime::builder().logger(tracing_logger()).build()?;
-    let builder = RaftGroupService::builder("counter", me).runtime(&runtime);
-    let service = builder.initial_conf(peers).data_dir(data).start_app(Counter::default()).await?;
+    let service = RaftGroupService::builder("counter", me.as_str())
+        .runtime(&runtime)
+        .initial_conf(peers.as_str())
+        .data_dir(data)
+        .start_app(Counter::default())
+        .await?;
+
     println!("type numbers");
     for line in stdin().lines() {
-        let total = service.handle().propose(line?.trim().parse()?).await?;
+        let delta: i64 = line?.trim().parse()?;
+        let total = service.handle().propose(delta).await?;
         tracing::info!(total, "counted");
     }
     runtime.shutdown().await?;

@@ -15,7 +15,9 @@
     reason = "examples print their results and are not node code"
 )]
 
-use std::{collections::BTreeMap, env::args, error::Error, io::stdin};
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io::stdin;
 
 use jraft_core::{App, AppHandle, RaftGroupService, Rejection};
 use serde::{Deserialize, Serialize};
@@ -44,31 +46,30 @@ impl App for Shop {
                 self.orders += 1;
                 self.outbox.insert(self.orders, format!("thank you for ordering {item}"));
             }
-            Command::Sent(order) => drop(self.outbox.remove(&order)),
+            Command::Sent(order) => {
+                self.outbox.remove(&order);
+            }
         }
     }
 }
 
-/// Sends pending emails. Spawned on every member, but active only on the leader.
-async fn send_emails(shop: AppHandle<Shop>) {
-    let send_all = |_term| async {
-        loop {
-            // `wait_for` waits until `next_email` returns `Some` for the replicated state.
-            let (order, text) = match shop.wait_for(next_email).await {
-                Ok(email) => email,
-                // This node may still be the leader, so it must keep sending.
-                Err(Rejection::Timeout(_)) => continue,
-                Err(_) => return,
-            };
-            // An email can be sent more than once: if the leader crashes before `Sent` commits, the
-            // next leader sends it again. The receiver can deduplicate by order number.
-            println!("email {order}: {text}");
-            if let Err(error) = shop.propose(Command::Sent(order)).await {
-                println!("email {order} stays in the outbox: {error}");
-            }
+/// Sends the emails in the outbox, and waits for more.
+async fn send_emails(shop: &AppHandle<Shop>) {
+    loop {
+        // `wait_for` waits until `next_email` returns `Some` for the replicated state.
+        let (order, text) = match shop.wait_for(next_email).await {
+            Ok(email) => email,
+            // This node may still be the leader, so it must keep sending.
+            Err(Rejection::Timeout(_)) => continue,
+            Err(_) => return,
+        };
+        // An email can be sent more than once: if the leader crashes before `Sent` commits, the
+        // next leader sends it again. The receiver can deduplicate by order number.
+        println!("email {order}: {text}");
+        if let Err(error) = shop.propose(Command::Sent(order)).await {
+            println!("email {order} stays in the outbox: {error}");
         }
-    };
-    shop.while_leading(send_all).await;
+    }
 }
 
 fn next_email(shop: &Shop) -> Option<(u64, String)> {
@@ -77,11 +78,22 @@ fn next_email(shop: &Shop) -> Option<(u64, String)> {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let [_, me, peers, data] =
-        args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
-    let builder = RaftGroupService::builder("shop", me).initial_conf(peers).data_dir(data);
-    let service = builder.start_app(Shop::default()).await?;
-    tokio::spawn(send_emails(service.handle().clone()));
+    let args: Vec<String> = std::env::args().collect();
+    let [_, me, peers, data] = args.as_slice() else {
+        return Err("arguments: ME PEERS DATA_DIR".into());
+    };
+    let service = RaftGroupService::builder("shop", me.as_str())
+        .initial_conf(peers.as_str())
+        .data_dir(data)
+        .start_app(Shop::default())
+        .await?;
+
+    // Every member spawns this task, but it sends emails only while the member is the leader.
+    let shop = service.handle().clone();
+    tokio::spawn(async move {
+        shop.while_leading(|_term| send_emails(&shop)).await;
+    });
+
     for item in stdin().lines() {
         match service.handle().propose(Command::Order(item?)).await {
             Ok(()) => println!("ordered"),

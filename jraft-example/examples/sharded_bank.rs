@@ -14,6 +14,8 @@
 //! and the receiver ignores repetitions. Once the outboxes are empty, all balances add up to zero.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
+use std::time::Duration;
+
 use clap::Parser;
 use futures_util::future::join_all;
 use jraft_cluster::cli::{MachineArgs, TlsArgs};
@@ -50,27 +52,29 @@ impl StoredApp for Bank {
         Ok(db.execute_batch(SCHEMA)?)
     }
 
-    fn apply(db: &Transaction, at: &ApplyContext, it: Command) -> Result<Self::Reply, ApplyError> {
-        Ok(db.attempt(|| execute(db, at.id.fencing_token().cast_signed(), it))?)
+    fn apply(
+        db: &Transaction,
+        context: &ApplyContext,
+        command: Command,
+    ) -> Result<Self::Reply, ApplyError> {
+        let id = context.id.fencing_token().cast_signed();
+        Ok(db.attempt(|| execute(db, id, command))?)
     }
 }
 
 fn execute(db: &Transaction, id: i64, command: Command) -> rusqlite::Result<()> {
-    let add = |name: &str, amount: i64| {
-        db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, 0)", [name])?;
-        db.execute("UPDATE accounts SET balance = balance + ?2 WHERE name = ?1", (name, amount))
-    };
     match command {
         Command::Transfer { from, to, to_shard, amount } => {
-            add(&from, -i64::from(amount))?;
+            add_to_balance(db, &from, -i64::from(amount))?;
             db.execute("INSERT INTO outbox VALUES(?1, ?2, ?3, ?4)", (to_shard, id, to, amount))?;
         }
         Command::Receive { from_shard, credits } => {
             let advance = "INSERT INTO received VALUES(?1, ?2)
                            ON CONFLICT DO UPDATE SET last_id = ?2 WHERE last_id < ?2";
             for (id, name, amount) in credits {
-                if db.execute(advance, (from_shard, id))? == 1 {
-                    add(&name, amount.into())?;
+                let is_new = db.execute(advance, (from_shard, id))? == 1;
+                if is_new {
+                    add_to_balance(db, &name, amount.into())?;
                 }
             }
         }
@@ -78,6 +82,12 @@ fn execute(db: &Transaction, id: i64, command: Command) -> rusqlite::Result<()> 
             db.execute("DELETE FROM outbox WHERE shard = ?1 AND id <= ?2", (to_shard, last_id))?;
         }
     }
+    Ok(())
+}
+
+fn add_to_balance(db: &Transaction, name: &str, amount: i64) -> rusqlite::Result<()> {
+    db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, 0)", [name])?;
+    db.execute("UPDATE accounts SET balance = balance + ?2 WHERE name = ?1", (name, amount))?;
     Ok(())
 }
 
@@ -106,28 +116,38 @@ impl Sharded for Bank {
 
     async fn lead(leader: &Leader<Self>) -> Result<(), BoxError> {
         // Each receiver has its own loop, so one that is down delays no other.
-        let keep_delivering = |to| async move {
-            loop {
-                if deliver(leader, &to).await.is_err() {
-                    leader.sleep(std::time::Duration::from_secs(1)).await;
-                }
-            }
-        };
-        join_all(leader.cluster.shards().into_iter().map(keep_delivering)).await;
+        let receivers = leader.cluster.shards();
+        join_all(receivers.into_iter().map(|to| keep_delivering(leader, to))).await;
         Ok(())
     }
 }
 
+async fn keep_delivering(leader: &Leader<Bank>, to: Shard<Bank>) {
+    loop {
+        if deliver(leader, &to).await.is_err() {
+            leader.sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+/// Waits until the outbox has credits for the shard `to`, sends them, and then deletes them.
 async fn deliver(leader: &Leader<Bank>, to: &Shard<Bank>) -> Result<(), BoxError> {
-    let (from_shard, to_shard) = (leader.shard as u32, to.number() as u32);
-    let sql = "SELECT id, name, amount FROM outbox WHERE shard = ?1 ORDER BY id LIMIT 1000";
-    let read = move |db: &View| -> rusqlite::Result<Vec<Credit>> {
-        db.prepare(sql)?.query_map([to_shard], |row| row.try_into())?.collect()
-    };
-    let pending = move |db: &View| read(db).ok().and_then(|it| Some((it.last()?.0, it)));
-    let (last_id, credits) = leader.replica.wait_for(pending).await?;
+    let from_shard = leader.shard as u32;
+    let to_shard = to.number() as u32;
+    let pending = leader.replica.wait_for(move |db: &View| {
+        let credits = read_outbox(db, to_shard).ok()?;
+        let &(last_id, _, _) = credits.last()?;
+        Some((last_id, credits))
+    });
+    let (last_id, credits) = pending.await?;
+
     to.propose(Command::Receive { from_shard, credits }).await??;
     Ok(leader.replica.propose(Command::Confirm { to_shard, last_id }).await??)
+}
+
+fn read_outbox(db: &View, to_shard: u32) -> rusqlite::Result<Vec<Credit>> {
+    let sql = "SELECT id, name, amount FROM outbox WHERE shard = ?1 ORDER BY id LIMIT 1000";
+    db.prepare(sql)?.query_map([to_shard], |row| row.try_into())?.collect()
 }
 
 pub(crate) async fn transfer(

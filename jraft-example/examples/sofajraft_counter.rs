@@ -23,10 +23,10 @@ use anyhow::{Result, bail};
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::rpc::{Access, Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::task::{Outcome, RejectedTask, Task};
+use jraft_core::task::{Outcome, Task};
 use jraft_core::{
-    ApplyError, Entries, GroupId, Node, NodeOptions, RaftError, RaftGroupService, Runtime,
-    StateMachine, Status, Term,
+    ApplyError, Configuration, Entries, GroupId, Node, NodeOptions, RaftError, RaftGroupService,
+    Runtime, StateMachine, Status, Term,
 };
 
 const GROUP: &str = "counter";
@@ -68,7 +68,9 @@ impl StateMachine for CounterStateMachine {
 }
 
 /// `IncrementAndGetRequestProcessor`, with `CounterClosure`.
-struct IncrementAndGetProcessor(Node);
+struct IncrementAndGetProcessor {
+    node: Node,
+}
 
 impl UserProcessor for IncrementAndGetProcessor {
     fn request_name(&self) -> &str {
@@ -82,7 +84,8 @@ impl UserProcessor for IncrementAndGetProcessor {
     fn handle(&self, request: UserRequest, replier: Replier) {
         // An entry that cannot be applied would halt every member, so check it first.
         if request.body.len() != 8 {
-            return replier.send(Err(Status::new(RaftError::EINVAL, "expected 8 bytes")));
+            replier.send(Err(Status::new(RaftError::EINVAL, "expected 8 bytes")));
+            return;
         }
         let task = Task::new(request.body).done(move |outcome| match outcome {
             Outcome::Committed(mut committed) => {
@@ -95,7 +98,9 @@ impl UserProcessor for IncrementAndGetProcessor {
                 replier.send(Err(Status::new(RaftError::ETIMEDOUT, status.message())));
             }
         });
-        self.0.apply(task).unwrap_or_else(RejectedTask::run_callback);
+        if let Err(rejected) = self.node.apply(task) {
+            rejected.run_callback();
+        }
     }
 }
 
@@ -113,7 +118,7 @@ async fn serve(data: &str, me: &str, peers: &str) -> Result<()> {
         .initial_conf(peers)
         .data_dir(data)
         .options(options)
-        .user_processor(|node| IncrementAndGetProcessor(node.clone()))
+        .user_processor(|node| IncrementAndGetProcessor { node: node.clone() })
         .start(CounterStateMachine { value: Arc::clone(&value) })
         .await?;
     // `GetValueRequestProcessor`, in the shorter form of an async handler.
@@ -133,11 +138,16 @@ async fn serve(data: &str, me: &str, peers: &str) -> Result<()> {
 
 /// `CounterClient`.
 async fn call(peers: &str, delta: i64) -> Result<()> {
-    let (runtime, routes) = (Runtime::new()?, RouteTable::new());
-    let (cli, client) = (CliService::new(&runtime), runtime.user_client());
-    let (group, conf): (GroupId, _) = (GROUP.parse()?, peers.parse()?);
+    let runtime = Runtime::new()?;
+    let cli = CliService::new(&runtime);
+    let client = runtime.user_client();
+
+    let group: GroupId = GROUP.parse()?;
+    let conf: Configuration = peers.parse()?;
     cli.wait_for_leader(&group, &conf, TIMEOUT).await?;
+    let routes = RouteTable::new();
     routes.update_configuration(&group, conf);
+
     let increment = UserMessage::new(INCREMENT_AND_GET, delta.to_be_bytes().to_vec());
     for request in [increment, UserMessage::new(GET_VALUE, "")] {
         let leader = match routes.select_leader(&group) {
@@ -154,7 +164,8 @@ async fn call(peers: &str, delta: i64) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
         ["server", data, me, peers] => serve(data, me, peers).await,
         ["client", peers, delta] => call(peers, delta.parse()?).await,
         _ => bail!("arguments: server DATA_DIR ME PEERS, or client PEERS DELTA"),
