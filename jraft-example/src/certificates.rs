@@ -56,8 +56,8 @@ pub struct AccessArgs {
 impl AccessArgs {
     /// Returns whether a client may call the counter. `identity` is `None` without TLS.
     pub fn allows_client(&self, identity: Option<&Identity>) -> bool {
-        let is_listed = |it: &Identity| it.names.iter().any(|name| self.clients.contains(name));
-        self.clients.is_empty() || identity.is_none_or(is_listed)
+        let Some(identity) = identity else { return true };
+        self.clients.is_empty() || identity.names.iter().any(|name| self.clients.contains(name))
     }
 }
 

@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use crate::certificates::Certificates;
 use crate::counter::{Add, Counter, Stats, group_names};
-use crate::load::{Workload, WorkloadOptions, WorkloadStats};
+use crate::load::{Sums, Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 use crate::settings::{parse_member, parse_members};
 
@@ -126,7 +126,8 @@ pub async fn run(
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
-    let (group, has_discovery) = (&args.group, args.to.is_none());
+    let group = &args.group;
+    let has_discovery = args.to.is_none();
     let peers = args.to.map_or(args.peers, |to| Configuration::new(vec![to], Vec::new()));
     let timeout = Duration::from_millis(args.timeout_ms);
     let hint = Hint {
@@ -135,6 +136,7 @@ pub async fn run(
         ),
         print_after: real_time::now() + timeout / 2,
     };
+
     let connect = || -> Result<(Vec<GroupId>, Vec<GroupClient<Counter>>), ParseError> {
         let client = Client::new(runtime, &peers.to_string())?;
         let client = client.timeout(timeout).discovery(has_discovery);
@@ -145,7 +147,10 @@ pub async fn run(
     };
     let (groups, counters) = match connect() {
         Ok(connected) => connected,
-        Err(error) => return writeln!(err, "invalid group or peers: {error}").map(|()| USAGE),
+        Err(error) => {
+            writeln!(err, "invalid group or peers: {error}")?;
+            return Ok(USAGE);
+        }
     };
     let members: Vec<_> =
         peers.peers().iter().chain(peers.learners()).map(PeerId::endpoint).collect();
@@ -153,6 +158,7 @@ pub async fn run(
     let fetch_stats = async |group: &GroupId, to: &Endpoint| {
         Stats::fetch(&user_client, group, to, timeout.min(STATS_TIMEOUT)).await
     };
+
     let results: Vec<_> = match args.action {
         Action::Get { local: true } => {
             let stats = join_all(groups.iter().map(|group| fetch_stats(group, members[0]))).await;
@@ -183,21 +189,23 @@ pub async fn run(
 }
 
 /// Returns what one addition contributes to the acknowledged and to the unknown sum.
-const fn sums_of(result: &Result<i64, Failure>, delta: i64) -> [i64; 2] {
+const fn sums_of(result: &Result<i64, Failure>, delta: i64) -> Sums {
     match result {
-        Ok(_) => [delta, 0],
-        Err(Failure(UNKNOWN, _)) => [0, delta],
-        Err(_) => [0, 0],
+        Ok(_) => Sums { acked: delta, unknown: 0 },
+        Err(Failure { exit_status: UNKNOWN, .. }) => Sums { acked: 0, unknown: delta },
+        Err(_) => Sums { acked: 0, unknown: 0 },
     }
 }
 
 /// Appends all lines with one write, so that concurrent clients can share the file.
-fn append_outcomes(path: Option<PathBuf>, sums: impl Iterator<Item = [i64; 2]>) -> io::Result<()> {
+fn append_outcomes(path: Option<PathBuf>, sums: impl Iterator<Item = Sums>) -> io::Result<()> {
     let Some(path) = path else { return Ok(()) };
-    let lines =
-        sums.enumerate().map(|(group, [acked, unknown])| format!("{group} {acked} {unknown}\n"));
+    let mut lines: Vec<u8> = Vec::new();
+    for (group, Sums { acked, unknown }) in sums.enumerate() {
+        writeln!(lines, "{group} {acked} {unknown}")?;
+    }
     let mut file = fs_err::OpenOptions::new().create(true).append(true).open(path)?;
-    file.write_all(lines.collect::<Vec<_>>().concat().as_bytes())
+    file.write_all(&lines)
 }
 
 /// The longest wait for the statistics of one member.
@@ -208,12 +216,15 @@ async fn add(counter: &GroupClient<Counter>, delta: i64) -> Result<i64, Failure>
     counter.propose(Add { delta }).await?.ok_or_else(overflow)
 }
 
-/// The exit status and message for a request that was not acknowledged.
-struct Failure(u8, String);
+/// A request that was not acknowledged.
+struct Failure {
+    exit_status: u8,
+    message: String,
+}
 
 impl Failure {
     fn rejected(reason: impl std::fmt::Display) -> Self {
-        Self(REJECTED, format!("rejected, nothing was changed: {reason}"))
+        Self { exit_status: REJECTED, message: format!("rejected, nothing was changed: {reason}") }
     }
 }
 
@@ -224,7 +235,8 @@ impl From<Error> for Failure {
             Error::Unknown(status) => status.to_string(),
             other @ Error::ReplyUnavailable { .. } => other.to_string(),
         };
-        Self(UNKNOWN, format!("outcome unknown, may have been applied: {reason}"))
+        let message = format!("outcome unknown, may have been applied: {reason}");
+        Self { exit_status: UNKNOWN, message }
     }
 }
 
@@ -243,22 +255,27 @@ fn print_results(
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
-    let failures = groups.iter().zip(results);
-    let failures = failures.filter_map(|(group, result)| Some((group, result.as_ref().err()?)));
-    let Some((group, Failure(status, message))) =
-        failures.clone().max_by_key(|(_, Failure(status, _))| *status)
+    let failures: Vec<(&GroupId, &Failure)> = groups
+        .iter()
+        .zip(results)
+        .filter_map(|(group, result)| Some((group, result.as_ref().err()?)))
+        .collect();
+    let Some((group, worst)) = failures.iter().max_by_key(|(_, failure)| failure.exit_status)
     else {
-        results.iter().flatten().try_for_each(|value| writeln!(out, "{value}"))?;
+        for value in results.iter().flatten() {
+            writeln!(out, "{value}")?;
+        }
         return Ok(ACKED);
     };
+
     if groups.len() > 1 {
-        write!(err, "{} of {} groups failed; {group}: ", failures.count(), groups.len())?;
+        write!(err, "{} of {} groups failed; {group}: ", failures.len(), groups.len())?;
     }
-    writeln!(err, "{message}")?;
+    writeln!(err, "{}", worst.message)?;
     if real_time::now() >= hint.print_after {
         writeln!(err, "{}", hint.text)?;
     }
-    Ok(*status)
+    Ok(worst.exit_status)
 }
 
 /// The JSON output of `load`.
@@ -390,7 +407,7 @@ mod tests {
     #[test]
     fn unknown_outcome_is_not_reported_as_rejected() {
         let status = Status::new(RaftError::ETIMEDOUT, "no response");
-        let Failure(exit_status, message) = Error::Unknown(status).into();
+        let Failure { exit_status, message } = Error::Unknown(status).into();
         assert_eq!(exit_status, UNKNOWN);
         assert!(message.starts_with("outcome unknown, may have been applied: no response"));
     }

@@ -50,8 +50,11 @@ impl Api for Counter {
 /// # Errors
 /// Returns an error if a name is too long.
 pub fn group_names(first: &GroupId, count: u16) -> Result<Vec<GroupId>, ParseError> {
-    let others = (1..count).map(|number| format!("{first}-{number}").parse());
-    [Ok(first.clone())].into_iter().chain(others).collect()
+    let mut names = vec![first.clone()];
+    for number in 1..count {
+        names.push(format!("{first}-{number}").parse()?);
+    }
+    Ok(names)
 }
 
 /// The local state of one member. Not linearizable.

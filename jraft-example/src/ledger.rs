@@ -53,7 +53,8 @@ impl<S: Table> StoredApp for Ledger<S> {
     fn apply(db: &S::Transaction, _: &ApplyContext, add: Add) -> Result<Option<i64>, ApplyError> {
         let (count, value) = Self::count_and_value(S::view_of(db))?;
         let Some(sum) = value.checked_add(add.delta) else { return Ok(None) };
-        S::put(db, count + 1, &sum.to_be_bytes()).map(|()| Some(sum))
+        S::put(db, count + 1, &sum.to_be_bytes())?;
+        Ok(Some(sum))
     }
 }
 
@@ -80,7 +81,8 @@ impl Table for Sqlite {
     }
 
     fn put(db: &sqlite::Transaction, key: u64, value: &[u8]) -> Result<(), ApplyError> {
-        Ok(db.execute("REPLACE INTO rows VALUES(?1, ?2)", (key.cast_signed(), value)).map(drop)?)
+        db.execute("REPLACE INTO rows VALUES(?1, ?2)", (key.cast_signed(), value))?;
+        Ok(())
     }
 
     fn last(db: &sqlite::View) -> Result<Option<(u64, Vec<u8>)>, ApplyError> {

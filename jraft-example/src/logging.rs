@@ -33,10 +33,13 @@ fn logger(level: Level, decorator: impl Decorator + Send + 'static) -> Logger {
 /// Prints the error, if any, and returns the exit status: 2 for an invalid option, 1 for other
 /// errors.
 pub fn exit_status(result: Result<ExitCode, Box<dyn Error>>) -> ExitCode {
-    result.unwrap_or_else(|error| {
-        print_error(&error);
-        ExitCode::from(if error.is::<SettingsError>() { 2 } else { 1 })
-    })
+    match result {
+        Ok(status) => status,
+        Err(error) => {
+            print_error(&error);
+            ExitCode::from(if error.is::<SettingsError>() { 2 } else { 1 })
+        }
+    }
 }
 
 /// Prints an error message to stderr.

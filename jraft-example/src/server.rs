@@ -150,12 +150,16 @@ async fn serve(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn 
     // Install the signal handlers first: a supervisor may send a signal as soon as the port is
     // open.
     let signal = real_time::shutdown_signal()?;
+
+    let metrics = if args.metrics_totals { MetricsLevel::Totals } else { MetricsLevel::PerGroup };
     let runtime = args
         .certificates
         .runtime_builder_with_access(&args.access)
-        .options(options.runtime.clone());
-    let metrics = if args.metrics_totals { MetricsLevel::Totals } else { MetricsLevel::PerGroup };
-    let runtime = runtime.logger(logging::to_stderr(Level::Info)).metrics(metrics).build()?;
+        .options(options.runtime.clone())
+        .logger(logging::to_stderr(Level::Info))
+        .metrics(metrics)
+        .build()?;
+
     // Serve the status port first, so that a long log recovery can be monitored.
     let status_port = match &args.status {
         #[cfg(feature = "tls")]
@@ -168,6 +172,7 @@ async fn serve(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn 
     if let Some(status_port) = &status_port {
         writeln!(out, "status {}", status_port.url())?;
     }
+
     let groups = group_names(&args.group, args.groups)?;
     let builders = groups
         .into_iter()
@@ -206,11 +211,13 @@ async fn run_until_exit<H>(
     let out = &mut io::stdout();
     writeln!(out, "{READY} {} of group {}", args.me, args.group)?;
     out.flush()?;
+
     let exit = wait_for_exit(&services, signal, args.exit_on_eof).await?;
     let (reason, result) = match exit {
         Exit::Requested(reason) => (reason.to_owned(), Ok(())),
         Exit::NodeStopped(status) => (status.to_string(), Err(status)),
     };
+
     let shutdowns = join_all(services.into_iter().map(RaftGroupService::shutdown));
     let shutdowns = real_time::timeout(SHUTDOWN_TIMEOUT, shutdowns).await;
     // Print only after the shutdown, because the write blocks if stdout is a full pipe. Ignore
@@ -224,7 +231,8 @@ async fn run_until_exit<H>(
 }
 
 async fn start(builder: RaftGroupBuilder, access: &AccessArgs) -> Started<AppHandle<Counter>> {
-    serve_clients(builder.start_app(Counter::default()).await?, access, |it| Ok(it.value))
+    let service = builder.start_app(Counter::default()).await?;
+    serve_clients(service, access, |counter| Ok(counter.value))
 }
 
 #[cfg(feature = "on-disk")]
@@ -232,8 +240,11 @@ async fn start_on_disk<S: Table>(
     builder: RaftGroupBuilder,
     access: &AccessArgs,
 ) -> Started<jraft_core::StoredHandle<Ledger<S>>> {
-    let value = |db: &S::View| Ok(Ledger::<S>::count_and_value(db)?.1);
-    serve_clients(builder.start_stored::<Ledger<S>>().await?, access, value)
+    let service = builder.start_stored::<Ledger<S>>().await?;
+    serve_clients(service, access, |db: &S::View| {
+        let (_count, value) = Ledger::<S>::count_and_value(db)?;
+        Ok(value)
+    })
 }
 
 /// Serves client requests on the member's Raft port. `value` reads the counter.
@@ -250,8 +261,10 @@ fn serve_clients<A: Application<Command = Add, Reply = Option<i64>>>(
     service.on_request(name, Access::Anyone, move |counter, _| async move {
         Stats::respond(counter.node(), async { Ok(read(counter.clone()).await?) }).await
     })?;
+
     // With TLS, only clients with a certificate from a trusted CA reach this access check.
-    let (access, counter) = (access.clone(), service.handle().clone());
+    let access = access.clone();
+    let counter = service.handle().clone();
     service.serve_async::<Counter, _>(
         move |identity, _| access.allows_client(identity),
         move |()| read(counter.clone()),

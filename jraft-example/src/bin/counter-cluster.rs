@@ -138,8 +138,8 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.start().await?;
     let verdict_after_restart = harness.verify(&[initial_value]).await?;
     harness.close_display();
-    report_stats(harness, elapsed, [write_pause, failover, catch_up_time]).await;
-    Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))
+    report_stats(harness, &Timings { elapsed, write_pause, failover, catch_up_time }).await;
+    Ok(report_verdict(harness, initial_value, verdict, verdict_after_restart))
 }
 
 /// Returns the current leader, and reports a leader change if it is not `expected`.
@@ -186,34 +186,51 @@ async fn check_linearizable_read(
     client: &GroupClient<Counter>,
     initial_value: i64,
 ) -> io::Result<()> {
-    let [acked, _unknown] = harness.workload_stats.sums(/* group */ 0);
+    let acked = harness.workload_stats.sums(/* group */ 0).acked;
     let read = client.query(()).await.map_err(io::Error::other)? - initial_value;
     if read < acked {
         return Err(io::Error::other(format!("stale read: expected at least {acked}, got {read}")));
     }
     // The read may exceed `acked`, because other clients keep writing.
-    let [acked, read] = [acked, read].map(|sum| format_count(sum.unsigned_abs()));
+    let acked = format_count(acked.unsigned_abs());
+    let read = format_count(read.unsigned_abs());
     harness.report(&format!(
         "linearizable read sees {read} writes, including all {acked} acknowledged before it"
     ));
     Ok(())
 }
 
-/// Prints the statistics of the run. `durations` are the write pause of the leadership transfer,
-/// the failover time, and the catch-up time of the replacement server.
-async fn report_stats(harness: &mut Harness, elapsed: Duration, durations: [Duration; 3]) {
+/// The durations that the demo measures.
+struct Timings {
+    /// The duration of the workload.
+    elapsed: Duration,
+    /// The longest pause of the writes during the leadership transfer.
+    write_pause: Duration,
+    /// The time from killing the leader to the next acknowledged write.
+    failover: Duration,
+    /// The time until the replacement server had caught up.
+    catch_up_time: Duration,
+}
+
+/// Prints the statistics of the run.
+async fn report_stats(harness: &mut Harness, timings: &Timings) {
     let nodes = harness.cluster.poll_stats().await;
     let snapshots = nodes.iter().flatten().map(|stats| format_count(stats.snapshot));
     let snapshots = snapshots.collect::<Vec<_>>().join("; ");
+
     let workload_stats = &harness.workload_stats;
-    let [acked, unknown, failed] =
-        [&workload_stats.acked, &workload_stats.unknown, &workload_stats.failed]
-            .map(|count| count.load(Ordering::Relaxed));
-    let per_second = (acked as f64 / elapsed.as_secs_f64()) as u64;
-    let [p50, p99, p999] = [0.5, 0.99, 0.999]
-        .map(|quantile| format_duration(workload_stats.latency.quantile(quantile)));
+    let acked = workload_stats.acked.load(Ordering::Relaxed);
+    let unknown = workload_stats.unknown.load(Ordering::Relaxed);
+    let failed = workload_stats.failed.load(Ordering::Relaxed);
+    let per_second = (acked as f64 / timings.elapsed.as_secs_f64()) as u64;
+    let p50 = format_duration(workload_stats.latency.quantile(0.5));
+    let p99 = format_duration(workload_stats.latency.quantile(0.99));
+    let p999 = format_duration(workload_stats.latency.quantile(0.999));
     let max = format_duration(workload_stats.latency.max());
-    let [transfer, failover, replacement] = durations.map(format_duration);
+
+    let transfer = format_duration(timings.write_pause);
+    let failover = format_duration(timings.failover);
+    let replacement = format_duration(timings.catch_up_time);
     let fsyncs = harness.cluster.fsyncs();
     let writes_per_fsync = acked as f64 / fsyncs.max(1) as f64;
     let build = if cfg!(debug_assertions) { " (debug build)" } else { "" };
@@ -228,33 +245,34 @@ async fn report_stats(harness: &mut Harness, elapsed: Duration, durations: [Dura
          snapshots   at index {snapshots} on the three nodes",
         format_count(acked),
         format_count(per_second),
-        format_duration(elapsed),
+        format_duration(timings.elapsed),
         format_count(fsyncs),
     ));
 }
 
-/// Prints the result and returns whether verification succeeded. The second verdict was taken after
-/// all servers were killed and restarted.
+/// Prints the result and returns whether verification succeeded.
 fn report_verdict(
     harness: &mut Harness,
     initial_value: i64,
-    [verdict, verdict_after_restart]: [Verdict; 2],
+    verdict: Verdict,
+    verdict_after_restart: Verdict,
 ) -> bool {
     let non_monotonic_count = harness.workload_stats.non_monotonic_responses();
     let passed =
         verdict.is_consistent() && verdict == verdict_after_restart && non_monotonic_count == 0;
-    harness.report(&match passed {
-        true => format!(
+    if passed {
+        harness.report(&format!(
             "counter     {} on all three nodes, before and after the full restart\n\
              result      OK: no acknowledged write was lost or applied twice\n\
              {NEXT_STEPS}",
             format_count((initial_value + verdict.growth).unsigned_abs())
-        ),
-        false => format!(
+        ));
+    } else {
+        harness.report(&format!(
             "FAILED: initial value {initial_value}, after the workload {verdict:?}, after the full \
              restart {verdict_after_restart:?}, {non_monotonic_count} non-monotonic responses"
-        ),
-    });
+        ));
+    }
     passed
 }
 

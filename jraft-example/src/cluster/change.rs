@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use fs_err as fs;
 use futures_util::future::try_join_all;
-use jraft_core::PeerId;
+use jraft_core::admin::CliService;
+use jraft_core::{Configuration, GroupId, PeerId};
 use tokio::task::JoinHandle;
 
-use super::{Cluster, INITIAL_CLUSTER_SIZE, members};
-use crate::real_time;
+use super::{Cluster, INITIAL_CLUSTER_SIZE, Report, members};
+use crate::real_time::{self, Instant};
 
 impl Cluster {
     /// Returns the number of servers, including those that are not members.
@@ -35,8 +36,7 @@ impl Cluster {
         let peer = members::create_joining_node(&self.dir)?;
         let server = self.new_server(peer)?;
         self.servers.push(server);
-        let (stats, previous_fsyncs) = (None, 0);
-        self.last_stats.push((stats, previous_fsyncs));
+        self.reports.push(Report::default());
         self.save_members()?;
         let last = self.servers.len() - 1;
         self.servers[last].start().await
@@ -49,9 +49,12 @@ impl Cluster {
             server.kill().await?;
         }
         let removed = self.servers.split_off(INITIAL_CLUSTER_SIZE);
-        self.last_stats.truncate(INITIAL_CLUSTER_SIZE);
+        self.reports.truncate(INITIAL_CLUSTER_SIZE);
         self.save_members()?;
-        removed.iter().try_for_each(|server| self.remove_data(server.peer()))
+        for server in &removed {
+            self.remove_data(server.peer())?;
+        }
+        Ok(())
     }
 
     /// Kills server `index`, deletes its data and restarts it at the same address, where it waits
@@ -101,20 +104,11 @@ impl Cluster {
             indexes.into_iter().map(|index| self.servers[index].peer().clone()).collect();
         let deadline = real_time::now() + CHANGE_TIMEOUT;
         real_time::spawn(async move {
-            let (cli, conf, new_peers) = (&cli, &conf, &new_peers);
-            let change = |group| async move {
-                // Retry after any error, because only a successful response proves that the change
-                // committed. Repeating the change is harmless.
-                while let Err(error) = cli.change_peers(&group, conf, new_peers).await {
-                    if real_time::now() > deadline {
-                        let message = format!("membership change of {group} failed: {error}");
-                        return Err(io::Error::other(message));
-                    }
-                    real_time::sleep(RETRY_INTERVAL).await;
-                }
-                Ok(())
-            };
-            try_join_all(groups.into_iter().map(change)).await.map(drop)
+            let mut changes = Vec::new();
+            for group in &groups {
+                changes.push(change_peers(&cli, group, &conf, &new_peers, deadline));
+            }
+            try_join_all(changes).await.map(drop)
         })
     }
 
@@ -123,6 +117,25 @@ impl Cluster {
         let alive = self.cli.get_alive_peers(&self.groups[0], &self.conf()).await;
         alive.map_err(io::Error::other)
     }
+}
+
+/// Changes the membership of one group, and retries until `deadline`.
+async fn change_peers(
+    cli: &CliService,
+    group: &GroupId,
+    conf: &Configuration,
+    new_peers: &[PeerId],
+    deadline: Instant,
+) -> io::Result<()> {
+    // Retry after any error, because only a successful response proves that the change committed.
+    // Repeating the change is harmless.
+    while let Err(error) = cli.change_peers(group, conf, new_peers).await {
+        if real_time::now() > deadline {
+            return Err(io::Error::other(format!("membership change of {group} failed: {error}")));
+        }
+        real_time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
 }
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,5 +1,6 @@
 //! The steps of a cluster scenario: wait, kill, restart, replace and verify.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,7 @@ use super::screen::{Screen, View};
 use super::text::{format_count, format_duration};
 use super::{Cluster, INITIAL_CLUSTER_SIZE, find_leader};
 use crate::counter::{Counter, Stats};
-use crate::load::{Verdict, Workload, WorkloadOptions, WorkloadStats};
+use crate::load::{Sums, Verdict, Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 
 /// Drives a cluster through a scenario and keeps the display up to date.
@@ -98,7 +99,7 @@ impl Harness {
                     "a client of {name} read {read_value}, but the nodes have {converged_value}"
                 )));
             }
-            let [acked, unknown] = self.workload_stats.sums(group);
+            let Sums { acked, unknown } = self.workload_stats.sums(group);
             verdicts.push(Verdict { acked, unknown, growth: read_value - initial_values[group] });
         }
         self.poll_and_redraw().await;
@@ -331,14 +332,8 @@ impl Harness {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         loop {
             // The request fails while there is no leader.
-            let alive: Vec<String> = self
-                .cluster
-                .alive_members()
-                .await
-                .unwrap_or_default()
-                .iter()
-                .map(PeerId::to_string)
-                .collect();
+            let alive = self.cluster.alive_members().await.unwrap_or_default();
+            let alive: Vec<String> = alive.iter().map(PeerId::to_string).collect();
             if alive.len() == self.cluster.size() {
                 return Ok(alive.join(", "));
             }
@@ -389,9 +384,10 @@ pub struct Restart {
 
 impl std::fmt::Display for Restart {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let backlog = match self.has_log {
-            true => "replaying its log".to_owned(),
-            false => format!("{} entries behind", format_count(self.missed_entries)),
+        let backlog = if self.has_log {
+            "replaying its log".to_owned()
+        } else {
+            format!("{} entries behind", format_count(self.missed_entries))
         };
         let ready_time = format_duration(self.ready_time);
         let catch_up_time = format_duration(self.catch_up_time);
@@ -406,19 +402,25 @@ impl std::fmt::Display for Restart {
 /// The rate of a counter over roughly the last second.
 #[derive(Debug, Default)]
 struct Rate {
-    samples: std::collections::VecDeque<(Instant, u64)>,
+    samples: VecDeque<Sample>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    time: Instant,
+    count: u64,
 }
 
 impl Rate {
     fn update(&mut self, count: u64) -> u64 {
         let now = real_time::now();
-        self.samples.push_back((now, count));
-        while self.samples.len() > 2 && now - self.samples[1].0 > RATE_WINDOW {
+        self.samples.push_back(Sample { time: now, count });
+        while self.samples.len() > 2 && now - self.samples[1].time > RATE_WINDOW {
             self.samples.pop_front();
         }
-        let (old_time, old_count) = self.samples[0];
-        let seconds = (now - old_time).as_secs_f64();
-        if seconds < 0.01 { 0 } else { ((count - old_count) as f64 / seconds) as u64 }
+        let oldest = &self.samples[0];
+        let seconds = (now - oldest.time).as_secs_f64();
+        if seconds < 0.01 { 0 } else { ((count - oldest.count) as f64 / seconds) as u64 }
     }
 }
 

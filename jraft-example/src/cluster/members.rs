@@ -36,25 +36,31 @@ pub(super) fn load_or_create(dir: &Path, count: usize) -> io::Result<Vec<PeerId>
         return Err(invalid(&format!("expected at least {count} nodes, got {text:?}")));
     }
     for peer in conf.peers() {
-        let addresses = peer.endpoint().to_string().to_socket_addrs();
-        addresses.and_then(|resolved| resolved.take(1).try_for_each(reserve_saved_port)).map_err(
-            |error| {
-                let reason = format!(
-                    "cannot bind the port of node {peer} ({error}); stop the process that uses it, \
+        if let Err(error) = reserve_port_of(peer) {
+            let reason = format!(
+                "cannot bind the port of node {peer} ({error}); stop the process that uses it, \
                  possibly another counter-cluster, or use a different data directory"
-                );
-                file_error(&file, error.kind(), &reason)
-            },
-        )?;
+            );
+            return Err(file_error(&file, error.kind(), &reason));
+        }
     }
     Ok(conf.peers().to_vec())
+}
+
+fn reserve_port_of(peer: &PeerId) -> io::Result<()> {
+    match peer.endpoint().to_string().to_socket_addrs()?.next() {
+        Some(address) => reserve_saved_port(address),
+        None => Ok(()),
+    }
 }
 
 /// Creates the initial members of a new group.
 fn bootstrap(dir: &Path, count: usize) -> io::Result<Vec<PeerId>> {
     let peers: Vec<PeerId> = reserve_ports(count)?.into_iter().map(local_peer).collect();
     let conf = Configuration::new(peers.clone(), Vec::new()).to_string();
-    peers.iter().try_for_each(|peer| write_initial_conf(dir, peer, &conf))?;
+    for peer in &peers {
+        write_initial_conf(dir, peer, &conf)?;
+    }
     save(dir, &peers)?;
     Ok(peers)
 }
@@ -71,10 +77,10 @@ pub(super) fn create_joining_node(dir: &Path) -> io::Result<PeerId> {
 pub(super) fn wipe(dir: &Path, peer: &PeerId, log_file: &Path) -> io::Result<()> {
     for entry in fs::read_dir(node_dir(dir, peer))? {
         let path = entry?.path();
-        match path.is_dir() {
-            true => fs::remove_dir_all(path)?,
-            false if path == log_file || path.ends_with(INITIAL_CONF) => {}
-            false => fs::remove_file(path)?,
+        if path.is_dir() {
+            fs::remove_dir_all(path)?;
+        } else if path != log_file && !path.ends_with(INITIAL_CONF) {
+            fs::remove_file(path)?;
         }
     }
     Ok(())

@@ -40,9 +40,8 @@ pub struct Cluster {
     /// The groups that each server runs. The display, and "the leader", refer to the first.
     groups: Vec<GroupId>,
     servers: Vec<Server>,
-    /// For each server: its last reported statistics, and the number of fsyncs that it performed in
-    /// earlier processes, before its last restart.
-    last_stats: Vec<(Option<Stats>, u64)>,
+    /// What each of `servers` has reported.
+    reports: Vec<Report>,
     runtime: Runtime,
     cli: CliService,
     dir: PathBuf,
@@ -51,6 +50,27 @@ pub struct Cluster {
     executable: PathBuf,
     /// The command-line arguments that all servers share, such as the node options.
     options: Vec<String>,
+}
+
+/// What one server has reported, across its restarts.
+#[derive(Clone, Default)]
+struct Report {
+    /// The latest statistics of the running process.
+    stats: Option<Stats>,
+    /// The number of fsyncs of the processes that have exited.
+    earlier_fsyncs: u64,
+}
+
+impl Report {
+    fn fsyncs(&self) -> u64 {
+        self.earlier_fsyncs + self.stats.as_ref().map_or(0, |stats| stats.fsyncs)
+    }
+
+    /// Clears the statistics of an exited process, keeping its fsync count.
+    fn record_exit(&mut self) {
+        self.earlier_fsyncs = self.fsyncs();
+        self.stats = None;
+    }
 }
 
 /// Number of members in a new cluster.
@@ -84,7 +104,7 @@ impl Cluster {
         let mut cluster = Self {
             groups: vec![group],
             servers: Vec::new(),
-            last_stats: vec![(None, 0); peers.len()],
+            reports: vec![Report::default(); peers.len()],
             runtime: runtime.clone(),
             cli: CliService::new(runtime),
             dir,
@@ -148,7 +168,9 @@ impl Cluster {
 
     /// Prevents the deletion of a temporary data directory, so that a failure can be examined.
     fn keep_dir(&mut self) {
-        self.temp_dir.take().map(TempDir::keep);
+        if let Some(temp_dir) = self.temp_dir.take() {
+            self.dir = temp_dir.keep();
+        }
     }
 
     /// Returns the addresses of the servers.
@@ -166,7 +188,10 @@ impl Cluster {
     /// # Errors
     /// Returns an error with the last log lines of a server that has exited.
     pub fn check_no_unexpected_exit(&mut self) -> io::Result<()> {
-        self.servers.iter_mut().try_for_each(Server::check_no_unexpected_exit)
+        for server in &mut self.servers {
+            server.check_no_unexpected_exit()?;
+        }
+        Ok(())
     }
 
     /// Starts all servers that are not running.
@@ -200,21 +225,15 @@ impl Cluster {
     /// Returns an error if the process cannot be killed.
     pub async fn kill(&mut self, index: usize) -> io::Result<()> {
         self.servers[index].kill().await?;
-        self.clear_stats(index);
+        self.reports[index].record_exit();
         Ok(())
     }
 
     /// Shuts server `index` down gracefully.
     async fn stop_server(&mut self, index: usize) -> io::Result<()> {
         self.servers[index].stop().await?;
-        self.clear_stats(index);
+        self.reports[index].record_exit();
         Ok(())
-    }
-
-    /// Clears the statistics of an exited server, keeping its fsync count.
-    fn clear_stats(&mut self, index: usize) {
-        let (stats, previous_fsyncs) = &mut self.last_stats[index];
-        *previous_fsyncs += stats.take().map_or(0, |stats| stats.fsyncs);
     }
 
     /// Returns all servers as a configuration.
@@ -225,8 +244,8 @@ impl Cluster {
 
     /// Transfers leadership to the most up-to-date follower.
     async fn transfer_leader(&self) -> io::Result<()> {
-        let (group, conf) = (&self.groups[0], self.conf());
-        let result = self.cli.transfer_leader(group, &conf, /* target */ None).await;
+        let conf = self.conf();
+        let result = self.cli.transfer_leader(&self.groups[0], &conf, /* target */ None).await;
         result.map_err(io::Error::other)
     }
 
@@ -260,7 +279,8 @@ impl Cluster {
     /// Returns the counter of the group at index `group`, if all servers have applied the same
     /// entries and have the same value.
     async fn converged_value(&self, group: usize) -> Option<i64> {
-        let (client, mut states) = (self.runtime.user_client(), Vec::new());
+        let client = self.runtime.user_client();
+        let mut states = Vec::new();
         for to in self.endpoints() {
             let stats =
                 Stats::fetch(&client, &self.groups[group], &to, STATS_TIMEOUT).await.ok()?;
@@ -289,36 +309,33 @@ impl Cluster {
     /// the statistics that they last reported.
     pub async fn poll_stats(&mut self) -> Vec<Option<Stats>> {
         let client = self.runtime.user_client();
-        for (server, (last_stats, _)) in self.servers.iter().zip(&mut self.last_stats) {
-            *last_stats = match server.is_running() {
-                true => {
-                    let to = server.peer().endpoint();
-                    let stats = Stats::fetch(&client, &self.groups[0], to, STATS_TIMEOUT).await;
-                    stats.ok().or_else(|| last_stats.take())
-                }
-                false => None,
-            };
+        for (server, report) in self.servers.iter().zip(&mut self.reports) {
+            if !server.is_running() {
+                report.stats = None;
+                continue;
+            }
+            let to = server.peer().endpoint();
+            if let Ok(stats) = Stats::fetch(&client, &self.groups[0], to, STATS_TIMEOUT).await {
+                report.stats = Some(stats);
+            }
         }
-        self.last_stats.iter().map(|(stats, _)| stats.clone()).collect()
+        self.reports.iter().map(|report| report.stats.clone()).collect()
     }
 
     /// Returns the total fsync count, including the last reported counts of exited processes.
     pub fn fsyncs(&self) -> u64 {
-        self.last_stats
-            .iter()
-            .map(|(stats, previous_fsyncs)| {
-                previous_fsyncs + stats.as_ref().map_or(0, |stats| stats.fsyncs)
-            })
-            .sum()
+        self.reports.iter().map(Report::fsyncs).sum()
     }
 
     /// Returns the display state of each server.
     fn views(&self) -> Vec<NodeView> {
-        (self.servers.iter().zip(&self.last_stats))
-            .map(|(server, (stats, _))| NodeView {
+        self.servers
+            .iter()
+            .zip(&self.reports)
+            .map(|(server, report)| NodeView {
                 peer: server.peer().to_string(),
                 is_running: server.is_running(),
-                stats: stats.clone(),
+                stats: report.stats.clone(),
             })
             .collect()
     }

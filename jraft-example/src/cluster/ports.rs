@@ -8,6 +8,8 @@
 //! - The ports are divided into blocks. A process locks a block by binding a UDP socket to the
 //!   block's first port number. Only one process can do so, and it keeps the socket until it exits.
 //! - A process never returns the same port twice.
+//!
+//! The test `processes_starting_at_same_block_get_distinct_ports` checks these rules.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -77,14 +79,19 @@ impl Reservations {
             if let Some(port) = self.unused.find(is_unused) {
                 return Ok(port);
             }
-            self.unused = (blocks.find_map(|block| self.lock_block(block)))
-                .ok_or_else(|| io::Error::other("no free ports between 20000 and 32000"))?;
+            let Some(ports) = blocks.find_map(|block| self.lock_block(block)) else {
+                return Err(io::Error::other("no free ports between 20000 and 32000"));
+            };
+            self.unused = ports;
         }
     }
 
     /// Returns the ports of the block, or `None` if it is locked already or does not exist.
     fn lock_block(&mut self, block: u16) -> Option<Range<u16>> {
-        let first = (block < BLOCKS).then(|| FIRST_PORT + block * BLOCK_SIZE)?;
+        if block >= BLOCKS {
+            return None;
+        }
+        let first = FIRST_PORT + block * BLOCK_SIZE;
         self.locks.push(UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).ok()?);
         Some(first..first + BLOCK_SIZE)
     }

@@ -107,7 +107,8 @@ impl Server {
     /// # Errors
     /// Returns an error if the signal cannot be sent.
     pub fn send_kill(&mut self) -> io::Result<()> {
-        self.process.as_mut().map_or(Ok(()), |process| process.child.start_kill())
+        let Some(process) = &mut self.process else { return Ok(()) };
+        process.child.start_kill()
     }
 
     /// Sends SIGKILL and waits for the process to exit.
@@ -115,10 +116,8 @@ impl Server {
     /// # Errors
     /// Returns an error if the process cannot be killed.
     pub async fn kill(&mut self) -> io::Result<()> {
-        match &mut self.process {
-            Some(process) => process.child.kill().await?,
-            None => return Ok(()),
-        }
+        let Some(process) = &mut self.process else { return Ok(()) };
+        process.child.kill().await?;
         self.process = None;
         Ok(())
     }

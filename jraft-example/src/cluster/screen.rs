@@ -44,10 +44,12 @@ pub(super) trait Screen: Send {
 
 /// Returns a live display if stdout is a terminal and `plain` is false, otherwise a plain one.
 pub(super) fn create_screen(plain: bool) -> Box<dyn Screen> {
-    match io::stdout().is_terminal() {
-        true if plain => Box::new(PlainScreen::new(io::stdout(), Some(textwrap::termwidth()))),
-        true => Box::new(LiveScreen::new()),
-        false => Box::new(PlainScreen::new(io::stdout(), None)),
+    if !io::stdout().is_terminal() {
+        Box::new(PlainScreen::new(io::stdout(), None))
+    } else if plain {
+        Box::new(PlainScreen::new(io::stdout(), Some(textwrap::termwidth())))
+    } else {
+        Box::new(LiveScreen::new())
     }
 }
 
@@ -115,8 +117,8 @@ impl Screen for LiveScreen {
     }
 
     fn show(&mut self, view: &View) {
-        let max_committed =
-            view.nodes.iter().filter_map(|node| node.stats.as_ref()).map(|s| s.committed).max();
+        let all_stats = view.nodes.iter().filter_map(|node| node.stats.as_ref());
+        let max_committed = all_stats.map(|stats| stats.committed).max();
         while self.nodes.len() < view.nodes.len() {
             let new = bar("  {prefix:<15} {bar:20.cyan} {wide_msg}");
             self.nodes.push(self.progress.insert_before(&self.total, new));

@@ -50,6 +50,15 @@ struct GroupStats {
     last_acked_write_start_us: AtomicU64,
 }
 
+/// The sums of the deltas that were sent to one group.
+#[derive(Clone, Copy, Debug)]
+pub struct Sums {
+    /// Sum of the acknowledged writes.
+    pub acked: i64,
+    /// Sum of the writes with an unknown outcome.
+    pub unknown: i64,
+}
+
 impl WorkloadStats {
     /// Creates the statistics of a workload on `groups` groups.
     pub fn new(groups: usize) -> Self {
@@ -87,11 +96,13 @@ impl WorkloadStats {
         self.non_monotonic_responses.load(Ordering::Relaxed)
     }
 
-    /// Returns the sums of the deltas that were sent to the group at index `group`: the
-    /// acknowledged ones, and those with an unknown outcome.
-    pub fn sums(&self, group: usize) -> [i64; 2] {
-        let GroupStats { acked_sum, unknown_sum, .. } = &self.groups[group];
-        [acked_sum, unknown_sum].map(|sum| sum.load(Ordering::Relaxed))
+    /// Returns the sums of the deltas that were sent to the group at index `group`.
+    pub fn sums(&self, group: usize) -> Sums {
+        let group = &self.groups[group];
+        Sums {
+            acked: group.acked_sum.load(Ordering::Relaxed),
+            unknown: group.unknown_sum.load(Ordering::Relaxed),
+        }
     }
 
     fn record_ack(&self, group: usize, delta: i64, started: Instant) {
@@ -155,13 +166,14 @@ impl Workload {
         stats: &Arc<WorkloadStats>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let worker = |number: usize| {
+        let mut tasks = Vec::new();
+        for number in 0..usize::from(workers) {
             let groups = (number % clients.len()..clients.len()).step_by(workers.into());
-            let groups = groups.map(|group| (group, clients[group].clone())).collect();
-            real_time::spawn(run_worker(groups, options, Arc::clone(stats), Arc::clone(&stop)))
-        };
-        let workers = (0..workers.into()).map(worker).collect();
-        Self { stop, workers }
+            let targets = groups.map(|group| Target::new(group, &clients[group])).collect();
+            let worker = run_worker(targets, options, Arc::clone(stats), Arc::clone(&stop));
+            tasks.push(real_time::spawn(worker));
+        }
+        Self { stop, workers: tasks }
     }
 
     /// Stops the workers, and waits for their requests in flight.
@@ -176,62 +188,82 @@ impl Workload {
     }
 }
 
-/// Sends one request to each of `groups` in turn. A group is its index and its client.
+/// A group to which a worker sends requests.
+struct Target {
+    /// The index of the group.
+    group: usize,
+    client: GroupClient<Counter>,
+    /// The value in the latest response to this worker.
+    last_value: Option<i64>,
+}
+
+impl Target {
+    fn new(group: usize, client: &GroupClient<Counter>) -> Self {
+        Self { group, client: client.clone(), last_value: None }
+    }
+
+    /// Records the value in a response to a request that has added `delta`.
+    fn record_value(&mut self, value: i64, delta: i64, stats: &WorkloadStats) {
+        if self.last_value.is_some_and(|last_value| value < last_value.saturating_add(delta)) {
+            stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
+        }
+        self.last_value = Some(value);
+    }
+}
+
+/// Sends one request to each of `targets` in turn.
 async fn run_worker(
-    groups: Vec<(usize, GroupClient<Counter>)>,
+    mut targets: Vec<Target>,
     options: WorkloadOptions,
     stats: Arc<WorkloadStats>,
     stop: Arc<AtomicBool>,
 ) {
-    let mut last_values = vec![i64::MIN; groups.len()];
-    for (iteration, position) in (0i64..).zip((0..groups.len()).cycle()) {
+    for (iteration, position) in (0i64..).zip((0..targets.len()).cycle()) {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let ((group, client), last_value) = (&groups[position], &mut last_values[position]);
+        let target = &mut targets[position];
         if options.is_read(iteration) {
-            *last_value = read(client, *last_value, &stats).await;
+            read(target, &stats).await;
             continue;
         }
         let delta = if options.vary_deltas { 1 + iteration % 7 } else { 1 };
-        let started = real_time::now();
-        match client.propose(Add { delta }).await {
-            Ok(Some(value)) => {
-                stats.record_ack(*group, delta, started);
-                stats.reply_sum.fetch_add(value, Ordering::Relaxed);
-                if value < last_value.saturating_add(delta) {
-                    stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
-                }
-                *last_value = value;
-            }
-            Ok(None) | Err(Error::Rejected(_)) => {
-                stats.failed.fetch_add(1, Ordering::Relaxed);
-                real_time::sleep(REJECTION_BACKOFF).await;
-            }
-            Err(_) => {
-                stats.unknown.fetch_add(1, Ordering::Relaxed);
-                stats.groups[*group].unknown_sum.fetch_add(delta, Ordering::Relaxed);
-            }
-        }
+        write(target, delta, &stats).await;
         if !options.pause.is_zero() {
             real_time::sleep(options.pause).await;
         }
     }
 }
 
-/// Reads the counter. Returns `last_value` if the read fails.
-async fn read(client: &GroupClient<Counter>, last_value: i64, stats: &WorkloadStats) -> i64 {
+async fn write(target: &mut Target, delta: i64, stats: &WorkloadStats) {
     let started = real_time::now();
-    let Ok(value) = client.query(()).await else {
+    let result = target.client.propose(Add { delta }).await;
+    match result {
+        Ok(Some(value)) => {
+            stats.record_ack(target.group, delta, started);
+            stats.reply_sum.fetch_add(value, Ordering::Relaxed);
+            target.record_value(value, delta, stats);
+        }
+        Ok(None) | Err(Error::Rejected(_)) => {
+            stats.failed.fetch_add(1, Ordering::Relaxed);
+            real_time::sleep(REJECTION_BACKOFF).await;
+        }
+        Err(_) => {
+            stats.unknown.fetch_add(1, Ordering::Relaxed);
+            stats.groups[target.group].unknown_sum.fetch_add(delta, Ordering::Relaxed);
+        }
+    }
+}
+
+async fn read(target: &mut Target, stats: &WorkloadStats) {
+    let started = real_time::now();
+    let Ok(value) = target.client.query(()).await else {
         stats.failed.fetch_add(1, Ordering::Relaxed);
         real_time::sleep(REJECTION_BACKOFF).await;
-        return last_value;
+        return;
     };
     stats.read_latency.record(started.elapsed());
-    if value < last_value {
-        stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
-    }
-    value
+    target.record_value(value, /* delta */ 0, stats);
 }
 
 /// Rejections can be immediate, so a worker would spin without a backoff.

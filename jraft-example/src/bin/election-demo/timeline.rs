@@ -116,7 +116,7 @@ fn format_line(record: &Record<'_>) -> String {
     let mut fields = Fields::default();
     record.kv().serialize(record, &mut fields).expect("collecting fields cannot fail");
     // slog serializes the last field first.
-    for (key, value) in fields.0.into_iter().rev() {
+    for (key, value) in fields.pairs.into_iter().rev() {
         if key == "reason" {
             line += &format!(": {value}");
         } else if !line.contains(&format!(" {value}")) {
@@ -127,11 +127,13 @@ fn format_line(record: &Record<'_>) -> String {
 }
 
 #[derive(Default)]
-struct Fields(Vec<(Key, String)>);
+struct Fields {
+    pairs: Vec<(Key, String)>,
+}
 
 impl Serializer for Fields {
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
-        self.0.push((key, value.to_string()));
+        self.pairs.push((key, value.to_string()));
         Ok(())
     }
 }
