@@ -84,21 +84,26 @@ impl<'a> TermEnd<'a> {
 
     /// Returns the cause of a leadership transfer, as recorded by the leader or by its successor.
     pub(super) fn transfer_cause(&self) -> Option<Cause> {
-        let recorded_by_leader = self.leader_records().filter_map(|record| match record.kind {
-            RecordKind::TransferStarted { term, cause } if term == self.old_term.term => {
-                Some(Some(cause))
+        let mut recorded_by_leader = None;
+        for record in self.leader_records() {
+            match record.kind {
+                RecordKind::TransferStarted { term, cause } if term == self.old_term.term => {
+                    recorded_by_leader = Some(cause);
+                }
+                // Becoming leader again in the same term means that the transfer failed.
+                RecordKind::BecameLeader { term } if term == self.old_term.term => {
+                    recorded_by_leader = None;
+                }
+                _ => {}
             }
-            // Becoming leader again in the same term means that the transfer failed.
-            RecordKind::BecameLeader { term } if term == self.old_term.term => Some(None),
-            _ => None,
-        });
-        recorded_by_leader.last().flatten().or_else(|| self.cause_from_timeout_now())
+        }
+        recorded_by_leader.or_else(|| self.cause_from_timeout_now())
     }
 
     /// Returns who sent the admin request, if any, that made the leader step down with `cause`.
     pub(super) fn admin_requester(&self, cause: Cause) -> Option<&'a str> {
         let end_time = self.ended_at();
-        let mut request = None;
+        let mut request: Option<(u64, &'a String)> = None;
         for record in self.leader_records().take_while(|record| record.at <= end_time) {
             match &record.kind {
                 RecordKind::AdminRequest { caller, step_down_cause }
@@ -111,10 +116,11 @@ impl<'a> TermEnd<'a> {
                 _ => {}
             }
         }
+        let (requested_at, caller) = request?;
         // A request that removes the leader may be arbitrarily old, because the configuration
         // change first waits for any new members to catch up.
-        let is_recent = |time: u64| cause == Cause::Removed || time + CAUSE_WINDOW_MS >= end_time;
-        request.filter(|(time, _)| is_recent(*time)).map(|(_, caller)| caller.as_str())
+        let is_recent = cause == Cause::Removed || requested_at + CAUSE_WINDOW_MS >= end_time;
+        is_recent.then_some(caller.as_str())
     }
 
     /// Returns the transfer cause from the old leader's TimeoutNow request, if that request made a
@@ -209,34 +215,33 @@ impl<'a> TermEnd<'a> {
     pub(super) fn evidence(&self, end: u64) -> Vec<Record> {
         let window_end = self.next_term.map_or(u64::MAX, |next| next.started_at.max(end));
         let window = end.saturating_sub(CAUSE_WINDOW_MS)..=window_end;
-        let is_relevant = |record: &&Record| {
-            let is_later_term = |term: u64| term > self.old_term.term;
-            window.contains(&record.at)
-                && match &record.kind {
-                    RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => {
-                        false
-                    }
-                    RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
-                    // If no successor has been elected, `explain_no_leader` reports these records
-                    // instead.
-                    RecordKind::NoLeader { .. } => self.next_term.is_some(),
-                    // Shows the leader's load shortly before it stepped down.
-                    RecordKind::LoadSample => record.by == self.old_term.leader && record.at <= end,
-                    // A follower that stops following for any other cause is only reacting to an
-                    // election that has already started.
-                    RecordKind::StoppedFollowing { cause, .. } => {
-                        matches!(cause, Cause::Unresponsive | Cause::Killed)
-                    }
-                    RecordKind::StartedFollowing { term, .. }
-                    | RecordKind::BecameLeader { term }
-                    | RecordKind::Campaigned { term }
-                    | RecordKind::VoteGranted { term, .. } => is_later_term(*term),
-                    _ => true,
-                }
-        };
-        let mut evidence: Vec<Record> = self.records.iter().filter(is_relevant).cloned().collect();
+        let is_evidence =
+            |record: &&Record| window.contains(&record.at) && self.is_relevant(record, end);
+        let mut evidence: Vec<Record> = self.records.iter().filter(is_evidence).cloned().collect();
         evidence.drain(..evidence.len().saturating_sub(MAX_EVIDENCE_RECORDS));
         evidence
+    }
+
+    /// Returns whether `record` helps to explain why the leadership ended at `end`.
+    fn is_relevant(&self, record: &Record, end: u64) -> bool {
+        match &record.kind {
+            RecordKind::Other | RecordKind::Started | RecordKind::VoteRejected { .. } => false,
+            RecordKind::TimersLate { delay_ms, .. } => *delay_ms >= MIN_TIMER_DELAY_MS,
+            // If no successor has been elected, `explain_no_leader` reports these records instead.
+            RecordKind::NoLeader { .. } => self.next_term.is_some(),
+            // Shows the leader's load shortly before it stepped down.
+            RecordKind::LoadSample => record.by == self.old_term.leader && record.at <= end,
+            // A follower that stops following for any other cause is only reacting to an election
+            // that has already started.
+            RecordKind::StoppedFollowing { cause, .. } => {
+                matches!(cause, Cause::Unresponsive | Cause::Killed)
+            }
+            RecordKind::StartedFollowing { term, .. }
+            | RecordKind::BecameLeader { term }
+            | RecordKind::Campaigned { term }
+            | RecordKind::VoteGranted { term, .. } => *term > self.old_term.term,
+            _ => true,
+        }
     }
 
     /// Returns whether the records of `member` show that its process ran from `start` to `end`: it

@@ -19,7 +19,7 @@ use serde::Serialize;
 use leader_terms::{TermEnd, known_terms};
 pub use no_leader::explain_no_leader;
 pub use record::Record;
-pub(crate) use record::{RecordKind, StepDown};
+pub(crate) use record::{PeerContact, RecordKind, StepDown};
 pub(crate) use text::DateTime;
 use text::{Millis, TimeOfDay};
 

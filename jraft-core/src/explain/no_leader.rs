@@ -3,12 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use jraft_spi::Cause;
+use jraft_spi::{Cause, PeerId};
 
 use super::leader_terms::{TermEnd, known_terms};
 use super::record::{Record, RecordKind};
 use super::text::DateTime;
 use super::{Diagnosis, order};
+
+/// The cause that one member has recorded.
+#[derive(Clone, Copy)]
+struct Report<'a> {
+    cause: Cause,
+    record: &'a Record,
+}
 
 /// Returns why the group currently has no leader.
 ///
@@ -24,13 +31,14 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
         return None;
     }
     let leaderless_since = last_leadership.map(|leadership| leadership.ended_at());
+
     // Keep the latest report of each member.
-    let mut reports = BTreeMap::new();
+    let mut reports: BTreeMap<&PeerId, Report<'_>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.at >= leaderless_since.unwrap_or_default())
     {
         match record.kind {
             RecordKind::NoLeader { code: cause } => {
-                reports.insert(&record.by, (rank(cause), cause, record));
+                reports.insert(&record.by, Report { cause, record });
             }
             // The member restarted, which may have fixed the problem that it reported.
             RecordKind::Started => {
@@ -43,14 +51,15 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     // because a quorum is now reachable. Prefer the reports made after the latest start.
     let starts = records.iter().filter(|record| record.kind == RecordKind::Started);
     let newest_start = starts.map(|record| record.at).max().unwrap_or_default();
-    if reports.values().any(|(.., record)| record.at >= newest_start) {
-        reports.retain(|_, (.., record)| record.at >= newest_start);
+    if reports.values().any(|report| report.record.at >= newest_start) {
+        reports.retain(|_, report| report.record.at >= newest_start);
     }
-    let (_, cause, record) = *reports.values().min_by_key(|(rank, ..)| rank)?;
+
+    let Report { cause, record } = *reports.values().min_by_key(|report| rank(report.cause))?;
     let since_text =
         leaderless_since.map_or_else(String::new, |at| format!(" since {}", DateTime(at)));
     let text = format!("No leader{since_text}: {}.", describe(cause, record));
-    let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
+    let facts = reports.values().map(|report| report.record.clone()).collect();
     Some(Diagnosis {
         at: leaderless_since.unwrap_or(record.at),
         code: cause,
@@ -74,7 +83,7 @@ fn rank(cause: Cause) -> usize {
         Cause::WaitingForLease,
         Cause::SplitVote,
     ];
-    ORDER.iter().position(|other| *other == cause).unwrap_or(ORDER.len())
+    ORDER.iter().position(|listed| *listed == cause).unwrap_or(ORDER.len())
 }
 
 fn describe(cause: Cause, record: &Record) -> String {

@@ -5,7 +5,7 @@
 //! of the member that recorded the effect is behind, so all of that member's records are shifted
 //! forward.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_spi::PeerId;
 
@@ -14,8 +14,7 @@ use super::record::{Record, RecordKind};
 /// Returns the records sorted by time, with timestamps shifted so that causes precede effects.
 pub(super) fn causal_order(records: &[Record]) -> Vec<Record> {
     let mut records = records.to_vec();
-    let members: BTreeMap<PeerId, u64> =
-        records.iter().map(|record| (record.by.clone(), 0)).collect();
+    let members: BTreeSet<PeerId> = records.iter().map(|record| record.by.clone()).collect();
     // Shifting one member's records can require shifting another's in the next round. The number of
     // rounds is limited, because the shifts would never converge if the records contradict each
     // other.
@@ -44,6 +43,7 @@ fn clock_shifts(records: &[Record]) -> BTreeMap<PeerId, u64> {
         let earliest_time = causes.entry(key).or_insert(record.at);
         *earliest_time = record.at.min(*earliest_time);
     }
+
     let mut shifts = BTreeMap::new();
     for effect in records {
         let cause = match &effect.kind {

@@ -140,12 +140,36 @@ pub(crate) struct StepDown {
     /// How long a peer may go without responding before it counts as unresponsive.
     #[serde(rename = "limit")]
     pub(crate) timeout_ms: u64,
-    /// For each peer: its ID, the milliseconds since its last response, and the error of the last
-    /// request to it.
     #[serde(rename = "silent")]
-    pub(crate) peers: Vec<(PeerId, u64, Option<String>)>,
+    pub(crate) peers: Vec<PeerContact>,
     /// The error of the last request to an unresponsive peer, if that request failed because a TLS
     /// certificate was rejected.
     #[serde(default)]
     pub(crate) certificate_error: Option<String>,
+}
+
+/// The leader's last contact with one peer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SerializedPeerContact", into = "SerializedPeerContact")]
+pub(crate) struct PeerContact {
+    pub(crate) peer: PeerId,
+    /// The time since the peer's last response.
+    pub(crate) last_contact_ms: u64,
+    /// The error of the last request to the peer.
+    pub(crate) error: Option<String>,
+}
+
+/// A [`PeerContact`] is serialized as an array of its fields.
+type SerializedPeerContact = (PeerId, u64, Option<String>);
+
+impl From<SerializedPeerContact> for PeerContact {
+    fn from((peer, last_contact_ms, error): SerializedPeerContact) -> Self {
+        Self { peer, last_contact_ms, error }
+    }
+}
+
+impl From<PeerContact> for SerializedPeerContact {
+    fn from(contact: PeerContact) -> Self {
+        (contact.peer, contact.last_contact_ms, contact.error)
+    }
 }

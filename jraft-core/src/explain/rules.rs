@@ -7,7 +7,7 @@
 
 use jraft_spi::{Cause, PeerId};
 
-use super::leader_terms::{FollowerView, TermEnd};
+use super::leader_terms::TermEnd;
 use super::record::{RecordKind, StepDown};
 use super::text::{Millis, TimeOfDay, join_peers};
 
@@ -71,14 +71,12 @@ fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
 
 fn state_machine_error(term_end: &TermEnd<'_>) -> Option<String> {
     let end_time = term_end.ended_at();
-    let reason =
-        term_end.leader_records().filter(|record| record.at <= end_time).filter_map(|record| {
-            match &record.kind {
-                RecordKind::StateMachineFailed { reason } => Some(reason.clone()),
-                _ => None,
-            }
-        });
-    reason.last()
+    let records = term_end.leader_records().filter(|record| record.at <= end_time);
+    let reasons = records.filter_map(|record| match &record.kind {
+        RecordKind::StateMachineFailed { reason } => Some(reason.clone()),
+        _ => None,
+    });
+    reasons.last()
 }
 
 /// Matches if the leader's timers fired late: its process was paused, its machine was suspended, or
@@ -167,13 +165,17 @@ fn describe_removal(term_end: &TermEnd<'_>) -> String {
 /// Matches if the leader has no step-down record, and a follower found the leader's port closed.
 fn process_exit(term_end: &TermEnd<'_>) -> Option<Finding> {
     // A follower records `Killed` when it finds the leader's port closed.
-    let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
-    (term_end.step_down_record().is_none()
-        && term_end.follower_views().any(|follower| saw_closed_port(&follower)))
-    .then(|| {
-        let text = "its process exited without shutting down (killed, crashed or out of memory)";
-        (Cause::Killed, text.to_owned())
-    })
+    if !is_reported_only_by_follower(term_end, Cause::Killed) {
+        return None;
+    }
+    let text = "its process exited without shutting down (killed, crashed or out of memory)";
+    Some((Cause::Killed, text.to_owned()))
+}
+
+/// Returns whether the leader has no step-down record, and a follower lost it because of `cause`.
+fn is_reported_only_by_follower(term_end: &TermEnd<'_>, cause: Cause) -> bool {
+    term_end.step_down_record().is_none()
+        && term_end.follower_views().any(|follower| follower.cause == cause)
 }
 
 /// Matches if the last request to an unresponsive peer failed because a certificate was rejected.
@@ -192,21 +194,13 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     if find_paused_peers(term_end, &unresponsive_peers).len() == unresponsive_peers.len() {
         return None;
     }
-    let duration = Millis(longest_silence(step_down));
-    // Decide whether a peer kept receiving from the leader after the responses had stopped. A
-    // leader that gets no responses retries infrequently, so even a reachable peer may have
-    // received nothing just before the step-down. Any message therefore counts if it arrived more
-    // than half a timeout after the start of the longest silence (see `longest_silence`).
-    let received_from_leader = |peer: &&PeerId| {
-        let mut follower_views =
-            term_end.follower_views().filter(|follower| follower.member == *peer);
-        follower_views.any(|follower| {
-            follower.last_contact + longest_silence(step_down)
-                > step_down_at + step_down.timeout_ms / 2
-        })
-    };
-    if unresponsive_peers.iter().all(received_from_leader) {
+
+    if unresponsive_peers
+        .iter()
+        .all(|peer| has_kept_receiving(term_end, peer, step_down_at, step_down))
+    {
         let peers = join_peers(unresponsive_peers);
+        let duration = Millis(longest_silence(step_down));
         let text = format!(
             "it received nothing from {peers} for {duration}, although its own messages \
              arrived: the inbound link is down or slow"
@@ -221,6 +215,22 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
          outbound link is down or slow"
     );
     Some((Cause::AsymmetricPartition, text))
+}
+
+/// Returns whether `peer` kept receiving from the leader after its responses had stopped.
+///
+/// A leader that gets no responses retries infrequently, so even a reachable peer may have received
+/// nothing just before the step-down. Any message therefore counts if it arrived more than half a
+/// timeout after the start of the longest silence (see `longest_silence`).
+fn has_kept_receiving(
+    term_end: &TermEnd<'_>,
+    peer: &PeerId,
+    step_down_at: u64,
+    step_down: &StepDown,
+) -> bool {
+    let silence_ms = longest_silence(step_down);
+    let mut views = term_end.follower_views().filter(|follower| follower.member == peer);
+    views.any(|view| view.last_contact + silence_ms > step_down_at + step_down.timeout_ms / 2)
 }
 
 /// Returns whether the link to `peer` worked in one direction only: the old leader received a
@@ -240,18 +250,17 @@ fn is_link_one_way_from_peer(
             // The reported silence may begin when `peer` is elected. At about the same time, the
             // old leader logs a `StartedFollowing` record. Start the period earlier by the clock
             // tolerance, to include that record.
-            Some(
-                record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)
-                    ..record.at.saturating_sub(CLOCK_TOLERANCE_MS),
-            )
+            let start = record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS);
+            let end = record.at.saturating_sub(CLOCK_TOLERANCE_MS);
+            Some(start..end)
         }
         _ => None,
     });
-    let silence_before_step_down = step_down_at.saturating_sub(longest_silence(step_down))
-        + CLOCK_TOLERANCE_MS
-        ..step_down_at.saturating_sub(CLOCK_TOLERANCE_MS);
     let mut silences: Vec<_> = silences.collect();
-    silences.push(silence_before_step_down);
+    let start = step_down_at.saturating_sub(longest_silence(step_down)) + CLOCK_TOLERANCE_MS;
+    let end = step_down_at.saturating_sub(CLOCK_TOLERANCE_MS);
+    silences.push(start..end);
+
     term_end.leader_records().any(|record| {
         let is_from_peer = match &record.kind {
             RecordKind::VoteRejected { candidate } | RecordKind::VoteGranted { candidate, .. } => {
@@ -271,9 +280,12 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
         return None;
     }
     let Some(unresponsive_peers) = find_unresponsive_peers(step_down) else {
-        return (step_down.cause == Cause::HigherTerm)
-            .then(|| (step_down.cause, step_down.reason.clone()));
+        if step_down.cause == Cause::HigherTerm {
+            return Some((Cause::HigherTerm, step_down.reason.clone()));
+        }
+        return None;
     };
+
     let silence_ms = longest_silence(step_down);
     let peers = join_peers(unresponsive_peers.iter().copied());
     let text = format!(
@@ -281,9 +293,9 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
         Millis(silence_ms),
         Millis(step_down.timeout_ms)
     );
-    if unresponsive_peers.iter().all(|peer| {
-        term_end.was_running(peer, step_down_at.saturating_sub(silence_ms), step_down_at)
-    }) {
+    let silence_start = step_down_at.saturating_sub(silence_ms);
+    if unresponsive_peers.iter().all(|peer| term_end.was_running(peer, silence_start, step_down_at))
+    {
         let text = format!("{text}, although they were running: the network was partitioned");
         return Some((Cause::Partitioned, text));
     }
@@ -307,12 +319,12 @@ fn find_paused_peers<'a>(term_end: &TermEnd<'_>, peers: &[&'a PeerId]) -> Vec<&'
 
 /// Matches if the leader has no step-down record, and a follower lost contact with it.
 fn leader_unresponsive(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let lost_contact = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
-    (term_end.step_down_record().is_none() && term_end.follower_views().any(lost_contact)).then(|| {
-        let text = "it stopped responding and has not reported a cause: its process, machine or \
-         network link is down";
-        (Cause::Unresponsive, text.to_owned())
-    })
+    if !is_reported_only_by_follower(term_end, Cause::Unresponsive) {
+        return None;
+    }
+    let text = "it stopped responding and has not reported a cause: its process, machine or \
+                network link is down";
+    Some((Cause::Unresponsive, text.to_owned()))
 }
 
 fn unknown_cause(term_end: &TermEnd<'_>) -> Finding {
@@ -332,16 +344,16 @@ fn unknown_cause(term_end: &TermEnd<'_>) -> Finding {
 /// Returns the peers that had not responded within the timeout when the leader stepped down, or
 /// `None` if there are none.
 fn find_unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
-    let unresponsive_peers =
-        step_down.peers.iter().filter(|(_, elapsed, _)| *elapsed > step_down.timeout_ms);
-    let unresponsive_peers: Vec<&PeerId> = unresponsive_peers.map(|(peer, ..)| peer).collect();
-    (!unresponsive_peers.is_empty()).then_some(unresponsive_peers)
+    let contacts = step_down.peers.iter();
+    let overdue = contacts.filter(|contact| contact.last_contact_ms > step_down.timeout_ms);
+    let peers: Vec<&PeerId> = overdue.map(|contact| &contact.peer).collect();
+    if peers.is_empty() { None } else { Some(peers) }
 }
 
 /// Returns the longest time, in milliseconds, for which any peer had not responded when the leader
 /// stepped down.
 fn longest_silence(step_down: &StepDown) -> u64 {
-    step_down.peers.iter().map(|(_, elapsed, _)| *elapsed).max().unwrap_or_default()
+    step_down.peers.iter().map(|contact| contact.last_contact_ms).max().unwrap_or_default()
 }
 
 /// Assumed maximum clock skew between members.

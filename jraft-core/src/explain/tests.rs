@@ -6,7 +6,7 @@
 use jraft_spi::Cause;
 
 use super::support::record;
-use super::{Record, RecordKind, StepDown, explain, explain_no_leader};
+use super::{PeerContact, Record, RecordKind, StepDown, explain, explain_no_leader};
 
 const SECOND: u64 = 1000;
 /// The time at which term 7 ends because its leader steps down, in milliseconds.
@@ -42,8 +42,11 @@ impl Scenario {
     /// follower.
     fn with_step_down(mut self, cause: Cause, last_contact_ms: u64) -> Self {
         let reason = format!("reported {cause}");
-        // Each follower's ID, the time since its last response, and the last error (none).
-        let peers = ["b:1", "c:1"].map(|peer| (peer.parse().unwrap(), last_contact_ms, None));
+        let peers = ["b:1", "c:1"].map(|peer| PeerContact {
+            peer: peer.parse().unwrap(),
+            last_contact_ms,
+            error: None,
+        });
         let step_down = StepDown {
             term: 7,
             cause,

@@ -21,7 +21,8 @@ pub(crate) struct TimeOfDay(pub(crate) u64);
 
 impl fmt::Display for TimeOfDay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&date_and_time(self.0).1)
+        let (_, time) = date_and_time(self.0);
+        f.write_str(&time)
     }
 }
 

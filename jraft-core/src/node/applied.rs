@@ -36,7 +36,8 @@ impl NodeImpl {
     fn spawn_deadline_monitor(self: &Arc<Self>) {
         let timeout = Duration::from_millis(self.options.request_timeout_ms);
         let interval = (timeout / 4).min(MAX_EXPIRY_INTERVAL);
-        let (node, env) = (Arc::downgrade(self), self.env.clone());
+        let node = Arc::downgrade(self);
+        let env = self.env.clone();
         self.env.spawn_on_loop("read timeouts", async move {
             loop {
                 env.sleep(interval).await;

@@ -18,27 +18,45 @@ use crate::sync::atomic::Ordering;
 /// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.
 const STALL_TIMEOUT_MS: u64 = 30_000;
 
+/// What the periodic checks of a node keep from one second to the next.
+struct PeriodicChecks {
+    was_call_long: bool,
+    /// The last value seen of `ProcessLimits::reply_shortages`.
+    reply_shortages: usize,
+    leader_change: LeaderChangeLogger,
+    load_sampler: LoadSampler,
+}
+
+impl PeriodicChecks {
+    fn run(&mut self, node: &NodeImpl) {
+        self.was_call_long = node.check_current_call(self.was_call_long);
+        self.leader_change.poll(node);
+        self.load_sampler.poll(node);
+
+        let limits = &node.event_loop.limits;
+        let reply_shortages = limits.reply_shortages.load(Ordering::Relaxed);
+        if reply_shortages != self.reply_shortages || limits.request_keys.share().is_some() {
+            node.fsm.request_table_shrink();
+        }
+        self.reply_shortages = reply_shortages;
+    }
+}
+
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
     /// callback, logs leader changes, samples the node's load, and evicts stored replies and
     /// request IDs if the runtime is short of memory for them.
     pub(super) fn register_periodic_checks(self: &Arc<Self>) {
         let node = Arc::downgrade(self);
-        let mut was_long = false;
-        let mut last_shortages = self.event_loop.limits.reply_shortages.load(Ordering::Relaxed);
-        let mut leader_change = LeaderChangeLogger::default();
-        let mut load_sampler = LoadSampler::default();
+        let mut checks = PeriodicChecks {
+            was_call_long: false,
+            reply_shortages: self.event_loop.limits.reply_shortages.load(Ordering::Relaxed),
+            leader_change: LeaderChangeLogger::default(),
+            load_sampler: LoadSampler::default(),
+        };
         self.event_loop.check_every_second(Box::new(move || match Weak::upgrade(&node) {
             Some(node) if node.view.role() != Role::Shutdown => {
-                was_long = node.check_current_call(was_long);
-                leader_change.poll(&node);
-                load_sampler.poll(&node);
-                let shortages = node.event_loop.limits.reply_shortages.load(Ordering::Relaxed);
-                if std::mem::replace(&mut last_shortages, shortages) != shortages
-                    || node.event_loop.limits.request_keys.share().is_some()
-                {
-                    node.fsm.request_table_shrink();
-                }
+                checks.run(&node);
                 true
             }
             _ => false,
@@ -49,10 +67,8 @@ impl NodeImpl {
     /// call has been running.
     pub(super) fn current_fsm_call(&self) -> Option<(&'static str, Duration)> {
         let now = self.env.clock.now();
-        self.lifecycle
-            .running_fsm_call
-            .lock()
-            .map(|(method, started_at)| (method, now.since(started_at)))
+        let call = *self.lifecycle.running_fsm_call.lock();
+        call.map(|call| (call.method, now.since(call.started_at)))
     }
 
     /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at
@@ -97,6 +113,7 @@ impl NodeImpl {
         let stall_ms = threshold("shutdown_stall_ms", STALL_TIMEOUT_MS);
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms + stall_ms);
         self.env.sleep(timeout).await;
+
         let snapshots = self.storage.snapshots.as_ref();
         let blocked_in = match self.current_fsm_call() {
             Some((method, _)) => method,
@@ -104,7 +121,8 @@ impl NodeImpl {
             None if self.fsm.thread.is_running() => "its state machine",
             None => "its log storage",
         };
-        let (id, seconds) = (&self.id, timeout.as_secs());
+        let id = &self.id;
+        let seconds = timeout.as_secs();
         let text = format!(
             "{id} has not stopped within {seconds} s, because it is blocked in {blocked_in}. It \
              may still write, and cannot be started or destroyed until that call returns"

@@ -6,7 +6,8 @@
 //! 1. Drain the inbox and the proposal queue.
 //! 2. Take the state lock once. Run the handlers, which return effects, and publish the view (the
 //!    part of the state that other threads can read without this lock).
-//! 3. Release the lock and execute the effects in order. Nothing blocks under the lock.
+//! 3. Release the lock and execute the effects in order. Nothing blocks under the lock. The test
+//!    `two_candidates_respond_to_each_other_while_their_own_requests_are_in_flight` checks this.
 //!
 //! Handlers are given the current time and cannot read a clock. Invariants are checked after each
 //! handler, in every build. A violation drops the step's effects and moves the node to the
@@ -59,6 +60,7 @@ pub(super) struct NodeDriver {
     pending: VecDeque<AcceptedTask>,
     /// Batches of a forwarding group that are appended but not yet committed, in log order.
     pending_batches: VecDeque<AppendedBatch>,
+    is_first_step: bool,
     /// When the handlers last ran. Used for latency metrics.
     last_step_at: MonoTime,
     /// When the first task of the current batch was queued. Used for latency metrics.
@@ -75,7 +77,8 @@ pub(super) struct NodeDriver {
 impl Driver for NodeDriver {
     fn step(&mut self, waker: &Waker, buffers: &mut Buffers) -> bool {
         let (mut events, is_open) = self.node.inbox.take_and_register(waker);
-        if self.last_step_at == MonoTime::ZERO {
+        if self.is_first_step {
+            self.is_first_step = false;
             *self.node.lifecycle.loop_thread.lock() = Some(thread::current().id());
         }
         if !is_open {
@@ -110,6 +113,7 @@ impl NodeDriver {
             tasks: Vec::new(),
             pending: VecDeque::new(),
             pending_batches: VecDeque::new(),
+            is_first_step: true,
             last_step_at: MonoTime::ZERO,
             batch_queued_at: MonoTime::ZERO,
             proposal_tracker: ProposalTracker::default(),
@@ -156,20 +160,26 @@ impl NodeDriver {
     ) {
         let mut state = self.node.state.write();
         // Read the clock under the lock, so that time is monotonic across steps.
-        let (now, wall_ms) = (self.node.env.clock.now(), self.node.env.wall_ms());
+        let now = self.node.env.clock.now();
+        let wall_ms = self.node.env.wall_ms();
         let mut step = Step { now, wall_ms, effects: mem::take(effects) };
         self.last_step_at = step.now;
         state.record_wall_clock(&step);
         let memory = &self.node.event_loop.limits.memory;
         state.set_memory_shares(memory.share(), memory.retention_share());
+
         change(&mut state, &mut step);
+
         self.log_charge.set(state.bytes_in_memory());
         let ended_job = self.snapshot_job.take_if(|_| state.snapshot_progress().is_none());
         *effects = step.effects;
         #[cfg(feature = "sim")]
         self.node.iterations.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
         let wakers = self.node.view.publish(&state, self.last_step_at);
-        drop((state, ended_job));
+        drop(state);
+
+        // Both of these wake other tasks, so they happen outside the lock.
+        drop(ended_job);
         wakers.wake();
     }
 
@@ -204,7 +214,8 @@ impl NodeDriver {
             && self.pending.is_empty()
             && self.last_step_at.since(self.batch_queued_at).as_secs() > 0
         {
-            (self.tasks, self.pending) = (Vec::new(), VecDeque::new());
+            self.tasks = Vec::new();
+            self.pending = VecDeque::new();
             self.node.proposals.shrink_to_fit();
         }
     }
@@ -233,7 +244,8 @@ impl NodeDriver {
                 writes.add(&self.node.storage.log, self.node.storage.slot, write, write_id);
             }
             Effect::ReadLog { peer, version, from, limit } => {
-                let (storage, inbox) = (&self.node.storage, Arc::clone(&self.node.inbox));
+                let storage = &self.node.storage;
+                let inbox = Arc::clone(&self.node.inbox);
                 let reader = Arc::clone(&storage.reader);
                 let job = ReplicationReadJob { reader, inbox, peer, version, from, limit };
                 storage.read_thread.push(reader::Job::Replication(job));
@@ -326,9 +338,10 @@ impl NodeDriver {
 
     fn start_snapshot_work(&mut self, job_id: JobId, work: SnapshotWork) {
         if let SnapshotWork::Fetch { uri, .. } = &work {
-            let (reservation, from) = (self.reservation.take(), uri.endpoint.clone());
-            self.snapshot_job =
-                Some(self.node.fetch_snapshot_in_slot(job_id, reservation, from, work));
+            let reservation = self.reservation.take();
+            let from = uri.endpoint.clone();
+            let job = self.node.fetch_snapshot_in_slot(job_id, reservation, from, work);
+            self.snapshot_job = Some(job);
         } else {
             self.node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, work));
         }
@@ -397,9 +410,11 @@ impl NodeDriver {
         for batch in self.pending_batches.drain(..) {
             batch.responder.send(BatchOutcome::Unknown(reason.clone()));
         }
+
         let tasks = Vec::from(mem::take(&mut self.pending));
         let Some(last_term) = tasks.last().map(|task| task.id.term) else { return };
         self.send_to_fsm(FsmCommand::Orphans(tasks));
+
         let timeout = Duration::from_millis(self.node.options.request_timeout_ms);
         let node = Arc::downgrade(&self.node);
         let timer = self.node.env.sleep(timeout);
@@ -447,10 +462,13 @@ pub(super) struct LogFields<'a>(pub(super) &'a LogEvent);
 impl slog::KV for LogFields<'_> {
     fn serialize(&self, _: &slog::Record<'_>, out: &mut dyn slog::Serializer) -> slog::Result {
         // slog serializes the last key first.
-        self.0.fields().into_iter().rev().try_for_each(|(key, value)| match value {
-            Field::Number(number) => out.emit_u64(key, number),
-            Field::Text(text) => out.emit_str(key, &text),
-        })
+        for (key, value) in self.0.fields().into_iter().rev() {
+            match value {
+                Field::Number(number) => out.emit_u64(key, number)?,
+                Field::Text(text) => out.emit_str(key, &text)?,
+            }
+        }
+        Ok(())
     }
 }
 

@@ -97,6 +97,7 @@ async fn run_checks(env: Env, new_checks: Arc<Mutex<Option<Vec<Check>>>>) {
         env.sleep(CHECK_INTERVAL).await;
         checks.append(new_checks.lock().get_or_insert_default());
         checks.retain_mut(|check| check());
+        // Taking the empty list makes the next `check_every_second` spawn a new task.
         if checks.is_empty() && new_checks.lock().take_if(|new| new.is_empty()).is_some() {
             return;
         }

@@ -3,6 +3,7 @@
 //! A node's storage and database must have one writer, and a blocked worker cannot be interrupted.
 //! A shutdown therefore never skips a worker. The node keeps its log open, and with it the lock on
 //! the data directory, until the last worker has stopped. Only the caller's wait can time out.
+//! The simulator checks this as the invariant `single_writer`.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use tokio::sync::oneshot;
 
 use super::driver::NodeDriver;
 use super::event_loop::{EventLoop, stable_hash};
+use super::metrics::node_metrics::FsmCall;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::snapshot::file_service::FileService;
 use super::startup::database::{OpenedMachine, open_machine};
@@ -73,16 +75,23 @@ impl NodeImpl {
     /// Opens the storage and builds the node, without starting it.
     pub(crate) async fn open(parts: NodeParts) -> Result<Arc<Self>, StorageError> {
         let NodeParts { id, options, initial_conf, env, event_loop, client, log, .. } = parts;
-        let (group, sync) = (id.group.clone(), options.raft.sync);
+        let group = id.group.clone();
         let budget = LogBudget::new(&options);
-        let opened = log.open(OpenGroup { group, sync, budget }).await?;
+        let opened = log.open(OpenGroup { group, sync: options.raft.sync, budget }).await?;
         // Open the snapshots after the log, because opening the log locks the data directory.
-        let start_worker = |storage| SnapshotThread::start(&env, storage);
-        let snapshots = parts.snapshots.map(start_worker);
+        let snapshots = parts.snapshots.map(|storage| SnapshotThread::start(&env, storage));
+
         let start_method = parts.machine.start_method();
-        let node = (&id, &options, &initial_conf, &env);
-        let checked = check_storage(node, (&log, &opened), snapshots.as_deref(), parts.machine);
-        let (meta, snapshot, machine) = match checked.await {
+        let check = StorageCheck {
+            id: &id,
+            options: &options,
+            initial_conf: &initial_conf,
+            env: &env,
+            log: &log,
+            opened: &opened,
+            snapshots: snapshots.as_deref(),
+        };
+        let CheckedStorage { meta, snapshot, machine } = match check.run(parts.machine).await {
             Ok(checked) => checked,
             Err(error) => {
                 if let Some(snapshots) = &snapshots {
@@ -92,6 +101,7 @@ impl NodeImpl {
                 return Err(error);
             }
         };
+
         let restore = restore_command(&snapshot);
         let positions = Positions::new(&id.group, machine.position);
         let options = Arc::new(options);
@@ -117,6 +127,7 @@ impl NodeImpl {
         let state = NodeState::new(setup, state, env.clock.now());
         let node =
             Self::new(state, options, env, event_loop, client, storage, parts.extract_command);
+
         node.storage.log.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshot_worker();
         node.start_fsm(machine.machine, positions, reader);
@@ -208,10 +219,12 @@ impl NodeImpl {
     /// Concurrent callers wait until the first call completes.
     pub(crate) async fn prepare_shutdown(&self) {
         let mut is_prepared = self.lifecycle.is_shutdown_prepared.lock().await;
-        if std::mem::replace(&mut *is_prepared, true) {
+        if *is_prepared {
             return;
         }
+        *is_prepared = true;
         self.save_final_checkpoint().await;
+
         let status = self.view.status();
         let has_other_voters = status.conf.peers().len() > 1;
         let timeout = self.election_timeout().min(MAX_SHUTDOWN_TRANSFER_TIMEOUT);
@@ -221,9 +234,12 @@ impl NodeImpl {
         {
             slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
         }
+
         let subscriber = self.lifecycle.drain_subscriber.lock().take();
         let (guard, drained) = oneshot::channel();
-        if subscriber.is_some_and(|subscriber| subscriber.send(guard).is_ok()) {
+        if let Some(subscriber) = subscriber
+            && subscriber.send(guard).is_ok()
+        {
             self.env.timeout(timeout, drained).await;
         }
     }
@@ -317,41 +333,61 @@ impl NodeImpl {
     }
 }
 
-/// Opens the snapshots and the state machine, and checks that they are consistent with the log.
-async fn check_storage(
-    (id, options, initial_conf, env): (&NodeId, &NodeOptions, &Configuration, &Env),
-    (log, opened): (&LogThread, &OpenedGroup),
-    snapshots: Option<&SnapshotThread>,
-    machine: Box<dyn HostedMachine>,
-) -> Result<(RaftMeta, OpenedSnapshot, OpenedMachine), StorageError> {
-    let mut snapshot = match snapshots {
-        Some(snapshots) => snapshots.open().await?.into(),
-        None => OpenedSnapshot::default(),
-    };
-    // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can then leave
-    // a log that ends before the snapshot's last entry. Treat this case as an interrupted snapshot
-    // install, for which recovery keeps the log only if it contains the snapshot's last entry or
-    // starts right after it.
-    let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
-    snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
-    let newest = snapshots.and_then(SnapshotThread::newest);
-    check_start_method(id, &*machine, opened, newest.as_deref())?;
-    let machine = open_machine(env, machine, newest).await?;
-    let stored = Stored {
-        meta: opened.meta.as_ref(),
-        log: &opened.recovered,
-        snapshot: &snapshot,
-        bootstraps_alone: initial_conf.peers() == [id.peer.clone()],
-    };
-    let meta = recover_meta(id, env, log, opened, &stored).await?;
-    snapshot.database = machine.check(id, options, &stored, &meta)?;
-    Ok((meta, snapshot, machine))
+/// The settings and the opened log of a node that has not been built yet.
+struct StorageCheck<'a> {
+    id: &'a NodeId,
+    options: &'a NodeOptions,
+    initial_conf: &'a Configuration,
+    env: &'a Env,
+    log: &'a LogThread,
+    opened: &'a OpenedGroup,
+    snapshots: Option<&'a SnapshotThread>,
+}
+
+/// The state with which a node starts, besides its log.
+struct CheckedStorage {
+    meta: RaftMeta,
+    snapshot: OpenedSnapshot,
+    machine: OpenedMachine,
+}
+
+impl StorageCheck<'_> {
+    /// Opens the snapshots and the state machine, and checks that they are consistent with the log.
+    async fn run(self, machine: Box<dyn HostedMachine>) -> Result<CheckedStorage, StorageError> {
+        let Self { id, options, initial_conf, env, log, opened, snapshots } = self;
+        let mut snapshot = match snapshots {
+            Some(snapshots) => snapshots.open().await?.into(),
+            None => OpenedSnapshot::default(),
+        };
+        // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can then
+        // leave a log that ends before the snapshot's last entry. Treat this case as an interrupted
+        // snapshot install, for which recovery keeps the log only if it contains the snapshot's
+        // last entry or starts right after it.
+        let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
+        snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
+
+        let newest = snapshots.and_then(SnapshotThread::newest);
+        check_start_method(id, &*machine, opened, newest.as_deref())?;
+        let machine = open_machine(env, machine, newest).await?;
+
+        let stored = Stored {
+            meta: opened.meta.as_ref(),
+            log: &opened.recovered,
+            snapshot: &snapshot,
+            bootstraps_alone: initial_conf.peers() == [id.peer.clone()],
+        };
+        let meta = recover_meta(id, env, log, opened, &stored).await?;
+        snapshot.database = machine.check(id, options, &stored, &meta)?;
+        Ok(CheckedStorage { meta, snapshot, machine })
+    }
 }
 
 /// Returns the command that brings the state machine to the end of the latest snapshot, if any.
 fn restore_command(snapshot: &OpenedSnapshot) -> Option<FsmCommand> {
+    if snapshot.last.id.index == LogIndex::ZERO {
+        return None;
+    }
     match snapshot.database.as_ref().map(|database| &database.state) {
-        _ if snapshot.last.id.index == LogIndex::ZERO => None,
         None | Some(DatabaseState::BehindSnapshot) => {
             Some(FsmCommand::LoadSnapshot(JobId::default()))
         }
@@ -397,14 +433,15 @@ impl FsmHost for NodeImpl {
 
     fn set_running_fsm_call(&self, method: Option<&'static str>) {
         let now = self.env.clock.now();
-        let call = method.map(|method| (method, now));
+        let call = method.map(|method| FsmCall { method, started_at: now });
         let previous_call = std::mem::replace(&mut *self.lifecycle.running_fsm_call.lock(), call);
         self.metrics.fsm.record_call_start_or_end(method, previous_call, now);
+
+        let Some(returned) = previous_call else { return };
+        let duration = now.since(returned.started_at);
         let slow_threshold = Duration::from_millis(self.options.election_timeout_ms / 10);
-        if let Some((method, since)) =
-            previous_call.filter(|(_, since)| now.since(*since) > slow_threshold)
-        {
-            self.recorder.add(now, LogEvent::SlowCall(method, now.since(since)));
+        if duration > slow_threshold {
+            self.recorder.add(now, LogEvent::SlowCall(returned.method, duration));
         }
     }
 }

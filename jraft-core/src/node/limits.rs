@@ -112,7 +112,8 @@ impl MemoryBudget {
     fn share_of(&self, limit: usize) -> Option<usize> {
         let nodes = self.nodes.load(Ordering::Relaxed);
         // A single node is limited only by its own options.
-        (nodes > 1 && self.used.load(Ordering::Relaxed) > limit).then(|| limit / nodes)
+        let is_exhausted = nodes > 1 && self.used.load(Ordering::Relaxed) > limit;
+        if is_exhausted { Some(limit / nodes) } else { None }
     }
 }
 

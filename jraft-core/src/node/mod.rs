@@ -1,7 +1,7 @@
 //! A node: one member of one Raft group. Corresponds to SOFAJRaft's `NodeImpl`.
 //!
-//! [`Node`] is the public handle. The consensus logic is in `crate::raft` and performs no I/O. In
-//! this module, `driver` passes events to that logic and executes the resulting effects,
+//! [`Node`] is the public handle. The consensus logic is in `jraft_consensus` and performs no I/O.
+//! In this module, `driver` passes events to that logic and executes the resulting effects,
 //! `scheduler` runs the drivers of an event loop, `lifecycle` opens, starts and stops the node, and
 //! `view` publishes the node's status to other threads.
 

@@ -35,14 +35,14 @@ use jraft_consensus::event::Event;
 use jraft_consensus::node_state::NodeState;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{NodeStatus, Rejection, Role};
-use jraft_spi::env::{Env, MonoTime};
+use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, UserProcessor};
 use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::event_loop::EventLoop;
-use super::metrics::node_metrics::NodeCounters;
+use super::metrics::node_metrics::{FsmCall, NodeCounters};
 use super::metrics::recorder::Recorder;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::snapshot::file_service::FileService;
@@ -135,9 +135,8 @@ pub(super) struct Lifecycle {
     pub(super) loop_thread: Mutex<Option<ThreadId>>,
     /// The thread on which the FSM worker is running right now, which must not block either.
     pub(super) fsm_thread: Arc<Mutex<Option<ThreadId>>>,
-    /// The name of the state machine method that the FSM worker is running, and when the call
-    /// started.
-    pub(super) running_fsm_call: Mutex<Option<(&'static str, MonoTime)>>,
+    /// The call into the application that the FSM worker is running.
+    pub(super) running_fsm_call: Mutex<Option<FsmCall>>,
 }
 
 impl NodeImpl {
@@ -202,12 +201,14 @@ impl NodeImpl {
         mut task: Task,
         when_full: &WhenFull<'_>,
     ) -> Result<(), RejectedTask> {
-        if let Err(reason) = self.check_size(&task.0.data) {
+        let Task(proposed) = &mut task;
+        if let Err(reason) = self.check_size(&proposed.data) {
             return Err(RejectedTask::new(task, reason));
         }
-        if self.options.raft.enable_log_entry_checksum && task.0.data_checksum.is_none() {
-            task.0.data_checksum = Some(LogEntry::data_checksum(&task.0.data));
+        if self.options.raft.enable_log_entry_checksum && proposed.data_checksum.is_none() {
+            proposed.data_checksum = Some(LogEntry::data_checksum(&proposed.data));
         }
+
         match self.proposals.push(task, when_full) {
             // `true` means that the driver must be woken.
             Ok(true) => self.inbox.send(Event::Tasks),

@@ -46,6 +46,10 @@ struct Queue {
 }
 
 impl Queue {
+    fn is_full(&self, capacity: usize) -> bool {
+        self.tasks.len() >= capacity || self.charge.exceeds_share()
+    }
+
     fn set_bytes(&mut self, bytes: usize) {
         self.bytes = bytes;
         self.charge.set(bytes);
@@ -56,9 +60,9 @@ impl Queue {
 pub(crate) enum WhenFull<'a> {
     /// Reject the task.
     Reject,
-    /// Reject the task, and wake the waker when there is capacity. The number identifies the
-    /// waiting future (see [`ProposalQueue::new_waiter_id`]).
-    Wake(u64, &'a Waker),
+    /// Reject the task, and wake `waker` when there is capacity. `waiter_id` comes from
+    /// [`ProposalQueue::new_waiter_id`].
+    Wake { waiter_id: u64, waker: &'a Waker },
     /// Block the calling thread.
     Wait,
 }
@@ -89,20 +93,20 @@ impl ProposalQueue {
         }
     }
 
-    /// Queues a task. Once it is queued, its callback runs exactly once.
+    /// Queues a task. Once it is queued, its callback runs exactly once, which the test
+    /// `shutdown_before_start_completes_accepted_tasks` checks.
     ///
     /// Returns `true` if the queue was empty, in which case the caller must wake the node driver.
     pub(crate) fn push(&self, task: Task, when_full: &WhenFull<'_>) -> Result<bool, RejectedTask> {
         let mut queue = self.state.lock();
-        while !queue.closed && (queue.tasks.len() >= self.capacity || queue.charge.exceeds_share())
-        {
+        while !queue.closed && queue.is_full(self.capacity) {
             match when_full {
                 WhenFull::Wait => {
                     queue.blocked_threads += 1;
                     self.not_full.wait(&mut queue);
                     queue.blocked_threads -= 1;
                 }
-                WhenFull::Wake(waiter_id, waker) => {
+                WhenFull::Wake { waiter_id, waker } => {
                     let old_waker = queue.wakers.insert(*waiter_id, (*waker).clone());
                     drop(queue);
                     // Drop outside the lock: dropping a waker can run arbitrary code.
@@ -115,6 +119,7 @@ impl ProposalQueue {
         if queue.closed {
             return Err(RejectedTask::new(task, rejection::shutting_down()));
         }
+
         let Task(task) = task;
         let bytes = queue.bytes + task.data.len();
         queue.set_bytes(bytes);
@@ -146,21 +151,25 @@ impl ProposalQueue {
         if queue.tasks.is_empty() {
             return oldest_queued_at;
         }
+        assert!(out.is_empty(), "tasks that were taken must not return to the queue");
         std::mem::swap(&mut queue.tasks, out);
         queue.set_bytes(0);
         self.len.store(0, Ordering::Release);
         let wakers = self.notify_waiters(&mut queue);
         drop(queue);
-        wakers.into_values().for_each(Waker::wake);
+        wake_all(wakers);
+
         // Each task holds a reference to the `DoneQueue`, on which its callback will run. Wrap the
         // `DoneQueue` in a new `Arc` for each batch: if all tasks shared one reference count, the
         // proposing threads, the event loop and the FSM worker would contend for it, at the cost of
         // a cache miss per task.
         let done_queue: Arc<dyn DoneQueue> = Arc::new(BatchDoneQueue(Arc::clone(&self.done_queue)));
         // Once a task is marked as accepted, its callback runs even if the task is dropped.
-        out.iter_mut()
-            .filter_map(|task| task.done.as_mut())
-            .for_each(|done| done.mark_accepted(&done_queue));
+        for task in out {
+            if let Some(done) = &mut task.done {
+                done.mark_accepted(&done_queue);
+            }
+        }
         oldest_queued_at
     }
 
@@ -170,7 +179,7 @@ impl ProposalQueue {
         queue.closed = true;
         let wakers = self.notify_waiters(&mut queue);
         drop(queue);
-        wakers.into_values().for_each(Waker::wake);
+        wake_all(wakers);
     }
 
     pub(crate) fn shrink_to_fit(&self) {
@@ -206,6 +215,12 @@ struct BatchDoneQueue(Arc<dyn DoneQueue>);
 impl DoneQueue for BatchDoneQueue {
     fn enqueue(&self, callback: Callback, outcome: Outcome) {
         self.0.enqueue(callback, outcome);
+    }
+}
+
+fn wake_all(wakers: BTreeMap<u64, Waker>) {
+    for waker in wakers.into_values() {
+        waker.wake();
     }
 }
 

@@ -40,7 +40,8 @@ pub(super) trait Driver: Send {
 /// The buffers that the nodes of an iteration use in turn, which keeps them in the CPU cache.
 #[derive(Default)]
 pub(super) struct Buffers {
-    /// Empty between steps.
+    /// Empty between steps, even after a panic. The test
+    /// `group_does_not_execute_effects_of_group_that_panicked` checks this.
     pub(super) effects: Vec<Effect>,
     pub(super) writes: LogWrites,
 }
@@ -159,12 +160,17 @@ impl Task {
             // Futures may use only half of the steps, so that many calls cannot starve the nodes.
             let polls = self.ready_futures.len().min(steps.div_ceil(2));
             for _ in 0..polls {
-                self.ready_futures.pop_front().inspect(|slot| self.run_job(*slot));
+                if let Some(slot) = self.ready_futures.pop_front() {
+                    self.run_job(slot);
+                }
             }
+
             self.take_ready_jobs();
             let node_steps = self.ready_nodes.len().min(steps - polls);
             for _ in 0..node_steps {
-                self.ready_nodes.pop_front().inspect(|slot| self.run_job(*slot));
+                if let Some(slot) = self.ready_nodes.pop_front() {
+                    self.run_job(slot);
+                }
             }
             steps -= polls + node_steps;
         }
@@ -190,13 +196,21 @@ impl Task {
     }
 
     fn insert(&mut self, job: Job) -> usize {
-        let slot = self.free_slots.pop().unwrap_or_else(|| {
-            let (slot, queue) = (self.slots.len(), Arc::clone(&self.queue));
-            let wakeup = Arc::new(Wakeup { slot, is_queued: AtomicBool::new(false), queue });
-            self.slots.push(Slot { job: None, waker: Arc::clone(&wakeup).into(), wakeup });
-            slot
-        });
+        let slot = match self.free_slots.pop() {
+            Some(slot) => slot,
+            None => self.add_slot(),
+        };
+        assert!(self.slots[slot].job.is_none(), "a free slot must not hold a job");
         self.slots[slot].job = Some(job);
+        slot
+    }
+
+    /// Adds an empty slot, and returns its number.
+    fn add_slot(&mut self) -> usize {
+        let slot = self.slots.len();
+        let queue = Arc::clone(&self.queue);
+        let wakeup = Arc::new(Wakeup { slot, is_queued: AtomicBool::new(false), queue });
+        self.slots.push(Slot { job: None, waker: Arc::clone(&wakeup).into(), wakeup });
         slot
     }
 
@@ -232,7 +246,7 @@ fn advance(job: Job, waker: &Waker, buffers: &mut Buffers) -> Option<Job> {
         }
     };
     let poll = future.as_mut().poll(&mut Context::from_waker(waker));
-    poll.is_pending().then_some(Job::Future(future))
+    if poll.is_pending() { Some(Job::Future(future)) } else { None }
 }
 
 impl Drop for Task {

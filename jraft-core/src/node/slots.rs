@@ -53,12 +53,13 @@ impl Slots {
 
     fn slots_of(&self, peer: &Endpoint) -> Arc<Semaphore> {
         let mut by_peer = self.by_peer.lock();
-        by_peer.get(peer).and_then(Weak::upgrade).unwrap_or_else(|| {
-            by_peer.retain(|_, slots| slots.strong_count() > 0);
-            let slots = Arc::new(Semaphore::new(self.per_peer));
-            by_peer.insert(peer.clone(), Arc::downgrade(&slots));
-            slots
-        })
+        if let Some(slots) = by_peer.get(peer).and_then(Weak::upgrade) {
+            return slots;
+        }
+        by_peer.retain(|_, slots| slots.strong_count() > 0);
+        let slots = Arc::new(Semaphore::new(self.per_peer));
+        by_peer.insert(peer.clone(), Arc::downgrade(&slots));
+        slots
     }
 }
 

@@ -100,12 +100,13 @@ impl NodeTimers {
     }
 
     pub(crate) fn destroy(&self) {
-        self.timers.iter().for_each(RepeatedTimer::destroy);
+        for timer in &self.timers {
+            timer.destroy();
+        }
     }
 }
 
-/// Returns the function that computes each delay of a `kind` timer from the timer's period. For the
-/// election and vote timers, it adds a new random jitter each time, to avoid repeated split votes.
+/// Returns the function that computes each delay of a `kind` timer from the timer's period.
 fn delay_adjuster(
     kind: TimerKind,
     id: &NodeId,
@@ -116,39 +117,39 @@ fn delay_adjuster(
     let interval = timing.heartbeat_interval;
     let phase = u32::from(stable_hash(id.group.as_str()) as u8);
     let heartbeats = Grid { step: interval, offset: interval / HEARTBEAT_PHASES * phase };
-    let purpose = match kind {
-        TimerKind::Election => "election timeout",
-        TimerKind::Vote => "vote timeout",
+    match kind {
+        TimerKind::Election => jitter_adjuster("election timeout", id, options, event_loop),
+        TimerKind::Vote => jitter_adjuster("vote timeout", id, options, event_loop),
         // Round down, so that a timer that has fired slightly late keeps its period.
-        TimerKind::Heartbeat => {
-            return Box::new(move |_| {
-                let step = heartbeat_period(&timing, event_loop.node_count());
-                let grid = Grid { step, ..heartbeats };
-                if event_loop.is_shared() { grid.shorten(step, &event_loop) } else { step }
-            });
-        }
-        TimerKind::StepDown => {
-            return Box::new(move |period| {
-                let grid = Grid { step: interval.min(period), ..heartbeats };
-                if event_loop.is_shared() { grid.shorten(period, &event_loop) } else { period }
-            });
-        }
+        TimerKind::Heartbeat => Box::new(move |_| {
+            let step = heartbeat_period(&timing, event_loop.node_count());
+            let grid = Grid { step, ..heartbeats };
+            if event_loop.is_shared() { grid.shorten(step, &event_loop) } else { step }
+        }),
+        TimerKind::StepDown => Box::new(move |period| {
+            let grid = Grid { step: interval.min(period), ..heartbeats };
+            if event_loop.is_shared() { grid.shorten(period, &event_loop) } else { period }
+        }),
         // With many groups, most commits are followed by a pause, and a broadcast for each would
         // double the number of messages. The delay therefore grows with the number of groups, until
         // the heartbeats replace the broadcasts.
-        TimerKind::CommitBroadcast => {
-            return Box::new(move |delay| {
-                let nodes = event_loop.node_count().max(1);
-                let step = delay.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX));
-                let grid = Grid { step: step.min(heartbeat_period(&timing, nodes)), ..heartbeats };
-                if event_loop.is_shared() {
-                    grid.extend(Duration::ZERO, &event_loop)
-                } else {
-                    delay
-                }
-            });
-        }
-    };
+        TimerKind::CommitBroadcast => Box::new(move |delay: Duration| {
+            let nodes = event_loop.node_count().max(1);
+            let step = delay.saturating_mul(u32::try_from(nodes).unwrap_or(u32::MAX));
+            let grid = Grid { step: step.min(heartbeat_period(&timing, nodes)), ..heartbeats };
+            if event_loop.is_shared() { grid.extend(Duration::ZERO, &event_loop) } else { delay }
+        }),
+    }
+}
+
+/// Returns a function that adds a new random jitter to each delay, to avoid repeated split votes.
+/// `purpose` names its stream of random numbers.
+fn jitter_adjuster(
+    purpose: &str,
+    id: &NodeId,
+    options: &NodeOptions,
+    event_loop: Arc<EventLoop>,
+) -> Adjust {
     let max_jitter = Duration::from_millis(options.raft.max_election_delay_ms);
     let grid = Grid { step: max_jitter / JITTER_STEPS, offset: Duration::ZERO };
     let mut stream = event_loop.env.rng.stream(&format!("{purpose} of {id}"));

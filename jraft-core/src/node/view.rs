@@ -1,7 +1,8 @@
 //! The view: a copy of a node's status that other threads read without the state lock.
 //!
 //! Watchers are woken in FIFO order. `tokio::sync::watch` wakes them in random order, which would
-//! make simulations nondeterministic.
+//! make simulations nondeterministic. A watch may skip intermediate values, but never the latest
+//! one, as the test `watch_sees_last_change_of_both_publishers` checks.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -64,18 +65,24 @@ struct ViewData {
 #[derive(Debug, Default)]
 struct Changes {
     version: u64,
-    /// The watch ID and waker of each waiting watch, in the order of registration.
-    wakers: Vec<(u64, Waker)>,
+    /// The wakers of the waiting watches, in the order of registration.
+    wakers: Vec<WatchWaker>,
+}
+
+#[derive(Debug)]
+struct WatchWaker {
+    watch_id: u64,
+    waker: Waker,
 }
 
 /// The wakers to notify of a change. Wake them outside any lock, since they can run arbitrary code.
 #[must_use]
 #[derive(Debug)]
-pub(crate) struct Wakers(Vec<(u64, Waker)>);
+pub(crate) struct Wakers(Vec<WatchWaker>);
 
 impl Wakers {
     pub(crate) fn wake(self) {
-        for (_, waker) in self.0 {
+        for WatchWaker { waker, .. } in self.0 {
             waker.wake();
         }
     }
@@ -133,6 +140,7 @@ impl ViewCell {
                 data.leader_changes += 1;
             }
         }
+
         if !Arc::ptr_eq(&data.conf, state.conf()) {
             data.conf = Arc::clone(state.conf());
             data.status.conf = data.conf.conf.clone();
@@ -146,20 +154,21 @@ impl ViewCell {
             self.cluster_protocol_version.store(versions.protocol_version, Ordering::Relaxed);
             self.cluster_app_version.store(versions.app_version, Ordering::Relaxed);
         }
+
         let offset = state.group_clock().map(GroupClock::offset);
         // Every proposal reads this atomic, so an unnecessary store would cause cache misses.
         if offset != self.group_clock_offset() {
             let offset = offset.map_or(NO_GROUP_CLOCK, i64::cast_unsigned);
             self.group_clock_offset.store(offset, Ordering::Relaxed);
         }
-        if !changed {
-            return Wakers(Vec::new());
-        }
-        let mut wakers = data.all_changes.notify();
+
         if leadership_changed {
-            wakers.0.extend(data.leadership_changes.notify().0);
+            data.notify_leadership_change()
+        } else if changed {
+            data.all_changes.notify()
+        } else {
+            Wakers(Vec::new())
         }
-        wakers
     }
 
     /// Publishes that the node has stopped because of `error`, unless it has already shut down.
@@ -168,11 +177,10 @@ impl ViewCell {
         if data.status.role == Role::Shutdown {
             return Wakers(Vec::new());
         }
-        (data.status.role, data.status.leader) = (Role::Shutdown, None);
+        data.status.role = Role::Shutdown;
+        data.status.leader = None;
         data.status.error.get_or_insert(error);
-        let mut wakers = data.all_changes.notify();
-        wakers.0.extend(data.leadership_changes.notify().0);
-        wakers
+        data.notify_leadership_change()
     }
 
     /// Publishes the applied index.
@@ -222,10 +230,14 @@ impl ViewCell {
         status
     }
 
-    /// Returns when the known leader last changed, and how many leader changes this node has seen.
-    pub(crate) fn leader_changes(&self) -> (MonoTime, u64) {
-        let data = self.data.lock();
-        (data.leader_since, data.leader_changes)
+    /// Returns when the known leader last changed.
+    pub(crate) fn leader_since(&self) -> MonoTime {
+        self.data.lock().leader_since
+    }
+
+    /// Returns how many leader changes this node has seen.
+    pub(crate) fn leader_changes(&self) -> u64 {
+        self.data.lock().leader_changes
     }
 
     pub(crate) fn role(&self) -> Role {
@@ -242,6 +254,16 @@ impl ViewCell {
     }
 }
 
+impl ViewData {
+    /// Records a change of the role or the leader, which concerns both kinds of watch.
+    fn notify_leadership_change(&mut self) -> Wakers {
+        let Wakers(mut wakers) = self.all_changes.notify();
+        let Wakers(leadership_wakers) = self.leadership_changes.notify();
+        wakers.extend(leadership_wakers);
+        Wakers(wakers)
+    }
+}
+
 impl Changes {
     fn notify(&mut self) -> Wakers {
         self.version += 1;
@@ -250,16 +272,16 @@ impl Changes {
 
     /// Registers or replaces the waker of a watch.
     fn register(&mut self, watch_id: u64, context: &Context<'_>) {
-        match self.wakers.iter_mut().find(|(id, _)| *id == watch_id) {
-            Some((_, waker)) => waker.clone_from(context.waker()),
-            None => self.wakers.push((watch_id, context.waker().clone())),
+        match self.wakers.iter_mut().find(|watch| watch.watch_id == watch_id) {
+            Some(watch) => watch.waker.clone_from(context.waker()),
+            None => self.wakers.push(WatchWaker { watch_id, waker: context.waker().clone() }),
         }
     }
 
     /// Removes and returns the waker of a watch. Drop the waker outside the lock, since dropping it
     /// can run arbitrary code.
-    fn deregister(&mut self, watch_id: u64) -> Option<(u64, Waker)> {
-        let position = self.wakers.iter().position(|(id, _)| *id == watch_id)?;
+    fn deregister(&mut self, watch_id: u64) -> Option<WatchWaker> {
+        let position = self.wakers.iter().position(|watch| watch.watch_id == watch_id)?;
         Some(self.wakers.remove(position))
     }
 }

@@ -137,7 +137,9 @@ impl<T: Worker> Drop for RunLoop<T> {
         if !self.has_closed_normally {
             let remaining_work = self.queue.close_and_drain();
             self.worker.fail();
-            self.batch.drain(..).rev().chain(remaining_work).for_each(Work::abandon);
+            for work in self.batch.drain(..).rev().chain(remaining_work) {
+                work.abandon();
+            }
         }
     }
 }

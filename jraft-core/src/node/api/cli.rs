@@ -151,10 +151,6 @@ impl Node {
 
 /// Describes `command` for the log. Returns `None` if it is read-only.
 fn describe(command: &CliCommand) -> Option<String> {
-    let join_peers = |peers: &[PeerId]| {
-        let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
-        names.join(",")
-    };
     Some(match command {
         CliCommand::GetPeers { .. } => return None,
         CliCommand::AddPeer(peer) => format!("add {peer}"),
@@ -170,4 +166,9 @@ fn describe(command: &CliCommand) -> Option<String> {
         CliCommand::ResetPeer(peers) => format!("force the configuration {}", join_peers(peers)),
         CliCommand::Snapshot => "save a snapshot".to_owned(),
     })
+}
+
+fn join_peers(peers: &[PeerId]) -> String {
+    let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
+    names.join(",")
 }

@@ -200,8 +200,7 @@ impl Node {
     /// keeps proportionally fewer, but at least 32 events. They are not persisted. Use
     /// [`explain`](crate::admin::explain) to diagnose leader changes from them.
     pub fn recorder(&self) -> Vec<Record> {
-        let (max_events, max_samples) = (usize::MAX, usize::MAX);
-        self.inner.records(max_events, max_samples)
+        self.inner.records(/* max_events */ usize::MAX, /* max_samples */ usize::MAX)
     }
 
     /// Subscribes to changes of the [`status`](Self::status).
@@ -469,7 +468,7 @@ impl Node {
     /// Validates an incoming RPC, and either serves it or queues it for the event loop.
     pub(crate) fn handle(&self, request: RaftRequest, reply: ReplyTo) {
         let node = &self.inner;
-        let arrived = node.env.clock.now();
+        let arrived_at = node.env.clock.now();
         let validation = match &request {
             RaftRequest::AppendEntries(request) => {
                 validate_append_entries(request, node.options.raft.enable_log_entry_checksum)
@@ -478,8 +477,10 @@ impl Node {
             _ => Ok(()),
         };
         if let Err(status) = validation {
-            return reply.send(Err(status));
+            reply.send(Err(status));
+            return;
         }
+
         match request {
             RaftRequest::Ping => reply.send(Ok(RaftResponse::Ping)),
             RaftRequest::GetLeader(_) => reply.send(self.get_leader()),
@@ -489,7 +490,7 @@ impl Node {
                 let task = async move { reply.send(response.await.map(RaftResponse::Cli)) };
                 node.env.spawn_on_loop("admin request", task);
             }
-            request => node.inbox.send(Event::Request { request, reply, arrived_at: arrived }),
+            request => node.inbox.send(Event::Request { request, reply, arrived_at }),
         }
     }
 

@@ -41,12 +41,9 @@ pub struct NodeManager {
 impl NodeManager {
     /// Returns the node `peer` of `group`, if it runs in this runtime.
     pub fn get(&self, group: &GroupId, peer: &PeerId) -> Option<Node> {
-        self.nodes
-            .read()
-            .get(group)?
-            .iter()
-            .find(|(id, _)| id == peer)
-            .map(|(_, node)| node.clone())
+        let nodes = self.nodes.read();
+        let (_, node) = nodes.get(group)?.iter().find(|(id, _)| id == peer)?;
+        Some(node.clone())
     }
 
     /// Returns the nodes of `group` that run in this runtime.
@@ -81,18 +78,37 @@ impl NodeManager {
     pub(crate) fn remove(&self, node: &Node) {
         let metrics = node.group_metrics();
         let mut nodes = self.nodes.write();
-        if let Some(group) = nodes.get_mut(node.group()) {
-            if let Some(position) = group.iter().position(|(id, _)| id == node.id()) {
-                group.remove(position);
-                self.recorder_budget.remove_one();
-                let mut removed = self.removed_counters.write();
-                let sums = removed.entry(node.id().endpoint().clone());
-                add_counters(sums.or_default(), &metrics);
-            }
-            if group.is_empty() {
-                nodes.remove(node.group());
-            }
+        let Some(group) = nodes.get_mut(node.group()) else { return };
+        if let Some(position) = group.iter().position(|(id, _)| id == node.id()) {
+            group.remove(position);
+            self.recorder_budget.remove_one();
+            let mut removed = self.removed_counters.write();
+            let sums = removed.entry(node.id().endpoint().clone());
+            add_counters(sums.or_default(), &metrics);
         }
+        if group.is_empty() {
+            nodes.remove(node.group());
+        }
+    }
+
+    /// Returns the error for a request to a node that is not in this runtime. As in SOFAJRaft, its
+    /// message depends on the kind of request.
+    fn unknown_peer_error(&self, request: &RaftRequest, group: &GroupId, peer: &PeerId) -> Status {
+        let text = match request {
+            RaftRequest::Cli(_) if self.nodes_of(group).is_empty() => {
+                self.unknown_group_message(group)
+            }
+            RaftRequest::Cli(_) => format!("Fail to find node {peer} in group {group}"),
+            RaftRequest::GetLeader(_) if self.nodes_of(group).is_empty() => {
+                self.unknown_peer_message(group, peer) + &self.local_groups_hint()
+            }
+            _ => self.unknown_peer_message(group, peer),
+        };
+        Status::new(RaftError::ENOENT, text)
+    }
+
+    fn unknown_group_message(&self, group: &GroupId) -> String {
+        format!("Empty nodes in group {group}{}", self.local_groups_hint())
     }
 
     /// Returns SOFAJRaft's error message for an unknown peer. If the group has exactly one local
@@ -126,27 +142,13 @@ impl NodeManager {
     /// Returns the node that `request` is addressed to, or `None` if it has no target (a ping).
     fn find_target(&self, request: &RaftRequest) -> Result<Option<Node>, Status> {
         let Some((group, peer)) = request.target() else { return Ok(None) };
-        let not_found = |text: String| Status::new(RaftError::ENOENT, text);
         if let Some(peer) = peer {
-            let unknown_peer_error = || {
-                not_found(match request {
-                    RaftRequest::Cli(_) if self.nodes_of(group).is_empty() => {
-                        format!("Empty nodes in group {group}{}", self.local_groups_hint())
-                    }
-                    RaftRequest::Cli(_) => format!("Fail to find node {peer} in group {group}"),
-                    RaftRequest::GetLeader(_) if self.nodes_of(group).is_empty() => {
-                        self.unknown_peer_message(group, peer) + &self.local_groups_hint()
-                    }
-                    _ => self.unknown_peer_message(group, peer),
-                })
-            };
-            return self.get(group, peer).map(Some).ok_or_else(unknown_peer_error);
+            let node = self.get(group, peer);
+            return node.map(Some).ok_or_else(|| self.unknown_peer_error(request, group, peer));
         }
         let mut nodes = self.nodes_of(group);
         match nodes.len() {
-            0 => {
-                Err(not_found(format!("Empty nodes in group {group}{}", self.local_groups_hint())))
-            }
+            0 => Err(Status::new(RaftError::ENOENT, self.unknown_group_message(group))),
             1 => Ok(nodes.pop()),
             count => {
                 let text =
@@ -166,7 +168,8 @@ fn sorted(nodes: &FxHashMap<GroupId, GroupNodes>) -> Vec<Node> {
 impl RaftServerService for NodeManager {
     fn handle(&self, request: RaftRequest, reply: ReplyTo) {
         if let RaftRequest::GetFile(request) = request {
-            return self.files.get_file(request, reply);
+            self.files.get_file(request, reply);
+            return;
         }
         match self.find_target(&request) {
             Ok(Some(node)) => node.handle(request, reply),

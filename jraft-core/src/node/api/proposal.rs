@@ -114,8 +114,8 @@ impl Future for OutcomeFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
         loop {
-            let this = &mut *self;
-            match &mut this.state {
+            let Self { state, node } = &mut *self;
+            match state {
                 SubmitState::Rejected(reason) => {
                     let reason = reason.take().expect("future polled after completion");
                     return Poll::Ready(Outcome::Rejected(reason));
@@ -129,19 +129,18 @@ impl Future for OutcomeFuture {
                 }
                 SubmitState::Waiting { task, receiver, waiter_id } => {
                     let Some(retried_task) = task.take() else { return Poll::Pending };
-                    match this
-                        .node
-                        .enqueue_task(retried_task, &WhenFull::Wake(*waiter_id, context.waker()))
-                    {
+                    let when_full =
+                        WhenFull::Wake { waiter_id: *waiter_id, waker: context.waker() };
+                    match node.enqueue_task(retried_task, &when_full) {
                         Ok(()) => {
                             let (_, unused) = oneshot::channel();
-                            this.state = SubmitState::Queued(std::mem::replace(receiver, unused));
+                            *state = SubmitState::Queued(std::mem::replace(receiver, unused));
                         }
                         Err(rejected) if matches!(rejected.reason, Rejection::Busy(_)) => {
                             *task = Some(rejected.into_task());
                             return Poll::Pending;
                         }
-                        Err(rejected) => this.state = SubmitState::Rejected(Some(rejected.reason)),
+                        Err(rejected) => *state = SubmitState::Rejected(Some(rejected.reason)),
                     }
                 }
             }

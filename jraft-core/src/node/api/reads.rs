@@ -43,12 +43,13 @@ enum ReadState {
 
 impl ReadIndex {
     pub(in crate::node) fn new(node: &Arc<NodeImpl>, option: ReadOnlyOption) -> Self {
-        let lease_read_index =
-            if option == ReadOnlyOption::LeaseBased { node.lease_read_index() } else { None };
-        if let Some(index) = lease_read_index {
+        if option == ReadOnlyOption::LeaseBased
+            && let Some(index) = node.lease_read_index()
+        {
             node.metrics.callers.leased_reads.add(1);
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
+
         let (sender, receiver) = oneshot::channel();
         // `Reader::new` increments the number of pending reads. If that number is already at its
         // maximum, the call fails and gives `sender` back.
@@ -101,7 +102,8 @@ impl NodeImpl {
     /// and the event loop handles it together with other reads.
     fn lease_read_index(&self) -> Option<LogIndex> {
         let read_leased_index = |state: &NodeState| {
-            state.lease_read_index(self.env.clock.now()).filter(|_| state.halted().is_none())
+            let index = state.lease_read_index(self.env.clock.now());
+            if state.halted().is_some() { None } else { index }
         };
         let index = self.try_with_state(read_leased_index)??;
         (index <= self.view.applied()).then_some(index)
@@ -127,21 +129,24 @@ impl NodeImpl {
                 }
             }
         }
+
         let metrics = &self.metrics.callers;
         let counter =
             if result.is_ok() { &metrics.read_index_reads } else { &metrics.failed_reads };
         counter.add(local_readers.len() as u64);
+
         let applied = self.view.applied();
         // A halted state machine may have applied only part of an entry. Fail the reads, so that
         // they cannot observe that state.
         let result = self.view.halt_reason().map_or(result, Err);
         match result {
             Ok(index) if index > applied && !local_readers.is_empty() => {
-                if NodeState::exceeds_read_lag(self.options.raft.max_read_index_lag, index, applied)
-                {
-                    return complete_all(local_readers, &Err(Reason::ReadLagExceeded.status()));
+                let max_lag = self.options.raft.max_read_index_lag;
+                if NodeState::exceeds_read_lag(max_lag, index, applied) {
+                    complete_all(local_readers, &Err(Reason::ReadLagExceeded.status()));
+                } else {
+                    self.park(index, local_readers);
                 }
-                self.park(index, local_readers);
             }
             result => complete_all(local_readers, &result),
         }

@@ -29,8 +29,7 @@ impl Node {
         report.wall_ms = node.env.wall_ms();
         let applied = node.view.applied();
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
-        let (leader_since, _) = node.view.leader_changes();
-        report.leader_age_ms = in_millis(now.since(leader_since));
+        report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
         node.metrics.add_to_report(&mut report);
         report
     }
@@ -52,11 +51,9 @@ impl Node {
     pub(crate) fn group_metrics(&self) -> NodeMetrics {
         let node = self.inner();
         let now = node.env.clock.now();
-        let uptime_ms = in_millis(now.since(node.metrics.started_at));
-        let (_, leader_changes) = node.view.leader_changes();
         let mut metrics = NodeMetrics::default();
-        metrics.uptime_ms = uptime_ms;
-        metrics.leader_changes = leader_changes;
+        metrics.uptime_ms = in_millis(now.since(node.metrics.started_at));
+        metrics.leader_changes = node.view.leader_changes();
         metrics.proposals.queued = node.queued_proposals();
         node.with_state(|state| state.add_to_metrics(now, &mut metrics));
         node.metrics.add_to_metrics(&mut metrics);

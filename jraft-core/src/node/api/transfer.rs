@@ -54,13 +54,8 @@ impl NodeImpl {
     /// Implements `Node::wait_for_leader`.
     pub(super) async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
-        let leader_known_or_node_inactive = watch.until_or_shutdown(|status| match status.role {
-            Role::Transferring | Role::Uninitialized => false,
-            role => {
-                status.leader.is_some() || !role.is_active() || removal_rejection(status).is_some()
-            }
-        });
-        let Some(status) = self.env.timeout(timeout, leader_known_or_node_inactive).await else {
+        let wait = watch.until_or_shutdown(ends_wait_for_leader);
+        let Some(status) = self.env.timeout(timeout, wait).await else {
             let mut text = format!("no leader within {} ms", timeout.as_millis());
             if let Some(reason) = self.view.status().no_leader {
                 text += &format!(": {}", reason.message());
@@ -70,10 +65,13 @@ impl NodeImpl {
         if let Some(reason) = removal_rejection(&status) {
             return Err(reason);
         }
-        status.leader.filter(|_| status.role.is_active()).ok_or_else(|| {
-            let text = format!("{} is {}", status.id, status.role);
-            Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text))
-        })
+        if status.role.is_active()
+            && let Some(leader) = status.leader
+        {
+            return Ok(leader);
+        }
+        let text = format!("{} is {}", status.id, status.role);
+        Err(Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text)))
     }
 
     pub(in crate::node) fn election_timeout(&self) -> Duration {
@@ -81,9 +79,17 @@ impl NodeImpl {
     }
 }
 
+/// Returns whether the node knows a leader that accepts proposals, or cannot expect to learn one.
+fn ends_wait_for_leader(status: &NodeStatus) -> bool {
+    match status.role {
+        Role::Transferring | Role::Uninitialized => false,
+        role => status.leader.is_some() || !role.is_active() || removal_rejection(status).is_some(),
+    }
+}
+
 /// Returns `NotMember` if the node was removed from the group. Returns `None` for a node that was
 /// never added, whose configuration is empty. Such a node may be added at any time, so the caller
 /// should keep waiting for a leader.
 fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
-    rejection::if_not_member(node).filter(|_| !node.conf.is_empty())
+    if node.conf.is_empty() { None } else { rejection::if_not_member(node) }
 }

@@ -80,9 +80,12 @@ impl Node {
         }
         let node = self.inner();
         let applied = node.view.applied();
-        let (mut next, mut commands, mut bytes) = (from, Vec::new(), 0);
+        let mut next = from;
+        let mut commands = Vec::new();
+        let mut bytes = 0;
         while next <= applied && commands.len() < max_count && bytes < MAX_READ_BYTES {
-            let entries = (max_count - commands.len()).min((applied.0 - next.0) as usize + 1);
+            let unread_count = (applied.0 - next.0) as usize + 1;
+            let entries = unread_count.min(max_count - commands.len());
             let limit = ReadLimit { entries, bytes: MAX_READ_BYTES - bytes };
             for entry in node.applied_entries(next, limit).await? {
                 next = entry.id.index.next();
@@ -90,7 +93,9 @@ impl Node {
                 commands.extend(node.command_of(entry)?);
             }
             // The bytes of internal entries must not end a read that has found no command.
-            bytes = if commands.is_empty() { 0 } else { bytes };
+            if commands.is_empty() {
+                bytes = 0;
+            }
         }
         Ok(commands)
     }
@@ -123,9 +128,11 @@ impl NodeImpl {
 
     /// Returns the application's command in `entry`, or `None` for an internal entry.
     fn command_of(&self, entry: LogEntry) -> Result<Option<UserLog>, Rejection> {
+        if entry.kind != EntryType::Data {
+            return Ok(None);
+        }
         let index = entry.id.index;
         let data = match self.extract_command {
-            _ if entry.kind != EntryType::Data => None,
             Some(extract) => extract(entry.data).map_err(|reason| read_error(index, &reason))?,
             None => Some(entry.data),
         };

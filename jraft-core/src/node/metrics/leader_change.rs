@@ -25,13 +25,19 @@ impl LeaderChangeLogger {
             return;
         }
         let term = node.view.status().term;
-        // The diagnosis needs only events, and none of the periodic samples of the node's load.
-        let load_sample_limit = 0;
         if self.term != term {
-            (self.term, self.is_logged) = (term, false);
-        } else if !std::mem::replace(&mut self.is_logged, true)
-            && let Some(diagnosis) = explain(&node.records(RECENT_EVENTS, load_sample_limit)).last()
-        {
+            self.term = term;
+            self.is_logged = false;
+            return;
+        }
+        if self.is_logged {
+            return;
+        }
+
+        self.is_logged = true;
+        // The diagnosis needs only events, and none of the periodic samples of the node's load.
+        let records = node.records(RECENT_EVENTS, /* max_samples */ 0);
+        if let Some(diagnosis) = explain(&records).last() {
             slog::info!(node.env.log, "{}", diagnosis.text; "cause" => %diagnosis.code);
         }
     }

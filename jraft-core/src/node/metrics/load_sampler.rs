@@ -28,6 +28,8 @@ struct Interval {
     last_index: LogIndex,
     fsync_durations: HistogramSnapshot,
     apply_durations: HistogramSnapshot,
+    /// The age of the oldest write in flight.
+    disk_stall_ms: u64,
 }
 
 impl LoadSampler {
@@ -41,7 +43,7 @@ impl LoadSampler {
         let now = node.env.clock.now();
         let Some(start) = &self.interval else {
             if is_busy_since(previous_index) {
-                self.interval = Some(Box::new(Interval::start(node, now, previous_index).0));
+                self.interval = Some(Box::new(Interval::start(node, now, previous_index)));
             }
             return;
         };
@@ -52,16 +54,14 @@ impl LoadSampler {
             self.interval = None;
             return;
         }
-        let (end, disk_stall_ms) = Interval::start(node, now, last_index);
-        let max_since = |current: &HistogramSnapshot, previous: &HistogramSnapshot| {
-            current.since(previous).quantile(1.0).map_or(0, in_millis)
-        };
+
+        let end = Interval::start(node, now, last_index);
         let sample = LoadSample {
             written_entries: last_index.0.saturating_sub(start.last_index.0),
             // The histogram omits an unfinished fsync.
-            max_fsync_ms: max_since(&end.fsync_durations, &start.fsync_durations)
-                .max(disk_stall_ms),
-            max_apply_ms: max_since(&end.apply_durations, &start.apply_durations),
+            max_fsync_ms: max_ms_since(&end.fsync_durations, &start.fsync_durations)
+                .max(end.disk_stall_ms),
+            max_apply_ms: max_ms_since(&end.apply_durations, &start.apply_durations),
             queued_proposals,
         };
         node.recorder.add_sample(now, sample);
@@ -70,16 +70,20 @@ impl LoadSampler {
 }
 
 impl Interval {
-    /// Starts an interval. Also returns the age of the oldest write in flight, in milliseconds.
-    fn start(node: &NodeImpl, now: MonoTime, last_index: LogIndex) -> (Self, u64) {
+    fn start(node: &NodeImpl, now: MonoTime, last_index: LogIndex) -> Self {
         let mut log = LogMetrics::default();
         node.storage.log.metrics.add_to(now, &mut log);
-        let interval = Self {
+        Self {
             ends_at: now + SAMPLE_INTERVAL,
             last_index,
             fsync_durations: log.fsync,
             apply_durations: node.metrics.fsm.apply_durations(),
-        };
-        (interval, log.disk_stall_ms)
+            disk_stall_ms: log.disk_stall_ms,
+        }
     }
+}
+
+/// Returns the longest duration that `current` has and `previous` does not, in milliseconds.
+fn max_ms_since(current: &HistogramSnapshot, previous: &HistogramSnapshot) -> u64 {
+    current.since(previous).quantile(1.0).map_or(0, in_millis)
 }

@@ -1,4 +1,4 @@
-//! A node's metrics, which correspond to SOFAJRaft's `NodeCounters`, and its flight recorder, which
+//! A node's metrics, which correspond to SOFAJRaft's `NodeMetrics`, and its flight recorder, which
 //! keeps recent protocol events.
 
 pub(crate) mod leader_change;

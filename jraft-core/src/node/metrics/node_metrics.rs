@@ -74,6 +74,13 @@ pub(in crate::node) struct CallerMetrics {
     pub(in crate::node) failed_reads: Counter,
 }
 
+/// A call of the FSM worker into the application.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct FsmCall {
+    pub(in crate::node) method: &'static str,
+    pub(in crate::node) started_at: MonoTime,
+}
+
 struct CommittedBatch {
     last_index: LogIndex,
     committed_at: MonoTime,
@@ -143,6 +150,8 @@ impl ProposalTracker {
             });
         }
         shrink_if_drained(&mut self.batches);
+
+        // The wait for the state machine is also measured for entries that no batch tracks.
         if committed.back().is_none_or(|last| last.last_index < last_index) {
             committed.push_back(CommittedBatch {
                 last_index,
@@ -171,16 +180,16 @@ impl FsmMetrics {
     }
 
     /// Records that the worker starts or finishes a call to the state machine. `method` names the
-    /// state machine method that is called now, if any. `previous_call` holds the name and start
-    /// time of the call that has just returned, if any.
+    /// state machine method that is called now, if any. `previous_call` is the call that has just
+    /// returned, if any.
     pub(in crate::node) fn record_call_start_or_end(
         &self,
         method: Option<&'static str>,
-        previous_call: Option<(&'static str, MonoTime)>,
+        previous_call: Option<FsmCall>,
         now: MonoTime,
     ) {
-        if let Some((ON_APPLY, since)) = previous_call {
-            self.apply_duration.record(now.since(since), 1);
+        if let Some(FsmCall { method: ON_APPLY, started_at }) = previous_call {
+            self.apply_duration.record(now.since(started_at), 1);
         }
         if method == Some(ON_APPLY)
             && let Some(batch) = self.committed_batches.lock().front()
@@ -232,11 +241,10 @@ impl IterationMetrics {
     /// Updates the election, step-down and snapshot counters from a log event.
     pub(in crate::node) fn record_event(&self, event: &LogEvent) {
         match event {
-            // `from` and `to` are the node's role and term before and after the change.
-            LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.elections_won.add(1),
+            LogEvent::Role { to: (Role::Leader, _), .. } => self.elections_won.add(1),
             LogEvent::Role { from: (Role::Candidate, _), .. } => self.elections_lost.add(1),
-            LogEvent::Role { from, to, reason, .. }
-                if from.0.is_leader_like() && !to.0.is_leader_like() =>
+            LogEvent::Role { from: (old_role, _), to: (new_role, _), reason, .. }
+                if old_role.is_leader_like() && !new_role.is_leader_like() =>
             {
                 *self.step_downs.lock().entry(reason.cause().as_str()).or_default() += 1;
             }
@@ -296,9 +304,9 @@ impl NodeCounters {
     pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
         // Every member knows the result of the state hash comparison, but only the leader reports
         // it.
-        let is_leader = report.status.is_leader();
-        if let Some(difference) = self.state_divergence.lock().as_ref().filter(|_| is_leader) {
-            report.state_divergence = Some(difference.clone());
+        let difference = self.state_divergence.lock().clone();
+        if report.status.is_leader() && difference.is_some() {
+            report.state_divergence = difference;
         }
         report.warnings.extend(report.state_divergence.clone());
     }
@@ -306,7 +314,10 @@ impl NodeCounters {
     /// Counts a command of a forwarding group that is rejected after all retries.
     pub(in crate::node) fn record_rejected_command(&self, rejection: &Rejection) {
         let label = match rejection {
-            Rejection::Busy(_) => return self.callers.busy_rejections.add(1),
+            Rejection::Busy(_) => {
+                self.callers.busy_rejections.add(1);
+                return;
+            }
             Rejection::NotLeader { .. } | Rejection::NotMember { .. } => "not_leader",
             Rejection::ShuttingDown(_) => "shutting_down",
             _ => "other",
@@ -367,7 +378,8 @@ mod tests {
         );
         tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
         metrics.fsm.record_call_start_or_end(Some(ON_APPLY), None, at_ms(14));
-        metrics.fsm.record_call_start_or_end(None, Some((ON_APPLY, at_ms(14))), at_ms(16));
+        let call = FsmCall { method: ON_APPLY, started_at: at_ms(14) };
+        metrics.fsm.record_call_start_or_end(None, Some(call), at_ms(16));
         metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
         metrics.fsm.record_applied(LogIndex(11), || at_ms(17));
         let mut report = NodeMetrics::default();

@@ -2,7 +2,7 @@
 //! stored as data and formatted only when they are read.
 //!
 //! The nodes of a runtime share one memory budget in equal parts, so a node with many events cannot
-//! evict those of another node.
+//! evict those of another node. The test `nodes_share_budget_of_runtime` checks the shares.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
 
 use super::load_sample::LoadSample;
-use crate::explain::{RecordKind, StepDown};
+use crate::explain::{PeerContact, RecordKind, StepDown};
 use crate::sync::Mutex;
 
 /// The maximum number of events per node.
@@ -37,7 +37,11 @@ const DEDUP_WINDOW: Duration = Duration::from_secs(10);
 const MAX_TEXT_BYTES: usize = 600;
 
 /// An event and the time at which it occurred.
-type TimedEvent = Arc<(MonoTime, LogEvent)>;
+#[derive(Debug)]
+pub(in crate::node) struct TimedEvent {
+    pub(super) time: MonoTime,
+    pub(super) event: LogEvent,
+}
 
 /// The memory budget of a runtime's flight recorders.
 #[derive(Debug, Default)]
@@ -59,7 +63,7 @@ impl RecorderBudget {
 /// The flight recorder of one node.
 #[derive(Default)]
 pub(in crate::node) struct Recorder {
-    events: Mutex<VecDeque<TimedEvent>>,
+    events: Mutex<VecDeque<Arc<TimedEvent>>>,
     samples: Mutex<VecDeque<(MonoTime, LoadSample)>>,
     /// Set once the node is registered with its runtime.
     budget: OnceLock<Arc<RecorderBudget>>,
@@ -75,7 +79,7 @@ impl Recorder {
         if is_repeated(&events, time, &event) {
             return;
         }
-        push_bounded(&mut events, Arc::new((time, event)), self.event_limit());
+        push_bounded(&mut events, Arc::new(TimedEvent { time, event }), self.event_limit());
     }
 
     fn event_limit(&self) -> usize {
@@ -95,7 +99,7 @@ impl Recorder {
     }
 
     /// Returns the newest `limit` events, oldest first.
-    pub(in crate::node) fn newest_events(&self, limit: usize) -> Vec<TimedEvent> {
+    pub(in crate::node) fn newest_events(&self, limit: usize) -> Vec<Arc<TimedEvent>> {
         let events = self.events.lock();
         events.range(events.len().saturating_sub(limit)..).cloned().collect()
     }
@@ -108,16 +112,17 @@ fn push_bounded<T>(items: &mut VecDeque<T>, item: T, limit: usize) {
     items.shrink_to(2 * limit);
 }
 
-fn is_repeated(events: &VecDeque<TimedEvent>, now: MonoTime, event: &LogEvent) -> bool {
+/// Returns whether `event` repeats a vote rejection or a slow operation within `DEDUP_WINDOW`.
+fn is_repeated(events: &VecDeque<Arc<TimedEvent>>, now: MonoTime, event: &LogEvent) -> bool {
     if !matches!(
         event,
         LogEvent::VoteRejected { .. } | LogEvent::SlowDisk(_) | LogEvent::SlowCall(..)
     ) {
         return false;
     }
-    let recent_events =
-        events.iter().rev().take_while(|recorded| now.since(recorded.0) < DEDUP_WINDOW);
-    recent_events.map(|recorded| &recorded.1).any(|recorded| match (recorded, event) {
+    let mut recent_events =
+        events.iter().rev().take_while(|recorded| now.since(recorded.time) < DEDUP_WINDOW);
+    recent_events.any(|recorded| match (&recorded.event, event) {
         (
             LogEvent::VoteRejected { candidate, reason, .. },
             LogEvent::VoteRejected { candidate: other, reason: other_reason, .. },
@@ -156,21 +161,24 @@ pub(super) fn event_text(event: &LogEvent) -> String {
 /// Extracts the parts of an event that are relevant to leader changes.
 pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
     match event {
-        // `from` and `to` are pairs of a role and a term.
-        LogEvent::Role { from, to, reason, peer_health } => {
-            let term = to.1.0;
-            match (from.0, to.0) {
+        LogEvent::Role {
+            from: (old_role, old_term),
+            to: (new_role, new_term),
+            reason,
+            peer_health,
+        } => {
+            let term = new_term.0;
+            match (*old_role, *new_role) {
                 (Role::Uninitialized, _) => RecordKind::Started,
                 (_, Role::Candidate) => RecordKind::Campaigned { term },
                 (_, Role::Leader) => RecordKind::BecameLeader { term },
                 (_, Role::Transferring) => {
                     RecordKind::TransferStarted { term, cause: reason.cause() }
                 }
-                (old, _) if old.is_leader_like() => RecordKind::SteppedDown(step_down_details(
-                    from.1.0,
-                    reason,
-                    peer_health.as_deref(),
-                )),
+                _ if old_role.is_leader_like() => {
+                    let details = step_down_details(old_term.0, reason, peer_health.as_deref());
+                    RecordKind::SteppedDown(details)
+                }
                 _ => RecordKind::Other,
             }
         }
@@ -222,9 +230,10 @@ fn step_down_details(
     peer_health: Option<&PeerHealthSummary>,
 ) -> StepDown {
     let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
-    let last_contacts = peers.map(|peer| {
-        let error = peer.error.as_ref().map(|error| truncate_text(error.to_string()));
-        (peer.peer.clone(), in_millis(peer.since_contact), error)
+    let last_contacts = peers.map(|health| PeerContact {
+        peer: health.peer.clone(),
+        last_contact_ms: in_millis(health.since_contact),
+        error: health.error.as_ref().map(|error| truncate_text(error.to_string())),
     });
     let unresponsive_peers = peer_health.iter().flat_map(|peer_health| peer_health.unresponsive());
     let certificate_error = unresponsive_peers
@@ -260,7 +269,7 @@ mod tests {
             recorder.add(at_secs(number / 100), LogEvent::DiskSpaceAvailable);
         }
         let events = recorder.newest_events(usize::MAX);
-        assert_eq!((events.len(), events[0].0), (MAX_EVENTS, at_secs(89)));
+        assert_eq!((events.len(), events[0].time), (MAX_EVENTS, at_secs(89)));
         assert_eq!(recorder.newest_events(3).len(), 3);
     }
 
@@ -273,13 +282,13 @@ mod tests {
             recorder.add(at_secs(1), LogEvent::Election(Box::new(timeout)));
         }
         let events = recorder.newest_events(1);
-        assert!(matches!(events[0].1, LogEvent::DiskSpaceAvailable), "{events:?}");
+        assert!(matches!(events[0].event, LogEvent::DiskSpaceAvailable), "{events:?}");
     }
 
     #[test]
     fn nodes_share_budget_of_runtime() {
         // An event also needs its reference counts and its slot in the buffer.
-        let event_bytes = size_of::<(MonoTime, LogEvent)>() + 3 * size_of::<usize>();
+        let event_bytes = size_of::<TimedEvent>() + 3 * size_of::<usize>();
         assert!(RUNTIME_EVENTS * event_bytes <= 4 << 20, "an event takes {event_bytes} bytes");
         let (budget, recorder) = (Arc::<RecorderBudget>::default(), Recorder::default());
         let fill = || {

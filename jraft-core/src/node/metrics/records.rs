@@ -13,7 +13,7 @@ use super::recorder::{MAX_EVENTS, event_text, record_kind, truncate_text};
 use crate::explain::{DateTime, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
 use crate::timer::LateWakeup;
-use crate::worker::snapshot::SnapshotCommand;
+use crate::worker::snapshot::{RecordsFile, SnapshotCommand};
 
 /// Maximum size of a dump file.
 const MAX_DUMP_BYTES: usize = 128 << 10;
@@ -31,28 +31,21 @@ impl NodeImpl {
             let timestamp = wall_ms.saturating_sub(in_millis(now.since(time)));
             Record { at: timestamp, by: self.id.peer.clone(), text: truncate_text(text), kind }
         };
-        let late_wakeup_record = |wakeup: LateWakeup| {
-            let kind = RecordKind::TimersLate {
-                delay_ms: in_millis(wakeup.lag),
-                suspended: wakeup.suspended,
-            };
-            let cause = if wakeup.suspended { "the machine was suspended: " } else { "" };
-            record(
-                wakeup.at,
-                format!("{cause}timers fired {} ms late", in_millis(wakeup.lag)),
-                kind,
-            )
-        };
-        let events = self.recorder.newest_events(max_events);
-        let event_records = events
-            .iter()
-            .map(|recorded| record(recorded.0, event_text(&recorded.1), record_kind(&recorded.1)));
-        let mut records: Vec<Record> = event_records.collect();
-        records.extend(self.timers.late_wakeups().into_iter().map(late_wakeup_record));
-        let samples = self.recorder.samples(max_samples).into_iter();
-        records.extend(
-            samples.map(|(time, sample)| record(time, sample.to_string(), RecordKind::LoadSample)),
-        );
+
+        let mut records = Vec::new();
+        for recorded in self.recorder.newest_events(max_events) {
+            let event = &recorded.event;
+            records.push(record(recorded.time, event_text(event), record_kind(event)));
+        }
+        for LateWakeup { at, lag, suspended } in self.timers.late_wakeups() {
+            let delay_ms = in_millis(lag);
+            let cause = if suspended { "the machine was suspended: " } else { "" };
+            let text = format!("{cause}timers fired {delay_ms} ms late");
+            records.push(record(at, text, RecordKind::TimersLate { delay_ms, suspended }));
+        }
+        for (time, sample) in self.recorder.samples(max_samples) {
+            records.push(record(time, sample.to_string(), RecordKind::LoadSample));
+        }
         records.sort_by_key(|record| record.at);
         records
     }
@@ -77,31 +70,31 @@ impl NodeImpl {
         snapshots.thread.push(SnapshotCommand::SaveRecords(render));
     }
 
-    /// Returns the name and content of a dump file: a header record that identifies the node, then
-    /// the newest records that fit.
-    fn render_dump(&self, cause: Cause) -> (String, String) {
+    /// Returns a dump file: a header record that identifies the node, then the newest records that
+    /// fit.
+    fn render_dump(&self, cause: Cause) -> RecordsFile {
         let wall_ms = self.env.wall_ms();
         let version = env!("CARGO_PKG_VERSION");
         let clock_ms = self.env.clock.now().as_nanos() / 1_000_000;
         let text = format!("jraft {version}, node {}, monotonic clock {clock_ms} ms", self.id);
         let header =
             Record { at: wall_ms, by: self.id.peer.clone(), text, kind: RecordKind::Other };
+
         let mut remaining = MAX_DUMP_BYTES;
-        let newest_first = self
-            .records(MAX_EVENTS, MAX_DUMP_SAMPLES)
-            .into_iter()
-            .rev()
-            .map(|record| record.to_json());
-        let mut lines: Vec<String> = newest_first
-            .take_while(|line| {
-                remaining = remaining.saturating_sub(line.len() + 1);
-                remaining > 0
-            })
-            .collect();
+        let mut lines = Vec::new();
+        for record in self.records(MAX_EVENTS, MAX_DUMP_SAMPLES).iter().rev() {
+            let line = record.to_json();
+            remaining = remaining.saturating_sub(line.len() + 1);
+            if remaining == 0 {
+                break;
+            }
+            lines.push(line);
+        }
         lines.push(header.to_json());
         lines.reverse();
+
         let name = format!("{}-{cause}.jsonl", DateTime(wall_ms).to_file_name_part());
-        (name, lines.join("\n") + "\n")
+        RecordsFile { name, contents: lines.join("\n") + "\n" }
     }
 }
 
@@ -111,7 +104,9 @@ fn dump_cause(event: &LogEvent) -> Option<Cause> {
     let LogEvent::Role { from: (old_role, _), to: (new_role, _), reason, .. } = event else {
         return None;
     };
-    let needs_dump =
-        *old_role == Role::Leader && *new_role != Role::Transferring || *new_role == Role::Error;
-    Some(reason.cause()).filter(|cause| needs_dump && !INTENTIONAL.contains(cause))
+    let has_stepped_down = *old_role == Role::Leader && *new_role != Role::Transferring;
+    let has_failed = *new_role == Role::Error;
+    let cause = reason.cause();
+    let needs_dump = (has_stepped_down || has_failed) && !INTENTIONAL.contains(&cause);
+    needs_dump.then_some(cause)
 }

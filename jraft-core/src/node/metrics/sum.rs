@@ -6,11 +6,6 @@ use jraft_consensus::NodeMetrics;
 
 /// Adds the counters and histograms of `other` to `total`.
 pub(crate) fn add_counters(total: &mut NodeMetrics, other: &NodeMetrics) {
-    let add_counts = |sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>| {
-        for (name, count) in counts {
-            *sums.entry(name.clone()).or_default() += count;
-        }
-    };
     add_counts(&mut total.elections.step_downs, &other.elections.step_downs);
     add_counts(&mut total.proposals.rejected, &other.proposals.rejected);
     total.leader_changes += other.leader_changes;
@@ -32,4 +27,10 @@ pub(crate) fn add_counters(total: &mut NodeMetrics, other: &NodeMetrics) {
     total.log.written_bytes += other.log.written_bytes;
     total.log.fsync.merge(&other.log.fsync);
     total.log.meta_fsync.merge(&other.log.meta_fsync);
+}
+
+fn add_counts(sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>) {
+    for (name, count) in counts {
+        *sums.entry(name.clone()).or_default() += count;
+    }
 }

@@ -67,21 +67,27 @@ impl FileService {
 
     /// Handles a request for a chunk of a snapshot file.
     pub(crate) fn get_file(&self, request: GetFileRequest, reply: ReplyTo) {
-        let reader = self.0.lock().open.get_mut(&request.reader_id).map(|reader| {
-            reader.last_read_at = reader.clock.now();
-            reader.clone()
-        });
-        let Some(Reader { files, read_thread, .. }) = reader else {
+        let Some(Reader { files, read_thread, .. }) = self.record_read(request.reader_id) else {
             let text = format!("Fail to find reader={}", request.reader_id);
-            return reply.send(Err(Status::new(RaftError::ENOENT, text)));
+            reply.send(Err(Status::new(RaftError::ENOENT, text)));
+            return;
         };
         // The snapshot's table (its metadata and the list of its files) is served from memory.
         if request.name == TABLE_NAME {
             let data = files.table().encode().into();
             let table = GetFileResponse { data, eof: true };
-            return reply.send(Ok(RaftResponse::GetFile(table)));
+            reply.send(Ok(RaftResponse::GetFile(table)));
+            return;
         }
         read_thread.push(Job::File(FileJob { files, request, reply }));
+    }
+
+    /// Records that the peer of a reader has requested a chunk. Returns the reader if it is open.
+    fn record_read(&self, reader_id: i64) -> Option<Reader> {
+        let mut readers = self.0.lock();
+        let reader = readers.open.get_mut(&reader_id)?;
+        reader.last_read_at = reader.clock.now();
+        Some(reader.clone())
     }
 }
 

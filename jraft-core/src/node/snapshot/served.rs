@@ -36,14 +36,19 @@ impl ServedSnapshot {
     fn verify(&self, name: &str, offset: u64, chunk: &[u8], is_last: bool) -> io::Result<()> {
         let expected = self.table().find(name).and_then(|file| file.size_and_crc);
         let Some((size, crc)) = expected else { return Ok(()) };
+
         let mut checksums = self.checksums.lock();
         let checksum = checksums.entry(name.to_owned()).or_default();
-        let Some(overlap) = checksum.size_and_crc().0.checked_sub(offset) else { return Ok(()) };
+        let (prefix_size, _) = checksum.size_and_crc();
+        let Some(overlap) = prefix_size.checked_sub(offset) else { return Ok(()) };
         checksum.update(chunk.get(overlap as usize..).unwrap_or_default());
-        let actual = checksum.size_and_crc();
+        let (actual_size, actual_crc) = checksum.size_and_crc();
         drop(checksums);
+
         let is_truncated = is_last && offset + (chunk.len() as u64) < size;
-        if is_truncated || actual.0 >= size && actual != (size, crc) {
+        let is_too_long = actual_size > size;
+        let has_wrong_crc = actual_size == size && actual_crc != crc;
+        if is_truncated || is_too_long || has_wrong_crc {
             let text = format!("the file does not have {size} bytes and CRC-32 {crc:08x}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }

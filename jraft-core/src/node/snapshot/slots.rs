@@ -59,6 +59,13 @@ pub(crate) struct Reservation {
     slot: oneshot::Receiver<Slot>,
 }
 
+impl Reservation {
+    /// Returns whether `leader` has made this reservation, and it has not expired.
+    fn is_held_for(&self, leader: &Endpoint) -> bool {
+        self.leader == *leader && !self.requests.is_closed()
+    }
+}
+
 pub(crate) struct ReservationRequest {
     pub(crate) reply: ReplyTo,
     pub(crate) response: InstallSnapshotResponse,
@@ -96,19 +103,24 @@ impl NodeImpl {
         leader: Endpoint,
         request: ReservationRequest,
     ) -> Reservation {
-        let is_valid = |old: &Reservation| old.leader == leader && !old.requests.is_closed();
-        let reservation = current.filter(is_valid).unwrap_or_else(|| {
-            let (requests, receiver) = mpsc::channel(MAX_QUEUED_RENEWALS);
-            let (sender, slot) = oneshot::channel();
-            let (node, from) = (Arc::clone(self), leader.clone());
-            self.env.spawn_on_loop("snapshot reservation", async move {
-                drop(sender.send(node.hold_reservation(&from, receiver).await));
-            });
-            Reservation { leader, requests, slot }
-        });
+        let reservation = match current.filter(|current| current.is_held_for(&leader)) {
+            Some(current) => current,
+            None => self.start_reservation(leader),
+        };
         // If the request is dropped, the leader queues the transfer again.
         drop(reservation.requests.try_send(request));
         reservation
+    }
+
+    fn start_reservation(self: &Arc<Self>, leader: Endpoint) -> Reservation {
+        let (requests, receiver) = mpsc::channel(MAX_QUEUED_RENEWALS);
+        let (sender, slot) = oneshot::channel();
+        let node = Arc::clone(self);
+        let from = leader.clone();
+        self.env.spawn_on_loop("snapshot reservation", async move {
+            drop(sender.send(node.hold_reservation(&from, receiver).await));
+        });
+        Reservation { leader, requests, slot }
     }
 
     /// Waits for a fetch slot, and then grants each request. Returns the slot when `requests` is
@@ -180,11 +192,13 @@ impl NodeImpl {
                 _ = cancellations.recv() => {
                     let message = "the snapshot was cancelled while it waited for other groups";
                     let failed = SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, message));
-                    return node.inbox.send(Event::Snapshot(job_id, failed));
+                    node.inbox.send(Event::Snapshot(job_id, failed));
+                    return;
                 }
                 slot = slot => slot,
             };
             start(&node);
+
             let job_ended = async { while cancellations.recv().await.is_some() {} };
             let progress = || node.snapshot_worker().processed_bytes();
             tokio::select! {

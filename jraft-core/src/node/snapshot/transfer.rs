@@ -50,6 +50,7 @@ impl NodeImpl {
         {
             return;
         }
+
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
         let result = self.env.timeout(timeout, self.snapshot(SnapshotPurpose::Shutdown)).await;
         let result = result.unwrap_or_else(|| Err(Status::new(RaftError::ETIMEDOUT, "timed out")));
@@ -175,13 +176,14 @@ impl Transfer {
         if let RequestKind::Snapshot { last: last_index, .. } = &mut self.sent.kind {
             *last_index = index;
         }
+
         let files = Arc::new(ServedSnapshot::new(files));
         let read_thread = Arc::clone(&node.storage.file_read_thread);
         // The peer can download the files until `reader` is dropped.
         let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
         let result = {
-            let mut install =
-                pin!(self.install_with_retries(self.request(last, reader.id), &reader));
+            let request = self.request(last, reader.id);
+            let mut install = pin!(self.install_with_retries(request, &reader));
             let progress = || reader.last_read_at().as_nanos();
             tokio::select! {
                 biased;
@@ -189,13 +191,16 @@ impl Transfer {
                 () = slot.release_when_stalled(&node.env, progress) => install.await,
             }
         };
+
         // If the peer installed the snapshot despite a read error, that error was transient.
         let is_installed =
             matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
-        if let Some(reason) = files.first_error().filter(|_| !is_installed) {
+        if !is_installed && let Some(reason) = files.first_error() {
             node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
         }
-        drop((reader, files));
+        // The snapshot cannot be pruned while either of these exists.
+        drop(reader);
+        drop(files);
         node.snapshot_worker().thread.push(SnapshotCommand::Prune);
         result
     }
@@ -211,7 +216,8 @@ impl Transfer {
         request: InstallSnapshotRequest,
         reader: &OpenReader,
     ) -> Result<RaftResponse, RpcError> {
-        let (node, to) = (&self.node, self.sent.peer.endpoint());
+        let node = &self.node;
+        let to = self.sent.peer.endpoint();
         let timeout = Duration::from_millis(node.options.rpc_install_snapshot_timeout);
         let idle_timeout = Duration::from_millis(node.options.rpc_default_timeout);
         loop {

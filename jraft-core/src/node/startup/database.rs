@@ -23,7 +23,7 @@ use jraft_consensus::snapshot::checkpoint::{Database, DatabaseState};
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
 use jraft_spi::storage::{RaftMeta, StorageError};
-use jraft_spi::{LogIndex, NodeId, NodeOptions};
+use jraft_spi::{ClusterId, LogIndex, NodeId, NodeOptions};
 use tokio::sync::oneshot;
 
 use super::recovery::Stored;
@@ -70,8 +70,9 @@ fn open_blocking(
     let read_position = |files| {
         Position::from_bytes(&SnapshotReader::new(files, Position::NONE).read(CHECKPOINT_FILE)?)
     };
-    let checkpoint = newest.filter(|files| files.table().is_checkpoint());
-    Ok(OpenedMachine { machine, position, checkpoint: checkpoint.map(read_position).transpose()? })
+    let checkpoint_files = newest.filter(|files| files.table().is_checkpoint());
+    let checkpoint = checkpoint_files.map(read_position).transpose()?;
+    Ok(OpenedMachine { machine, position, checkpoint })
 }
 
 impl OpenedMachine {
@@ -97,6 +98,7 @@ impl OpenedMachine {
         if !options.raft.sync {
             return refuse("a state machine on disk needs the option `sync`, which is off");
         }
+
         let state = match compare(id, position, self.checkpoint, stored, meta) {
             Ok(state) => state,
             Err(text) => return refuse(&format!("{text}. Nothing was deleted. {GUIDE}")),
@@ -134,19 +136,12 @@ fn compare(
     if found.matches(expected) || is_in_log {
         return Ok(DatabaseState::Current);
     }
+
     if found != Position::NONE && !found.is_in_group_of(snapshot) {
         return Err(format!("its database belongs to another group, and holds {found}"));
     }
-    let own_ids = [stored.latest_conf().cluster_id, meta.cluster_id];
-    own_ids.iter().try_for_each(|own_id| found.check_not_after_fork(*own_id))?;
-    let own_ids: Vec<u64> =
-        own_ids.iter().flat_map(|id| [id.current, id.parent]).filter(|id| *id != 0).collect();
-    if let Some(own_id) = own_ids.first()
-        && found.cluster_id() != 0
-        && !own_ids.contains(&found.cluster_id())
-    {
-        return Err(format!("its database holds {found}, but it is in cluster {own_id:016x}"));
-    }
+    check_same_cluster(found, [stored.latest_conf().cluster_id, meta.cluster_id])?;
+
     let is_behind = found.id().index < expected.id().index;
     match checkpoint {
         None if is_behind => Ok(DatabaseState::BehindSnapshot),
@@ -160,4 +155,21 @@ fn compare(
             stored.log.last
         )),
     }
+}
+
+/// Fails if a database at `found` belongs to another cluster than the node, or holds entries that
+/// the node's cluster lost in a recovery. `own_ids` are the IDs that the node has stored.
+fn check_same_cluster(found: Position, own_ids: [ClusterId; 2]) -> Result<(), String> {
+    for own_id in own_ids {
+        found.check_not_after_fork(own_id)?;
+    }
+    let known_ids: Vec<u64> =
+        own_ids.iter().flat_map(|id| [id.current, id.parent]).filter(|id| *id != 0).collect();
+    if let Some(own_id) = known_ids.first()
+        && found.cluster_id() != 0
+        && !known_ids.contains(&found.cluster_id())
+    {
+        return Err(format!("its database holds {found}, but it is in cluster {own_id:016x}"));
+    }
+    Ok(())
 }

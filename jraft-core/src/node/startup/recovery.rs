@@ -35,8 +35,10 @@ pub(crate) async fn recover_meta(
     // state, and the same number would then be derived again. The time distinguishes restarts that
     // share a seeded generator.
     let purpose = format!("incarnation of {id} at {}", env.clock.now().as_nanos());
-    let meta = stored.meta_after_loss(id, &loss, env.rng.stream(&purpose)())?;
+    let new_incarnation = env.rng.stream(&purpose)();
+    let meta = stored.meta_after_loss(id, &loss, new_incarnation)?;
     log.record_data_loss(opened.slot, meta.clone()).await?;
+
     let consequence = if meta.lost_data {
         "has lost data, and does not vote until a leader has repaired it"
     } else {
@@ -69,7 +71,8 @@ impl Stored<'_> {
     /// suffered `loss`. Such leaders, for example SOFAJRaft nodes, would count the node toward the
     /// quorum although it may have forgotten its term, and would never readmit it.
     pub(crate) fn check_repairable(&self, id: &NodeId, loss: &str) -> Result<(), StorageError> {
-        let (NodeId { group, peer: me }, conf) = (id, self.latest_conf());
+        let NodeId { group, peer: me } = id;
+        let conf = self.latest_conf();
         let has_cluster_id = self.meta.is_some_and(|meta| meta.cluster_id != ClusterId::UNKNOWN);
         let may_be_voter = conf.contains(me) || conf.id == LogId::NONE;
         if may_be_voter && conf.incarnation(me).is_none() && !has_cluster_id {
@@ -97,7 +100,8 @@ impl Stored<'_> {
             meta.lost_data = true;
         }
         if meta.term < self.last_term() {
-            (meta.term, meta.voted_for) = (self.last_term(), None);
+            meta.term = self.last_term();
+            meta.voted_for = None;
         }
         if self.meta.is_none() {
             meta.cluster_id = self.latest_conf().cluster_id;
@@ -132,13 +136,16 @@ impl Stored<'_> {
     }
 
     fn meta_loss(&self) -> Option<String> {
-        let (last, last_term) = (self.last_index(), self.last_term());
+        let last = self.last_index();
+        let last_term = self.last_term();
         match self.meta {
-            None => (last > LogIndex::ZERO)
-                .then(|| format!("term and vote are missing, but its log ends at index {last}")),
-            Some(RaftMeta { term, .. }) => (last_term > *term).then(|| {
-                format!("the log ends in term {last_term}, but the metadata has term {term}")
-            }),
+            None if last > LogIndex::ZERO => {
+                Some(format!("term and vote are missing, but its log ends at index {last}"))
+            }
+            Some(RaftMeta { term, .. }) if last_term > *term => {
+                Some(format!("the log ends in term {last_term}, but the metadata has term {term}"))
+            }
+            _ => None,
         }
     }
 

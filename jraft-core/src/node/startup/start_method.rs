@@ -19,6 +19,8 @@ pub(crate) fn check_start_method(
 ) -> Result<(), StorageError> {
     let own = machine.start_method();
     let in_meta = opened.meta.as_ref().and_then(|meta| meta.start_method);
+    let log = &opened.recovered;
+    let has_only_configurations = log.last.0 <= log.configurations.len() as u64;
     let stored = match snapshot {
         Some(snapshot) if snapshot.table().find(LIBRARY_STATE_FILE).is_some() => {
             Some(StartMethod::Typed)
@@ -27,9 +29,10 @@ pub(crate) fn check_start_method(
         Some(_) if machine.converts_snapshots() => in_meta,
         Some(_) => in_meta.or(Some(StartMethod::Start)),
         // Configuration entries are the same for all methods.
-        None if opened.recovered.last.0 <= opened.recovered.configurations.len() as u64 => None,
+        None if has_only_configurations => None,
         None => in_meta,
     };
+
     match stored {
         Some(stored) if stored != own => Err(StorageError::Other(format!(
             "cannot start {id} with {own}, which cannot read its data: start it with {stored}, \

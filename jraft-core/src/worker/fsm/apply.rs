@@ -41,11 +41,12 @@ impl FsmWorker {
                 self.fail(status);
             }
         }
+
         let replaced_status = self.log_replaced_by_snapshot.then(replaced_by_snapshot_status);
         if let Some(status) = self.stop_reason().or(replaced_status) {
-            tasks.for_each(|task| {
+            for task in tasks {
                 self.complete(task.done, task.context, Outcome::Unknown(status.clone()));
-            });
+            }
         } else {
             assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
@@ -86,7 +87,10 @@ impl FsmWorker {
                 tokio::task::yield_now().await;
             }
         }
-        slices.iter().try_for_each(|slice| self.apply_entries(slice.entries(), tasks))
+        for slice in slices {
+            self.apply_entries(slice.entries(), tasks)?;
+        }
+        Ok(())
     }
 
     fn check_read(
@@ -94,11 +98,13 @@ impl FsmWorker {
         from: LogIndex,
         entries: &[LogEntry],
     ) -> Result<(), Status> {
-        let io_error = |text: String| Status::new(RaftError::EIO, text);
         result.map_err(|error| read_error_status(&error))?;
         match entries.first() {
             Some(first) if first.id.index == from => Ok(()),
-            _ => Err(io_error(format!("Corrupted entry at index={from}, not found"))),
+            _ => {
+                let text = format!("Corrupted entry at index={from}, not found");
+                Err(Status::new(RaftError::EIO, text))
+            }
         }
     }
 
@@ -109,8 +115,8 @@ impl FsmWorker {
         tasks: &mut PendingTasks,
     ) -> Result<(), Status> {
         let replay_until = self.replay_until.id().index;
-        let (replayed, new) =
-            entries.split_at(entries.partition_point(|entry| entry.id.index <= replay_until));
+        let replayed_count = entries.partition_point(|entry| entry.id.index <= replay_until);
+        let (replayed, new) = entries.split_at(replayed_count);
         if let Some(last) = replayed.last() {
             self.check_replay(last.id)?;
             self.apply_in_batches(replayed, tasks)?;
@@ -125,6 +131,7 @@ impl FsmWorker {
         entries: &[LogEntry],
         tasks: &mut PendingTasks,
     ) -> Result<(), Status> {
+        assert!(self.halted.is_none(), "a halted state machine must not be passed entries");
         let mut rest = entries;
         while let Some(first) = rest.first() {
             assert_eq!(first.id.index, self.applied.next(), "entries must be applied in order");
@@ -135,8 +142,8 @@ impl FsmWorker {
                 rest = &rest[1..];
                 continue;
             }
-            let is_data = |entry: &&LogEntry| entry.kind == EntryType::Data;
-            let (batch, remainder) = rest.split_at(rest.iter().take_while(is_data).count());
+            let batch_len = rest.iter().take_while(|entry| entry.kind == EntryType::Data).count();
+            let (batch, remainder) = rest.split_at(batch_len);
             self.apply_batch(batch, tasks)?;
             self.term = batch.last().map_or(self.term, |last| last.id.term);
             rest = remainder;
@@ -169,16 +176,7 @@ impl FsmWorker {
     }
 
     fn apply_batch(&mut self, batch: &[LogEntry], tasks: &mut PendingTasks) -> Result<(), Status> {
-        let mut slots: Slots = batch
-            .iter()
-            .map(|entry| Slot {
-                task: tasks
-                    .next_if(|task| task.id == entry.id)
-                    // The task may have been proposed before this node stepped down as leader.
-                    .or_else(|| self.orphans.take(entry.id)),
-                ..Slot::default()
-            })
-            .collect();
+        let mut slots = self.take_slots(batch, tasks);
         let host = Arc::clone(&self.host);
         let applied_before = self.applied;
         // The state machine can mark entries as applied in the middle of the batch, with
@@ -189,7 +187,8 @@ impl FsmWorker {
             host.set_applied(index);
         };
         let is_past_shutdown_deadline = || host.is_past_shutdown_deadline();
-        let (is_replaying, positions) = (self.is_replaying(), &self.positions);
+        let is_replaying = self.is_replaying();
+        let positions = &self.positions;
         let mut entries =
             Entries::new(batch, &mut slots, positions, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
@@ -198,35 +197,54 @@ impl FsmWorker {
             if is_replaying { machine.replay(&mut entries) } else { machine.on_apply(&mut entries) }
         });
         sim_point!("after apply batch");
+
         // The state machine has consumed the entries up to index `yielded`. If it fails, its error
         // reports how many of the consumed entries it rolled back.
-        let yielded = entries.last_yielded();
+        let yielded = entries.last_yielded().map_or(applied_before, |id| id.index);
         let remaining = entries.len();
-        let yielded = yielded.map_or(applied_before, |id| id.index);
         let result =
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
-        let error = result.and_then(|()| entries.check_consumed()).err();
-        let failure = error.map(|error| (entries.rolled_back(&error), entries.describe(&error)));
-        let applied = failure.as_ref().map_or(yielded, |(rolled_back, _)| {
-            LogIndex(yielded.0.saturating_sub(*rolled_back as u64)).max(published)
-        });
+        let mut applied = yielded;
+        let mut halted = None;
+        if let Err(error) = result.and_then(|()| entries.check_consumed()) {
+            let rolled_back = entries.rolled_back(&error) as u64;
+            let cause = entries.describe(&error);
+            applied = LogIndex(yielded.0.saturating_sub(rolled_back)).max(published);
+            halted = Some(self.halted_at_entry(applied.next(), &cause));
+        }
         self.publish_applied(applied);
-        let is_interrupted = remaining > 0 && failure.is_none();
-        let failure = failure.map(|(_, cause)| self.halted_at_entry(applied.next(), &cause));
-        let status = failure.as_ref().map(|halted| halted.reason.clone());
-        let status = status.or_else(|| is_interrupted.then(shutdown_status));
+
+        let status = match &halted {
+            Some(halted) => Some(halted.reason.clone()),
+            // Without an error, entries remain only if the shutdown deadline has passed.
+            None if remaining > 0 => Some(shutdown_status()),
+            None => None,
+        };
         if slots.iter().any(|slot| slot.task.is_some() || slot.reply.is_some()) {
             self.run_task_closures(|worker| {
                 worker.complete_batch(batch, slots, applied, status.as_ref())
             });
         }
-        if let Some(halted) = failure {
+        if let Some(halted) = halted {
             self.halt(halted);
         }
         match status {
             Some(error) => Err(error),
             None => Ok(()),
         }
+    }
+
+    /// Returns a slot for each entry of `batch`, with the entry's task if this node has it.
+    fn take_slots(&mut self, batch: &[LogEntry], tasks: &mut PendingTasks) -> Slots {
+        let mut slots = Slots::with_capacity(batch.len());
+        for entry in batch {
+            let task = tasks
+                .next_if(|task| task.id == entry.id)
+                // The task may have been proposed before this node stepped down as leader.
+                .or_else(|| self.orphans.take(entry.id));
+            slots.push(Slot { task, ..Slot::default() });
+        }
+        slots
     }
 
     /// Completes the tasks of a batch. If `error` is set, the tasks after index `applied` get an
@@ -240,11 +258,9 @@ impl FsmWorker {
     ) {
         for (entry, slot) in batch.iter().zip(slots) {
             let Some(AcceptedTask { done, context, .. }) = slot.task else { continue };
-            let outcome = match error.filter(|_| entry.id.index > applied) {
-                Some(status) => Outcome::Unknown(status.clone()),
-                None => {
-                    Outcome::Committed(Committed { id: entry.id, reply: wrap_reply(slot.reply) })
-                }
+            let outcome = match error {
+                Some(status) if entry.id.index > applied => Outcome::Unknown(status.clone()),
+                _ => Outcome::Committed(Committed { id: entry.id, reply: wrap_reply(slot.reply) }),
             };
             self.complete(done, context, outcome);
         }
@@ -252,6 +268,7 @@ impl FsmWorker {
 
     /// Sets the applied index, and reports it to the node.
     pub(in crate::worker) fn publish_applied(&mut self, index: LogIndex) {
+        assert!(index >= self.applied, "the applied index must not decrease");
         self.applied = index;
         self.host.set_applied(index);
         sim_point!("applied published");

@@ -255,25 +255,21 @@ impl FsmWorker {
             FsmNotice::LeaderStart(_) => self.is_leader = true,
             // Skip `on_leader_stop` if `on_leader_start` was not called, for example because the
             // leader stepped down before its first commit.
-            FsmNotice::LeaderStop(_) if !std::mem::take(&mut self.is_leader) => return,
+            FsmNotice::LeaderStop(_) if !self.is_leader => return,
+            FsmNotice::LeaderStop(_) => self.is_leader = false,
             _ => {}
         }
+
         let result = self.call(notice.method(), |machine| match notice {
             FsmNotice::LeaderStart(term) => machine.on_leader_start(*term),
             FsmNotice::LeaderStop(reason) => machine.on_leader_stop(&reason.status()),
             FsmNotice::StartFollowing { leader, term, reason } => {
-                machine.on_start_following(&LeaderChange::new(
-                    leader.clone(),
-                    *term,
-                    reason.status(),
-                ));
+                let change = LeaderChange::new(leader.clone(), *term, reason.status());
+                machine.on_start_following(&change);
             }
             FsmNotice::StopFollowing { leader, term, reason } => {
-                machine.on_stop_following(&LeaderChange::new(
-                    leader.clone(),
-                    *term,
-                    reason.status(),
-                ));
+                let change = LeaderChange::new(leader.clone(), *term, reason.status());
+                machine.on_stop_following(&change);
             }
             FsmNotice::Error(reason) => machine.on_error(reason),
         });
@@ -303,7 +299,8 @@ impl FsmWorker {
     }
 
     /// Halts the state machine until the node restarts. It receives `on_error` now, and then no
-    /// callback other than `on_shutdown`. The node keeps replicating and voting.
+    /// callback other than `on_shutdown`, as the test `halted_state_machine_only_receives_shutdown`
+    /// checks. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
         self.halted = Some(halted.clone());
         self.deliver_notice(&FsmNotice::Error(halted.reason.clone()));
@@ -335,7 +332,8 @@ impl FsmWorker {
     /// completes all orphans with an unknown outcome.
     fn resolve_orphans(&mut self) {
         if let Some(error) = self.stop_reason() {
-            return self.abandon_orphans(&error, |_| true);
+            self.abandon_orphans(&error, |_| true);
+            return;
         }
         let term = self.term;
         for task in self.orphans.take_if(|id| id.term < term) {

@@ -42,7 +42,8 @@ impl FsmWorker {
     /// Halts if the log, which has the committed entry `id`, cannot lead to the entry that the
     /// database held at startup. That can happen only if the node has lost its log since.
     pub(super) fn check_replay(&mut self, id: LogId) -> Result<(), Status> {
-        let (expected, actual) = (self.replay_until, self.positions.of_entry(id));
+        let expected = self.replay_until;
+        let actual = self.positions.of_entry(id);
         let is_consistent = match id.index {
             index if index < expected.id().index => id.term <= expected.id().term,
             index if index > self.applied => id == expected.id(),
@@ -52,6 +53,7 @@ impl FsmWorker {
         if is_consistent {
             return Ok(());
         }
+
         let cause = format!(
             "the database holds {expected}, but the group's log has {actual}, so they are from \
              different histories"
@@ -68,7 +70,8 @@ impl FsmWorker {
         let previous = previous.map_or(LogIndex::ZERO, |files| files.table().last.id.index);
         let sync = self.try_call("on_sync", |machine| Ok(machine.on_sync(previous)));
         let library_state = self.machine.save_library_state();
-        let (position, inbox) = (self.positions.stored.get(), Arc::clone(&self.inbox));
+        let position = self.positions.stored.get();
+        let inbox = Arc::clone(&self.inbox);
         SaveSnapshot::new(move |writer| {
             sim_point!("before database sync");
             if let Err(error) = sync.and_then(SyncState::run) {

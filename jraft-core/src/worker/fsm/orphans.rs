@@ -4,7 +4,8 @@
 //! applies the task's entry, the task is committed. If the node first applies an entry of a higher
 //! term, the task can never commit, because terms never decrease along the committed log (Raft
 //! paper, 5.4). Truncation of the task's entry from the local log does not determine the outcome,
-//! since another node may still have the entry and commit it.
+//! since another node may still have the entry and commit it. The test
+//! `applied_entries_resolve_orphans` checks these rules.
 
 use std::collections::BTreeMap;
 

@@ -123,8 +123,9 @@ impl FsmThread {
     }
 
     pub(crate) fn push(&self, command: FsmCommand) {
-        let added_completions = usize::from(matches!(command, FsmCommand::Complete { .. }));
-        self.pending_completions.fetch_add(added_completions, Ordering::SeqCst);
+        if matches!(command, FsmCommand::Complete { .. }) {
+            self.pending_completions.fetch_add(1, Ordering::SeqCst);
+        }
         self.thread.push(command);
     }
 

@@ -27,7 +27,8 @@ impl FsmWorker {
     pub(super) fn save_snapshot(&mut self, job_id: JobId, kind: SnapshotKind) {
         // Do not save after a halt or failure: the state may contain a partially applied entry.
         if let Some(status) = self.stop_reason() {
-            return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
+            self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
+            return;
         }
         assert!(!self.is_replaying(), "the database must not be ahead of the applied index");
         // The snapshot's metadata: the ID of the last applied entry, and the configuration.
@@ -42,13 +43,15 @@ impl FsmWorker {
             }
             SnapshotKind::Checkpoint => Ok(Some(self.capture_checkpoint())),
         };
+
         let failed = |text| SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text));
         let event = match (result, &self.snapshots) {
             (Ok(Some(save)), Some(handle)) => {
                 let is_export = self.positions.is_on_disk && kind == SnapshotKind::Full;
                 let command =
                     if is_export { SnapshotCommand::Export } else { SnapshotCommand::Save };
-                return handle.thread.push(command(job_id, last, save));
+                handle.thread.push(command(job_id, last, save));
+                return;
             }
             (Ok(None), _) if self.positions.is_on_disk => {
                 failed("a state machine on disk must implement `on_snapshot_save`".to_owned())
@@ -77,8 +80,10 @@ impl FsmWorker {
             return;
         }
         if self.halted.is_some() {
-            return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
+            self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
+            return;
         }
+
         let snapshot = snapshot.expect("a snapshot must be published before it is loaded");
         // `table()` is the snapshot's metadata. Its `last` field holds the ID of the last included
         // entry, and the configuration at that entry.
@@ -103,18 +108,10 @@ impl FsmWorker {
         };
         self.log_replaced_by_snapshot = false;
         if let Some(reason) = failure {
-            let cause = format!("cannot load the snapshot up to {}: {reason}", last.id);
-            if job_id == JobId::default() {
-                // The default job ID marks the load at startup, so the node fails to start.
-                self.fail(Status::new(RaftError::ESTATEMACHINE, cause));
-            } else {
-                // The snapshot came from the leader and is already stored. The state machine halts,
-                // but the node keeps replicating the entries that follow the snapshot.
-                self.halt(self.halted_at_entry(last.id.index, &cause));
-                self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
-            }
-            return self.resolve_orphans_and_applied_callbacks();
+            self.on_load_failed(job_id, last.id, &reason);
+            return;
         }
+
         // Complete the orphans that the snapshot covers, with an unknown outcome.
         self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
         self.positions.stored.set(position);
@@ -122,6 +119,21 @@ impl FsmWorker {
         self.continue_after(last);
         sim_point!("after snapshot load");
         self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
+        self.resolve_orphans_and_applied_callbacks();
+    }
+
+    /// Fails the node or halts the state machine, which could not load the snapshot up to `last`.
+    fn on_load_failed(&mut self, job_id: JobId, last: LogId, reason: &str) {
+        let cause = format!("cannot load the snapshot up to {last}: {reason}");
+        if job_id == JobId::default() {
+            // The default job ID marks the load at startup, so the node fails to start.
+            self.fail(Status::new(RaftError::ESTATEMACHINE, cause));
+        } else {
+            // The snapshot came from the leader and is already stored. The state machine halts, but
+            // the node keeps replicating the entries that follow the snapshot.
+            self.halt(self.halted_at_entry(last.index, &cause));
+            self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
+        }
         self.resolve_orphans_and_applied_callbacks();
     }
 

@@ -47,7 +47,10 @@ impl Limit {
 
 /// Identifies a waiter. Ordered by the awaited index, and then by the time of insertion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WaiterId(LogIndex, u64);
+pub(crate) struct WaiterId {
+    index: LogIndex,
+    number: u64,
+}
 
 /// The result of [`Waiters::insert`].
 pub(crate) struct Inserted {
@@ -62,9 +65,14 @@ pub(crate) struct Inserted {
 #[derive(Default)]
 pub(crate) struct Waiters(Mutex<State>);
 
+struct Waiter {
+    limit: Limit,
+    callback: WhenApplied,
+}
+
 #[derive(Default)]
 struct State {
-    waiters: BTreeMap<WaiterId, (Limit, WhenApplied)>,
+    waiters: BTreeMap<WaiterId, Waiter>,
     last_number: u64,
     /// Whether the worker's queue holds a command to run the waiters. There is at most one, so the
     /// queue of a blocked worker does not grow.
@@ -80,17 +88,21 @@ impl Waiters {
     pub(crate) fn insert(&self, index: LogIndex, limit: Limit, callback: WhenApplied) -> Inserted {
         let mut state = self.0.lock();
         state.last_number += 1;
-        let id = WaiterId(index, state.last_number);
+        let id = WaiterId { index, number: state.last_number };
         if let Some(error) = state.closed.clone() {
             drop(state);
             fail(callback, error);
             return Inserted { id, needs_wakeup: false, needs_monitor: false };
         }
-        state.waiters.insert(id, (limit, callback));
-        let needs_wakeup = !std::mem::replace(&mut state.is_wakeup_queued, true);
-        let needs_monitor = limit.monitor().is_some_and(|monitor| {
-            !std::mem::replace(&mut state.has_monitor[monitor as usize], true)
-        });
+
+        state.waiters.insert(id, Waiter { limit, callback });
+        let needs_wakeup = !state.is_wakeup_queued;
+        state.is_wakeup_queued = true;
+        let mut needs_monitor = false;
+        if let Some(monitor) = limit.monitor() {
+            needs_monitor = !state.has_monitor[monitor as usize];
+            state.has_monitor[monitor as usize] = true;
+        }
         Inserted { id, needs_wakeup, needs_monitor }
     }
 
@@ -108,15 +120,17 @@ impl Waiters {
     /// Removes and returns the callbacks that wait for `index` or a lower index.
     pub(super) fn take_up_to(&self, index: LogIndex) -> Vec<WhenApplied> {
         let mut state = self.0.lock();
-        let reached = state.waiters.extract_if(..=WaiterId(index, u64::MAX), |_, _| true);
-        reached.map(|(_, (_, callback))| callback).collect()
+        let last = WaiterId { index, number: u64::MAX };
+        let reached = state.waiters.extract_if(..=last, |_, _| true);
+        reached.map(|(_, waiter)| waiter.callback).collect()
     }
 
     /// Marks `monitor` as stopped if it has no waiters. Returns `true` in that case, and the
     /// monitor's task must then exit.
     pub(crate) fn stop_monitor_if_idle(&self, monitor: Monitor) -> bool {
         let mut state = self.0.lock();
-        let is_needed = state.waiters.values().any(|(limit, _)| limit.monitor() == Some(monitor));
+        let is_needed =
+            state.waiters.values().any(|waiter| waiter.limit.monitor() == Some(monitor));
         state.has_monitor[monitor as usize] = is_needed;
         !is_needed
     }
@@ -124,7 +138,7 @@ impl Waiters {
     /// Fails the waiters whose deadline has passed.
     pub(crate) fn expire(&self, now: MonoTime, applied: LogIndex) {
         let is_due = |limit| matches!(limit, Limit::Deadline(deadline, _) if deadline <= now);
-        for (WaiterId(index, _), (limit, callback)) in self.take_if(is_due) {
+        for (WaiterId { index, .. }, Waiter { limit, callback }) in self.take_if(is_due) {
             if let Limit::Deadline(_, timeout_error) = limit {
                 fail(callback, timeout_error(index, applied));
             }
@@ -133,21 +147,21 @@ impl Waiters {
 
     /// Fails the waiters whose limit is [`Limit::WhileUpToDate`].
     pub(crate) fn fail_watches(&self, error: &Status) {
-        for (_, (_, callback)) in self.take_if(|limit| matches!(limit, Limit::WhileUpToDate)) {
-            fail(callback, error.clone());
+        for (_, waiter) in self.take_if(|limit| matches!(limit, Limit::WhileUpToDate)) {
+            fail(waiter.callback, error.clone());
         }
     }
 
     /// Fails all current and future waiters.
     pub(crate) fn close(&self, error: &Status) {
         self.0.lock().closed.get_or_insert_with(|| error.clone());
-        for (_, (_, callback)) in self.take_if(|_| true) {
-            fail(callback, error.clone());
+        for (_, waiter) in self.take_if(|_| true) {
+            fail(waiter.callback, error.clone());
         }
     }
 
-    fn take_if(&self, predicate: impl Fn(Limit) -> bool) -> Vec<(WaiterId, (Limit, WhenApplied))> {
-        self.0.lock().waiters.extract_if(.., |_, (limit, _)| predicate(*limit)).collect()
+    fn take_if(&self, predicate: impl Fn(Limit) -> bool) -> Vec<(WaiterId, Waiter)> {
+        self.0.lock().waiters.extract_if(.., |_, waiter| predicate(waiter.limit)).collect()
     }
 
     #[cfg(test)]

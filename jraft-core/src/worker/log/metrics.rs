@@ -85,8 +85,9 @@ impl LogCounters {
     }
 
     pub(crate) fn add_to(&self, now: MonoTime, metrics: &mut LogMetrics) {
-        let since = [&self.unsynced_since, &self.syncing_since].map(Gauge::get).into_iter();
-        let oldest = since.filter(|since| *since > 0).min().map(MonoTime::from_nanos);
+        let start_times = [self.unsynced_since.get(), self.syncing_since.get()];
+        let oldest_nanos = start_times.into_iter().filter(|nanos| *nanos > 0).min();
+        let oldest = oldest_nanos.map(MonoTime::from_nanos);
         let stall_time = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
         metrics.disk_stall_ms = in_millis(stall_time);
         metrics.fsync = self.sync.snapshot();

@@ -7,7 +7,8 @@
 //!
 //! Appends, truncations and metadata saves (term and vote) are executed in the order in which the
 //! node issued them. A crash therefore leaves a prefix of the node's writes, and the log never has
-//! a higher term than the metadata.
+//! a higher term than the metadata. The script `terms_persist_in_order` and the test
+//! `writes_resume_in_order_after_full_disk` check this order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -84,26 +85,33 @@ pub(crate) enum Command {
 /// Consecutively queued writes of any groups.
 #[derive(Default)]
 pub(crate) struct WriteBatch {
-    /// The writes in order, each with the slot of its group.
-    writes: Vec<(u64, Write, WriteId)>,
+    /// The writes in order.
+    writes: Vec<QueuedWrite>,
     /// For each slot whose last write is a metadata save, the position of that write.
     last_meta_saves: BTreeMap<u64, usize>,
+}
+
+struct QueuedWrite {
+    /// The slot of the group that issued the write.
+    slot: u64,
+    write: Write,
+    write_id: WriteId,
 }
 
 impl WriteBatch {
     /// Adds a write. It replaces the group's previous write if both save the metadata.
     fn push(&mut self, slot: u64, write: Write, write_id: WriteId) {
         if let Some(position) = self.last_meta_saves.remove(&slot)
-            && write.makes_obsolete(&self.writes[position].1)
+            && write.makes_obsolete(&self.writes[position].write)
         {
             self.last_meta_saves.insert(slot, position);
-            self.writes[position] = (slot, write, write_id);
+            self.writes[position] = QueuedWrite { slot, write, write_id };
             return;
         }
         if matches!(write, Write::Meta(_)) {
             self.last_meta_saves.insert(slot, self.writes.len());
         }
-        self.writes.push((slot, write, write_id));
+        self.writes.push(QueuedWrite { slot, write, write_id });
     }
 }
 
@@ -115,12 +123,13 @@ impl LogWrites {
     /// Adds a write of the group in `slot`. Its ID is reported once it is durable. Callers must add
     /// writes in the order in which the protocol issued them.
     pub(crate) fn add(&mut self, log: &Arc<LogThread>, slot: u64, write: Write, write_id: WriteId) {
-        let position = self.0.iter().position(|(other, _)| Arc::ptr_eq(log, other));
-        let position = position.unwrap_or_else(|| {
-            self.0.push((Arc::clone(log), WriteBatch::default()));
-            self.0.len() - 1
-        });
-        self.0[position].1.push(slot, write, write_id);
+        if let Some((_, batch)) = self.0.iter_mut().find(|(worker, _)| Arc::ptr_eq(log, worker)) {
+            batch.push(slot, write, write_id);
+            return;
+        }
+        let mut batch = WriteBatch::default();
+        batch.push(slot, write, write_id);
+        self.0.push((Arc::clone(log), batch));
     }
 
     /// Queues the writes at their workers.
@@ -230,7 +239,7 @@ impl Command {
     pub(super) fn merge(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Write(batch), Self::Write(next)) => {
-                for (slot, write, write_id) in next.writes {
+                for QueuedWrite { slot, write, write_id } in next.writes {
                     batch.push(slot, write, write_id);
                 }
                 None
@@ -250,6 +259,7 @@ impl Work for Command {
         }
     }
 }
+
 pub(crate) mod metrics;
 pub(crate) mod reader;
 pub(crate) mod writer;

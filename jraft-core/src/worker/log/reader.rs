@@ -145,10 +145,10 @@ impl FileJob {
         let max_len =
             usize::try_from(*count).map_or(MAX_CHUNK_BYTES, |count| count.min(MAX_CHUNK_BYTES));
         let mut bytes = vec![0; max_len + 1];
-        let read = self.files.read_at(name, *offset, &mut bytes);
-        let read = read.map_err(|error| error.to_string())?;
-        bytes.truncate(read.min(max_len));
-        Ok(GetFileResponse { data: bytes.into(), eof: read <= max_len })
+        let len =
+            self.files.read_at(name, *offset, &mut bytes).map_err(|error| error.to_string())?;
+        bytes.truncate(len.min(max_len));
+        Ok(GetFileResponse { data: bytes.into(), eof: len <= max_len })
     }
 }
 

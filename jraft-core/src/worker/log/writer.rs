@@ -18,7 +18,7 @@ use jraft_spi::{GroupId, LogIndex, sim_point};
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
-use super::{Command, LogThread, Reply, closed_error};
+use super::{Command, LogThread, QueuedWrite, Reply, closed_error};
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, storage_error_status};
@@ -139,7 +139,8 @@ struct LogWorker {
     /// The number of fsyncs in flight that cover a metadata save.
     meta_syncs_in_flight: Arc<AtomicUsize>,
     /// The first fatal error. Once it is set, the worker calls no engine method except `close`.
-    /// Shared with the completion callbacks of asynchronous fsyncs.
+    /// Shared with the completion callbacks of asynchronous fsyncs. See the test
+    /// `failed_engine_is_not_synced`.
     fatal_error: Arc<Mutex<Option<StorageError>>>,
     /// Whether the nodes were notified of `fatal_error`.
     failure_reported: bool,
@@ -162,7 +163,7 @@ impl Worker for LogWorker {
             }
             Command::Attach { slot, inbox } => self.attach(slot, inbox),
             Command::Write(batch) => {
-                for (slot, write, write_id) in batch.writes {
+                for QueuedWrite { slot, write, write_id } in batch.writes {
                     self.write(slot, write, write_id);
                 }
             }
@@ -291,13 +292,14 @@ impl LogWorker {
     /// Retries the deferred writes, group by group, until one fails again.
     fn retry(&mut self) {
         while let Some(&slot) = self.waiting_for_space.front() {
-            match self.groups.get_mut(&slot).and_then(|group| group.deferred_writes.pop_front()) {
-                Some((write, write_id)) => {
-                    if !self.try_write(slot, write, write_id) {
-                        return;
-                    }
-                }
-                None => drop(self.waiting_for_space.pop_front()),
+            let next =
+                self.groups.get_mut(&slot).and_then(|group| group.deferred_writes.pop_front());
+            let Some((write, write_id)) = next else {
+                self.waiting_for_space.pop_front();
+                continue;
+            };
+            if !self.try_write(slot, write, write_id) {
+                return;
             }
         }
     }
@@ -354,7 +356,10 @@ impl LogWorker {
             }
         }
         sim_point!("after log write");
-        if group.last_unsynced_write.replace(write_id).is_none() {
+
+        let is_first_unsynced_write = group.last_unsynced_write.is_none();
+        group.last_unsynced_write = Some(write_id);
+        if is_first_unsynced_write {
             self.unsynced.slots.push(slot);
             self.unsynced.requires_fsync |= group.requires_fsync;
         }
@@ -383,20 +388,21 @@ impl LogWorker {
         let Unsynced { mut slots, requires_fsync, has_meta, replies, .. } =
             mem::take(&mut self.unsynced);
         if slots.is_empty() && replies.is_empty() {
-            return self.handle.metrics.set_idle();
+            self.handle.metrics.set_idle();
+            return;
         }
-        let mut notifications: Vec<(WriteId, Arc<Inbox>)> = Vec::with_capacity(slots.len());
-        notifications.extend(slots.drain(..).filter_map(|slot| {
-            let group = self.groups.get_mut(&slot)?;
-            group.last_unsynced_write.take().zip(group.inbox.clone())
-        }));
+        let notifications = self.take_unsynced_writes(&slots);
+        // Keep the allocation for the next batch.
+        slots.clear();
         self.unsynced.slots = slots;
         if let Err(error) = self.check_not_failed() {
             for reply in replies {
                 reply.fail(error.clone());
             }
-            return self.handle.metrics.set_idle();
+            self.handle.metrics.set_idle();
+            return;
         }
+
         // Reporting a write as durable also reports the group's earlier writes. A flush must
         // therefore not overtake the fsync of a term or vote.
         let may_overtake_meta = self.meta_syncs_in_flight.load(Ordering::Acquire) > 0;
@@ -405,7 +411,8 @@ impl LogWorker {
         let metrics = Arc::clone(&self.handle.metrics);
         let clock = Arc::clone(&self.clock);
         let start = metrics.start_sync(&*clock);
-        let (fatal_error, handle) = (Arc::clone(&self.fatal_error), Arc::clone(&self.handle));
+        let fatal_error = Arc::clone(&self.fatal_error);
+        let handle = Arc::clone(&self.handle);
         let meta_syncs = has_meta.then(|| Arc::clone(&self.meta_syncs_in_flight));
         if let Some(meta_syncs) = &meta_syncs {
             meta_syncs.fetch_add(1, Ordering::Relaxed);
@@ -431,6 +438,7 @@ impl LogWorker {
                 reply.finish(result.clone());
             }
         });
+
         if needs_fsync {
             self.engine.sync(done);
         } else {
@@ -439,6 +447,21 @@ impl LogWorker {
         sim_point!("after log sync");
         self.handle.log_syncs.store(self.engine.sync_count(), Ordering::Relaxed);
         self.report_if_failed();
+    }
+
+    /// Takes the latest unsynced write of each group in `slots`, and returns it with the inbox that
+    /// must be notified once it is durable.
+    fn take_unsynced_writes(&mut self, slots: &[u64]) -> Vec<(WriteId, Arc<Inbox>)> {
+        let mut notifications = Vec::with_capacity(slots.len());
+        for slot in slots {
+            if let Some(group) = self.groups.get_mut(slot)
+                && let Some(write_id) = group.last_unsynced_write.take()
+                && let Some(inbox) = &group.inbox
+            {
+                notifications.push((write_id, Arc::clone(inbox)));
+            }
+        }
+        notifications
     }
 
     fn fail_all_groups(&mut self, error: StorageError) {
@@ -455,7 +478,8 @@ impl LogWorker {
     /// nodes. All groups fail together, because the contents of the disk are then unknown.
     fn check_not_failed(&mut self) -> Result<(), StorageError> {
         let Some(error) = self.fatal_error.lock().clone() else { return Ok(()) };
-        if !mem::replace(&mut self.failure_reported, true) {
+        if !self.failure_reported {
+            self.failure_reported = true;
             for group in self.groups.values() {
                 group.notify(Event::Failed(storage_error_status(&error)));
             }

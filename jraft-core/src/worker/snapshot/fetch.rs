@@ -69,7 +69,7 @@ impl Fetcher {
             sim_point!("snapshot file fetched");
         }
         draft.seal(&table).map_err(|error| storage_error_status(&error))?;
-        Ok((table, draft))
+        Ok(Draft { table, files: draft })
     }
 }
 
@@ -104,6 +104,7 @@ impl Download<'_> {
         if self.fetcher.reuse_files && draft.read(&name).is_ok() {
             return Ok(());
         }
+
         let write_error =
             |error| Status::new(RaftError::EIO, format!("cannot write {name:?}: {error}"));
         let mut writer = draft.create(&name).map_err(write_error)?;
@@ -123,9 +124,12 @@ impl Download<'_> {
             .await?;
         }
         writer.flush().map_err(write_error)?;
+
+        // A table from SOFAJRaft has no size and CRC-32, so the computed ones are recorded.
         let actual = checksum.size_and_crc();
-        if let Some(expected) =
-            file.size_and_crc.replace(actual).filter(|expected| *expected != actual)
+        let expected = file.size_and_crc.replace(actual);
+        if let Some(expected) = expected
+            && expected != actual
         {
             let (size, crc) = expected;
             let (actual_size, actual_crc) = actual;
@@ -143,7 +147,10 @@ impl Download<'_> {
     /// own CRC-32 have the same overall CRC-32. A snapshot table from SOFAJRaft contains neither
     /// value, so its files are compared by the checksum that the state machine supplied, if any.
     fn find_local_copy(&self, file: &SnapshotFile) -> Option<Arc<dyn SnapshotFiles>> {
-        let local_snapshot = self.snapshot_thread.newest().filter(|_| self.fetcher.reuse_files)?;
+        if !self.fetcher.reuse_files {
+            return None;
+        }
+        let local_snapshot = self.snapshot_thread.newest()?;
         let local_file = local_snapshot.table().find(&file.name)?;
         // Compute the checksum from the local file's content, because the file may be corrupt and
         // no longer match its snapshot table.
@@ -186,6 +193,7 @@ impl Download<'_> {
             let chunk = self
                 .await_chunk(first_attempt, name, received_bytes, self.fetcher.chunk_bytes)
                 .await?;
+
             // Limit the window (the number of requests in flight) to the number of chunks that can
             // arrive within the target latency, given that `position` chunks took `latency_us`. On
             // a slow link, a request queued behind many others would time out.
@@ -197,8 +205,11 @@ impl Download<'_> {
                 // offsets.
                 in_flight.clear();
             }
+
             received_bytes += chunk.data.len() as u64;
-            if let Some(size) = size.filter(|size| received_bytes > *size) {
+            if let Some(size) = size
+                && received_bytes > size
+            {
                 return Err(self.copy_error(&format!("{name:?} has more than {size} bytes")));
             }
             on_chunk(&chunk.data)?;
@@ -211,14 +222,13 @@ impl Download<'_> {
     /// Sleeps after a chunk to enforce the rate limits of the group and the process, like
     /// SOFAJRaft's `ThroughputSnapshotThrottle`.
     async fn throttle(&self, bytes: usize, requested_at: MonoTime) -> Result<(), Status> {
-        let env = self.fetcher.env.clone();
-        let limits = [&self.rate, &*self.fetcher.process_rate];
-        let [group, process] = limits.map(|limit| limit.record(bytes, requested_at));
-        let delay = group.max(process).since(env.clock.now());
+        let group_allows_at = self.rate.record(bytes, requested_at);
+        let process_allows_at = self.fetcher.process_rate.record(bytes, requested_at);
+        let delay = group_allows_at.max(process_allows_at).since(self.fetcher.env.clock.now());
         if delay.is_zero() {
             return Ok(());
         }
-        self.await_unless_cancelled(self.run_on_loop(async move { env.sleep(delay).await })).await
+        self.sleep_unless_cancelled(delay).await
     }
 
     /// Returns the maximum number of requests in flight for a file.
@@ -226,7 +236,10 @@ impl Download<'_> {
     /// SOFAJRaft sends no file sizes and rejects most concurrent requests under load, so a file of
     /// unknown size is fetched one chunk at a time.
     fn max_window(&self, size: Option<u64>) -> u64 {
-        size.map_or(1, |_| (MAX_WINDOW_BYTES / self.fetcher.chunk_bytes).clamp(1, MAX_IN_FLIGHT))
+        if size.is_none() {
+            return 1;
+        }
+        (MAX_WINDOW_BYTES / self.fetcher.chunk_bytes).clamp(1, MAX_IN_FLIGHT)
     }
 
     /// Requests further chunks until `window` requests are in flight.
@@ -289,27 +302,19 @@ impl Download<'_> {
         loop {
             let error = match self.await_unless_cancelled(in_flight).await? {
                 Ok(RaftResponse::GetFile(chunk)) => {
-                    if chunk.data.is_empty() && !chunk.eof {
-                        return Err(
-                            self.copy_error(&format!("empty chunk of {name:?} at offset {offset}"))
-                        );
-                    }
-                    let len = chunk.data.len() as u64;
-                    if len > count.max(JAVA_MIN_CHUNK_BYTES) {
-                        let text = format!(
-                            "received {len} bytes of {name:?} at offset {offset}, requested {count}"
-                        );
-                        return Err(self.copy_error(&text));
-                    }
+                    self.check_chunk(&chunk, name, offset, count)?;
                     return Ok(chunk);
                 }
                 Ok(_) => return Err(self.copy_error("unexpected response type")),
                 Err(error) => error,
             };
+
             // Throttling by the sender does not count against the retry limit.
             let is_throttled =
                 matches!(&error, RpcError::Remote(status) if status.is(RaftError::EAGAIN));
-            failures += u32::from(!is_throttled);
+            if !is_throttled {
+                failures += 1;
+            }
             // ENOENT means that the sender no longer serves this snapshot. Other errors may be
             // transient: for example, a busy SOFAJRaft server rejects requests.
             let is_permanent =
@@ -317,15 +322,37 @@ impl Download<'_> {
             if is_permanent || failures > MAX_RETRIES {
                 return Err(self.copy_error(&format!("{name:?} at offset {offset}: {error}")));
             }
-            let env = self.fetcher.env.clone();
-            slog::info!(env.log, "snapshot chunk request failed, retrying";
+            slog::info!(self.fetcher.env.log, "snapshot chunk request failed, retrying";
                 "file" => name, "offset" => offset, "reason" => %error);
-            self.await_unless_cancelled(
-                self.run_on_loop(async move { env.sleep(RETRY_INTERVAL).await }),
-            )
-            .await?;
+            self.sleep_unless_cancelled(RETRY_INTERVAL).await?;
             in_flight = self.request_chunk(name, offset, count);
         }
+    }
+
+    /// Checks the size of the response to a request for `count` bytes.
+    fn check_chunk(
+        &self,
+        chunk: &GetFileResponse,
+        name: &str,
+        offset: u64,
+        count: u64,
+    ) -> Result<(), Status> {
+        if chunk.data.is_empty() && !chunk.eof {
+            return Err(self.copy_error(&format!("empty chunk of {name:?} at offset {offset}")));
+        }
+        let len = chunk.data.len() as u64;
+        if len > count.max(JAVA_MIN_CHUNK_BYTES) {
+            let text =
+                format!("received {len} bytes of {name:?} at offset {offset}, requested {count}");
+            return Err(self.copy_error(&text));
+        }
+        Ok(())
+    }
+
+    async fn sleep_unless_cancelled(&self, duration: Duration) -> Result<(), Status> {
+        let env = self.fetcher.env.clone();
+        let timer = self.run_on_loop(async move { env.sleep(duration).await });
+        self.await_unless_cancelled(timer).await
     }
 
     async fn await_unless_cancelled<T>(

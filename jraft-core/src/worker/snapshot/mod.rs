@@ -58,8 +58,14 @@ pub(crate) enum SnapshotCommand {
     SaveRecords(RenderRecords),
 }
 
-/// A function that returns the name and the contents of a flight recorder file.
-pub(crate) type RenderRecords = Box<dyn FnOnce() -> (String, String) + Send>;
+/// A function that formats the flight recorder.
+pub(crate) type RenderRecords = Box<dyn FnOnce() -> RecordsFile + Send>;
+
+/// A dump of the flight recorder.
+pub(crate) struct RecordsFile {
+    pub(crate) name: String,
+    pub(crate) contents: String,
+}
 
 /// A command that is never executed needs no cleanup, because the storage recovers from unfinished
 /// work when it is next opened.
@@ -205,6 +211,7 @@ impl SnapshotThread {
             .map_err(|panic| save_error(panic_text(&*panic)))?
             .map_err(|error| save_error(error.to_string()))?;
         let mut files = writer.finish().map_err(|error| save_error(error.to_string()))?;
+
         // The hashes let a peer that downloads this snapshot recognize the files that it already
         // has.
         if with_hashes {
@@ -214,9 +221,10 @@ impl SnapshotThread {
             }
         }
         sim_point!("snapshot files written");
+
         let table = SnapshotTable { last, files, group: None };
         draft.seal(&table).map_err(|error| storage_error_status(&error))?;
-        Ok((table, draft))
+        Ok(Draft { table, files: draft })
     }
 
     fn copy_from_draft(
@@ -261,7 +269,16 @@ pub(crate) struct Fetcher {
 }
 
 /// A draft that is sealed (complete, but not published), and its table of files.
-pub(crate) type Draft = (SnapshotTable, Box<dyn SnapshotDraft>);
+pub(crate) struct Draft {
+    table: SnapshotTable,
+    files: Box<dyn SnapshotDraft>,
+}
+
+/// What the worker knows about its node.
+struct AttachedNode {
+    inbox: Arc<Inbox>,
+    fetcher: Fetcher,
+}
 
 struct SnapshotWorker {
     handle: Arc<SnapshotThread>,
@@ -273,7 +290,7 @@ struct SnapshotWorker {
     /// Holding the backup keeps it on disk.
     backup: Option<Arc<dyn SnapshotFiles>>,
     /// Set by [`SnapshotCommand::Attach`].
-    attached: Option<(Arc<Inbox>, Fetcher)>,
+    attached: Option<AttachedNode>,
 }
 
 impl Worker for SnapshotWorker {
@@ -283,14 +300,14 @@ impl Worker for SnapshotWorker {
         match command {
             SnapshotCommand::Open(reply) => drop(reply.send(self.open())),
             SnapshotCommand::Attach(inbox, fetcher) => {
-                self.attached = Some((inbox, fetcher));
+                self.attached = Some(AttachedNode { inbox, fetcher });
             }
             SnapshotCommand::SaveRecords(render) => self.save_records(render),
             // Skip the remaining work during shutdown.
             _ if self.handle.is_closed() => {}
             SnapshotCommand::Save(job_id, last, save) => {
-                let draft = self.prepare_save(last, save)();
-                self.store_draft(job_id, draft);
+                let write = self.prepare_save(last, save);
+                self.store_draft(job_id, write());
             }
             SnapshotCommand::Export(job_id, last, save) => {
                 self.start_export(job_id, last, save).await
@@ -304,7 +321,7 @@ impl Worker for SnapshotWorker {
 
     /// Reports to the node that this worker panicked or never started.
     fn fail(&mut self) {
-        if let Some((inbox, _)) = &self.attached {
+        if let Some(AttachedNode { inbox, .. }) = &self.attached {
             let text = "the snapshot worker has stopped";
             inbox.send(Event::Failed(Status::new(RaftError::EINTERNAL, text)));
         }
@@ -313,9 +330,9 @@ impl Worker for SnapshotWorker {
 
 impl SnapshotWorker {
     fn save_records(&mut self, render: RenderRecords) {
-        let (name, lines) = render();
-        if let Err(error) = self.storage.save_records(&name, &lines)
-            && let Some((_, fetcher)) = &self.attached
+        let RecordsFile { name, contents } = render();
+        if let Err(error) = self.storage.save_records(&name, &contents)
+            && let Some(AttachedNode { fetcher, .. }) = &self.attached
         {
             slog::warn!(fetcher.env.log, "failed to save the flight recorder"; "error" => %error);
         }
@@ -340,7 +357,9 @@ impl SnapshotWorker {
             SnapshotWork::Release(index) => {
                 let mut full = self.handle.newest_full.lock();
                 let released = full.take_if(|files| files.table().last.id.index == index);
-                drop((full, released));
+                drop(full);
+                // Drop outside the lock: this may be the last reference to the snapshot.
+                drop(released);
                 self.prune();
             }
             SnapshotWork::KeepBackup => {
@@ -363,7 +382,7 @@ impl SnapshotWorker {
     }
 
     fn notify(&self, job_id: JobId, event: SnapshotEvent) {
-        if let Some((inbox, _)) = &self.attached {
+        if let Some(AttachedNode { inbox, .. }) = &self.attached {
             inbox.send(Event::Snapshot(job_id, event));
         }
     }
@@ -373,7 +392,9 @@ impl SnapshotWorker {
         &mut self,
         cleanup: impl FnOnce(&mut dyn SnapshotStorage) -> Result<(), StorageError>,
     ) {
-        if let (Err(error), Some((_, fetcher))) = (cleanup(&mut *self.storage), &self.attached) {
+        if let Err(error) = cleanup(&mut *self.storage)
+            && let Some(AttachedNode { fetcher, .. }) = &self.attached
+        {
             slog::warn!(fetcher.env.log, "failed to clean up old snapshots"; "error" => %error);
         }
     }
@@ -381,7 +402,7 @@ impl SnapshotWorker {
     fn store_draft(&mut self, job_id: JobId, draft: Result<Draft, Status>) {
         let event = match draft {
             Ok(draft) => {
-                let last_index = draft.0.last.id.index;
+                let last_index = draft.table.last.id.index;
                 self.drafts.push((job_id, draft));
                 SnapshotEvent::Written(last_index)
             }
@@ -397,7 +418,7 @@ impl SnapshotWorker {
     fn begin_job(&mut self) {
         self.drafts.clear();
         self.handle.written_bytes.store(0, Ordering::Relaxed);
-        if let Some((_, fetcher)) = &self.attached {
+        if let Some(AttachedNode { fetcher, .. }) = &self.attached {
             let clock = Arc::clone(&fetcher.env.clock);
             *self.handle.throttle.lock() =
                 Some(Throttle::for_writes(clock, Arc::clone(&fetcher.log)));
@@ -417,14 +438,15 @@ impl SnapshotWorker {
             self.storage.create()
         };
         let draft = draft.map_err(|error| storage_error_status(&error));
-        let with_hashes = self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files);
+        let with_hashes = self.attached.as_ref().is_some_and(|node| node.fetcher.reuse_files);
         let handle = Arc::clone(&self.handle);
         move || handle.write_draft(draft?, last, save, with_hashes)
     }
 
     async fn start_export(&mut self, job_id: JobId, last: ConfigurationEntry, save: SaveSnapshot) {
         let running = Arc::clone(&self.handle.running_export).lock_owned().await;
-        let (write, handle) = (self.prepare_save(last, save), Arc::clone(&self.handle));
+        let write = self.prepare_save(last, save);
+        let handle = Arc::clone(&self.handle);
         self.export_job = Some(job_id);
         let task = async move {
             let on_panic =
@@ -433,14 +455,18 @@ impl SnapshotWorker {
             handle.thread.push(SnapshotCommand::Exported(job_id, draft));
             drop(running);
         };
-        let (_, fetcher) = self.attached.as_ref().expect("the node must be attached before a save");
-        fetcher.env.spawn.spawn("snapshots", &SpawnTarget::Pool, Box::pin(task));
+        let node = self.attached.as_ref().expect("the node must be attached before a save");
+        node.fetcher.env.spawn.spawn("snapshots", &SpawnTarget::Pool, Box::pin(task));
     }
 
     /// Takes the sealed draft of a job, after which no other draft is concurrent with it.
     fn take_draft(&mut self, job_id: JobId) -> Option<Draft> {
-        self.export_job.take_if(|export| *export == job_id);
-        self.drafts.extract_if(.., |(id, _)| *id == job_id).next().map(|(_, draft)| draft)
+        if self.export_job == Some(job_id) {
+            self.export_job = None;
+        }
+        let position = self.drafts.iter().position(|(id, _)| *id == job_id)?;
+        let (_, draft) = self.drafts.remove(position);
+        Some(draft)
     }
 
     async fn fetch(
@@ -450,7 +476,7 @@ impl SnapshotWorker {
         uri: SnapshotUri,
     ) -> Result<Draft, Status> {
         self.begin_job();
-        let (_, fetcher) =
+        let AttachedNode { fetcher, .. } =
             self.attached.as_ref().expect("the node must be attached before the first download");
         let result = fetcher.fetch(&self.handle, job_id, last, uri, &mut *self.storage).await;
         if result.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
@@ -462,11 +488,11 @@ impl SnapshotWorker {
     }
 
     fn publish(&mut self, job_id: JobId, is_from_leader: bool) {
-        let Some((table, draft)) = self.take_draft(job_id) else { return };
+        let Some(Draft { table, files }) = self.take_draft(job_id) else { return };
         sim_point!("before snapshot publish");
-        let event = match self.storage.publish(draft, is_from_leader) {
-            Ok(files) => {
-                self.handle.add(files);
+        let event = match self.storage.publish(files, is_from_leader) {
+            Ok(published) => {
+                self.handle.add(published);
                 SnapshotEvent::Published { bytes: table.bytes(), last: table.last }
             }
             Err(error) => SnapshotEvent::Failed(storage_error_status(&error)),
@@ -481,6 +507,7 @@ impl SnapshotWorker {
         self.warn_on_error(|storage| storage.prune(&|bytes| handle.pause_after(bytes)));
     }
 }
+
 pub(crate) mod fetch;
 pub(crate) mod load;
 pub(crate) mod throttle;

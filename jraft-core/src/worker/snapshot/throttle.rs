@@ -78,8 +78,9 @@ impl Throttle {
             let work_time = self.clock.now().since(self.last_pause_end);
             self.clock.sleep_blocking((work_time * self.pause_factor).min(MAX_PAUSE));
         }
-        (self.last_pause_end, self.fsync_count, self.bytes) =
-            (self.clock.now(), self.log.fsync_count(), 0);
+        self.last_pause_end = self.clock.now();
+        self.fsync_count = self.log.fsync_count();
+        self.bytes = 0;
     }
 }
 

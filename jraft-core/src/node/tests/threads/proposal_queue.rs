@@ -79,7 +79,8 @@ impl Fixture {
         let (mut task, waiter_id) = (Some(task), self.proposals.new_waiter_id());
         block_on(poll_fn(|context| {
             let next_task = task.take().unwrap();
-            match self.proposals.push(next_task, &WhenFull::Wake(waiter_id, context.waker())) {
+            let when_full = WhenFull::Wake { waiter_id, waker: context.waker() };
+            match self.proposals.push(next_task, &when_full) {
                 Err(rejected) if matches!(rejected.reason, Rejection::Busy(_)) => {
                     task = Some(rejected.into_task());
                     Poll::Pending

@@ -1,7 +1,6 @@
 //! Opens, closes and maintains the groups of the log worker.
 
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
 
 use jraft_consensus::event::Event;
@@ -24,9 +23,11 @@ impl LogWorker {
         self.record_stored(&open.group);
         let meta = storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
         sim_point!("group opened");
+
         let slot = self.next_slot;
         self.next_slot += 1;
-        self.slots.insert(open.group.clone(), slot);
+        let previous_slot = self.slots.insert(open.group.clone(), slot);
+        assert!(previous_slot.is_none(), "a group must not be open twice on one log");
         let group = Group {
             id: open.group,
             storage,
@@ -103,7 +104,9 @@ impl LogWorker {
         self.check_not_failed()?;
         let group = self.groups.get_mut(&slot).ok_or_else(closed_error)?;
         let result = group.save_meta(meta).and_then(|()| group.storage.clear_data_loss());
-        if let Some(error) = result.as_ref().err().filter(|error| !error.is_full()) {
+        if let Err(error) = &result
+            && !error.is_full()
+        {
             self.fail_all_groups(error.clone());
         }
         result
@@ -111,12 +114,14 @@ impl LogWorker {
 
     pub(super) fn maintain(&mut self) {
         if let Err(error) = self.check_not_failed().and_then(|()| self.maintain_engine()) {
-            return self.fail_all_groups(error);
+            self.fail_all_groups(error);
+            return;
         }
         let usage = self.engine.usage();
         for group in self.groups.values_mut().filter(|group| group.inbox.is_some()) {
             let share = group.budget.share(usage.groups, usage.live_bytes);
-            if mem::replace(&mut group.share, share) != share {
+            if group.share != share {
+                group.share = share;
                 group.notify(Event::LogShare(share));
             }
         }

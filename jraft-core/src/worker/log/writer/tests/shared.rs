@@ -114,7 +114,7 @@ fn coalesces_meta_saves_of_each_group_while_disk_is_stalled() {
     }
     let queued: Vec<_> = handle.thread.queue.inspect(|commands| {
         let [Command::Write(batch)] = commands else { panic!("the writes must form one batch") };
-        batch.writes.iter().map(|(slot, _, write_id)| (*slot, write_id.0)).collect()
+        batch.writes.iter().map(|queued| (queued.slot, queued.write_id.0)).collect()
     });
     assert_eq!(queued, [(0, 100), (1, 200), (0, 101), (0, 200)]);
 }
