@@ -21,7 +21,10 @@ use crate::service::Runtime;
 /// ```
 impl Collector for Runtime {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.metric_families().iter().try_for_each(|family| encode_family(family, &mut encoder))
+        for family in self.metric_families() {
+            encode_family(&family, &mut encoder)?;
+        }
+        Ok(())
     }
 }
 
@@ -47,7 +50,8 @@ fn encode_family(family: &Family, encoder: &mut DescriptorEncoder<'_>) -> fmt::R
         }
         Samples::Histogram(samples) => {
             for (labels, histogram) in samples {
-                let (sum, count) = (histogram.sum().as_secs_f64(), histogram.count());
+                let sum = histogram.sum().as_secs_f64();
+                let count = histogram.count();
                 let mut encoder = encoder.encode_family(labels)?;
                 encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets(histogram), None)?;
             }
@@ -58,8 +62,12 @@ fn encode_family(family: &Family, encoder: &mut DescriptorEncoder<'_>) -> fmt::R
 
 /// Returns the upper bound of each bucket in seconds, and the number of samples in it alone.
 fn buckets(histogram: &HistogramSnapshot) -> Vec<(f64, u64)> {
-    let finite = histogram.cumulative_buckets().map(|(bound, count)| (bound.as_secs_f64(), count));
+    let mut buckets = Vec::new();
     let mut below = 0;
-    let all = finite.chain([(f64::INFINITY, histogram.count())]);
-    all.map(|(bound, count)| (bound, count - std::mem::replace(&mut below, count))).collect()
+    for (bound, cumulative) in histogram.cumulative_buckets() {
+        buckets.push((bound.as_secs_f64(), cumulative - below));
+        below = cumulative;
+    }
+    buckets.push((f64::INFINITY, histogram.count() - below));
+    buckets
 }

@@ -28,11 +28,13 @@ impl Family {
         histogram: &HistogramSnapshot,
     ) -> fmt::Result {
         let comma = if labels.is_empty() { "" } else { "," };
-        let (name, labels, count) = (self.name, format_labels(labels), histogram.count());
+        let name = self.name;
+        let labels = format_labels(labels);
         for (upper_bound, count) in histogram.cumulative_buckets() {
             let upper_bound = upper_bound.as_secs_f64();
             writeln!(f, "jraft_{name}_bucket{{{labels}{comma}le=\"{upper_bound}\"}} {count}")?;
         }
+        let count = histogram.count();
         writeln!(f, "jraft_{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}")?;
         writeln!(f, "jraft_{name}_sum{{{labels}}} {}", histogram.sum().as_secs_f64())?;
         writeln!(f, "jraft_{name}_count{{{labels}}} {count}")

@@ -50,10 +50,12 @@ impl Runtime {
             }
             MetricsLevel::Totals => total_families(&nodes, removed_counters, &logs),
         };
+
         families.extend(traffic::port_families(&self.port_stats()));
         let clients = one_node_per(|node| Arc::as_ptr(&node.inner().client).addr(), &nodes);
         let clients = clients.map(|node| (address_label(node.id().endpoint()), node));
         families.push(traffic::rpc_failures(clients));
+
         let lags = self.event_loop_lag().into_iter().enumerate();
         families.push(Family::new(
             "event_loop_lag_seconds",
@@ -65,8 +67,8 @@ impl Runtime {
             "Always 1. The `version` label is the jraft version",
             Samples::Gauge(vec![(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0)]),
         ));
-        for (name, (help, read)) in self.custom_monitoring().metrics {
-            families.push(Family::new(name, help, read()));
+        for (name, metric) in self.custom_monitoring().metrics {
+            families.push(Family::new(name, metric.help, (metric.read)()));
         }
         families
     }
@@ -92,12 +94,14 @@ fn total_families(
 ) -> Vec<Family> {
     let mut groups = Vec::new();
     for node in nodes {
-        let (address, source) = (node.id().endpoint(), read_node(node));
+        let address = node.id().endpoint();
+        let source = read_node(node);
         add_counters(sums.entry(address.clone()).or_default(), &source.metrics);
         groups.push((address_label(address), source));
     }
     let sums: Vec<_> =
         sums.into_iter().map(|(address, sum)| (address_label(&address), totals(sum))).collect();
+
     let mut families = Vec::new();
     for metric in METRICS {
         let sources = match (metric.scope, &metric.read) {
@@ -139,14 +143,11 @@ fn group_counts(sources: &[Labelled]) -> Family {
 /// Reads one metric. Samples with equal labels are combined according to the metric's scope.
 fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
     let Metric { name, help, read, scope } = metric;
-    let (mut samples, mut histograms) = (BTreeMap::<Labels, f64>::new(), Vec::new());
-    // NaN means that the value is unknown.
-    let mut add = |labels: Labels, value: f64| match samples.entry(labels).or_insert(f64::NAN) {
-        _ if value.is_nan() => {}
-        combined if combined.is_nan() => *combined = value,
-        combined if *scope == Scope::Sum => *combined += value,
-        combined if value.abs() > combined.abs() => *combined = value,
-        _ => {}
+    let mut samples = BTreeMap::<Labels, f64>::new();
+    let mut histograms = Vec::new();
+    let mut add = |labels: Labels, value: f64| {
+        let combined = samples.entry(labels).or_insert(f64::NAN);
+        *combined = combine(*scope, *combined, value);
     };
     for (labels, source) in sources {
         match read {
@@ -169,6 +170,7 @@ fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
             Reader::Histogram(read) => histograms.push((labels.clone(), read(source).clone())),
         }
     }
+
     let samples = samples.into_iter().filter(|(_, value)| !value.is_nan()).collect();
     let samples = match read {
         Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => Samples::Gauge(samples),
@@ -176,6 +178,21 @@ fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
         Reader::Histogram(_) => Samples::Histogram(histograms),
     };
     Family::new(name, help, samples)
+}
+
+/// Combines two samples with equal labels. NaN means that a value is unknown.
+fn combine(scope: Scope, current: f64, new: f64) -> f64 {
+    if new.is_nan() {
+        current
+    } else if current.is_nan() {
+        new
+    } else if scope == Scope::Sum {
+        current + new
+    } else if new.abs() > current.abs() {
+        new
+    } else {
+        current
+    }
 }
 
 /// Returns the metrics of each log. Logs with equal labels, which have no directory, are summed.

@@ -14,15 +14,24 @@ type ReadSamples = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
 type Kind = fn(Vec<(Labels, f64)>) -> Samples;
 
-/// The per-port metrics, as `(name, type, extra label, help text, function that reads the
-/// samples)`.
-const PORT_METRICS: &[(&str, Kind, &str, &str, ReadSamples)] = &[
-    (
-        "connections",
-        Samples::Gauge,
-        "kind",
-        "Number of open connections, by `kind` of client",
-        |port| {
+/// A metric that each port has.
+struct PortMetric {
+    /// The name without the `jraft_` prefix.
+    name: &'static str,
+    kind: Kind,
+    /// The name of its label other than `port`, if it has one.
+    label: Option<&'static str>,
+    help: &'static str,
+    read: ReadSamples,
+}
+
+const PORT_METRICS: &[PortMetric] = &[
+    PortMetric {
+        name: "connections",
+        kind: Samples::Gauge,
+        label: Some("kind"),
+        help: "Number of open connections, by `kind` of client",
+        read: |port| {
             let connections = port.connections;
             vec![
                 ("member", connections.members),
@@ -31,19 +40,27 @@ const PORT_METRICS: &[(&str, Kind, &str, &str, ReadSamples)] = &[
                 ("unidentified", connections.unidentified),
             ]
         },
-    ),
-    ("received_bytes_total", Samples::Counter, "", "Total bytes received", |port| {
-        vec![("", port.received_bytes)]
-    }),
-    ("sent_bytes_total", Samples::Counter, "", "Total bytes sent", |port| {
-        vec![("", port.sent_bytes)]
-    }),
-    (
-        "bad_requests_total",
-        Samples::Counter,
-        "reason",
-        "Total number of requests rejected by the transport, by `reason`",
-        |port| {
+    },
+    PortMetric {
+        name: "received_bytes_total",
+        kind: Samples::Counter,
+        label: None,
+        help: "Total bytes received",
+        read: |port| vec![("", port.received_bytes)],
+    },
+    PortMetric {
+        name: "sent_bytes_total",
+        kind: Samples::Counter,
+        label: None,
+        help: "Total bytes sent",
+        read: |port| vec![("", port.sent_bytes)],
+    },
+    PortMetric {
+        name: "bad_requests_total",
+        kind: Samples::Counter,
+        label: Some("reason"),
+        help: "Total number of requests rejected by the transport, by `reason`",
+        read: |port| {
             let requests = port.bad_requests;
             vec![
                 // The frame or its message is malformed.
@@ -59,30 +76,34 @@ const PORT_METRICS: &[(&str, Kind, &str, &str, ReadSamples)] = &[
                 ("busy", requests.busy),
             ]
         },
-    ),
-    (
-        "tls_handshakes_total",
-        Samples::Counter,
-        "result",
-        "Total number of TLS handshakes, by `result`",
-        |port| {
+    },
+    PortMetric {
+        name: "tls_handshakes_total",
+        kind: Samples::Counter,
+        label: Some("result"),
+        help: "Total number of TLS handshakes, by `result`",
+        read: |port| {
             tls_samples(port, |tls| vec![("ok", tls.handshakes), ("failed", tls.failed_handshakes)])
         },
-    ),
-    (
-        "tls_reloads_total",
-        Samples::Counter,
-        "result",
-        "Total number of certificate reloads, by `result`",
-        |port| tls_samples(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)]),
-    ),
-    (
-        "tls_expires_timestamp_seconds",
-        Samples::Gauge,
-        "kind",
-        "Earliest certificate expiry as a Unix time, by `kind`: own (the chain) or ca",
-        |port| tls_samples(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)]),
-    ),
+    },
+    PortMetric {
+        name: "tls_reloads_total",
+        kind: Samples::Counter,
+        label: Some("result"),
+        help: "Total number of certificate reloads, by `result`",
+        read: |port| {
+            tls_samples(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)])
+        },
+    },
+    PortMetric {
+        name: "tls_expires_timestamp_seconds",
+        kind: Samples::Gauge,
+        label: Some("kind"),
+        help: "Earliest certificate expiry as a Unix time, by `kind`: own (the chain) or ca",
+        read: |port| {
+            tls_samples(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)])
+        },
+    },
 ];
 
 fn tls_samples(
@@ -94,12 +115,12 @@ fn tls_samples(
 
 pub(super) fn port_families(ports: &[(Endpoint, PortStats)]) -> Vec<Family> {
     let mut families = Vec::new();
-    for (name, kind, label, help, values) in PORT_METRICS {
+    for &PortMetric { name, kind, label, help, read } in PORT_METRICS {
         let mut samples = Vec::new();
         for (address, port) in ports {
-            for (label_value, sample) in values(port) {
+            for (label_value, sample) in read(port) {
                 let mut labels = vec![("port", address.to_string())];
-                if !label.is_empty() {
+                if let Some(label) = label {
                     labels.push((label, label_value.to_owned()));
                 }
                 samples.push((labels, sample as f64));

@@ -357,7 +357,9 @@ impl RaftGroupBuilder {
 
     /// Applies the changes to the options, and creates the runtime unless there is one.
     fn resolve_runtime(&mut self) -> Result<Runtime, StartError> {
-        self.option_changes.drain(..).for_each(|change| change(&mut self.options));
+        for change in self.option_changes.drain(..) {
+            change(&mut self.options);
+        }
         let builder = || Runtime::builder().options(self.options.runtime.clone());
         let runtime = match (self.runtime.take(), &self.logger) {
             (Some(runtime), _) => runtime,
@@ -377,6 +379,7 @@ impl RaftGroupBuilder {
         }
         let listen = self.listen.transpose()?;
         let options = with_runtime_options(self.options, &runtime.inner().options)?;
+
         let event_loop = Arc::clone(&runtime.next_loop().shared);
         let mut env = event_loop.env.clone();
         env.log = match self.logger {
@@ -394,7 +397,7 @@ impl RaftGroupBuilder {
         }
         Ok(StartPlan {
             storages: if self.is_in_memory { self.storages.or_in_memory() } else { self.storages },
-            listen: listen.filter(|_| !net.is_in_memory()),
+            listen: if net.is_in_memory() { None } else { listen },
             id,
             initial_conf,
             options,
@@ -428,10 +431,12 @@ impl RaftGroupBuilder {
     }
 
     pub(crate) fn database_location(&mut self) -> Result<super::Location, StartError> {
-        let (group, runtime) = (self.group.clone()?, self.resolve_runtime()?);
-        runtime.database_location(self.database_dir.take(), self.data_dir.as_deref(), group).ok_or(
-            StartError::Missing { missing: "a directory for the database", call: "data_dir" },
-        )
+        let group = self.group.clone()?;
+        let runtime = self.resolve_runtime()?;
+        let missing =
+            StartError::Missing { missing: "a directory for the database", call: "data_dir" };
+        let data_dir = self.data_dir.as_deref();
+        runtime.database_location(self.database_dir.take(), data_dir, group).ok_or(missing)
     }
 
     /// Sets a function that receives the node before it applies any entry.

@@ -106,7 +106,7 @@ impl SharedLogEngine {
         // If this was the last clone, dropping `Inner` closes the workers' queues, which stops the
         // workers.
         drop(inner);
-        if let Some(workers) = workers.filter(|_| was_last) {
+        if was_last && let Some(workers) = workers {
             workers.log.thread.wait_stopped().await;
         }
     }

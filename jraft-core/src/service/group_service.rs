@@ -115,7 +115,8 @@ impl<H> RaftGroupService<H> {
         F: Fn(H, UserRequest) -> A + Send + Sync + 'static,
         A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
     {
-        let (handle, env) = (self.handle.clone(), self.node().inner().env.clone());
+        let handle = self.handle.clone();
+        let env = self.node().inner().env.clone();
         let respond = move |request| handler(handle.clone(), request);
         self.add_processor(Arc::new(FnProcessor::new(name.into(), access, env, respond)))
     }
@@ -271,7 +272,8 @@ impl Member {
         self: &Arc<Self>,
         engine: Option<SharedLogEngine>,
     ) -> Result<(), StorageError> {
-        let (node, group) = (self.node.inner(), self.node.group());
+        let node = self.node.inner();
+        let group = self.node.group();
         let error =
             |reason: &str| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
         self.stop().await.map_err(|status| error(status.message()))?;
@@ -295,9 +297,11 @@ impl Member {
 
     async fn release(&self) {
         let mut released = self.released.lock().await;
-        if std::mem::replace(&mut *released, true) {
+        if *released {
             return;
         }
+        *released = true;
+
         let inner = self.runtime.inner();
         // Transfer leadership before unregistering the node, which must still receive requests
         // during the transfer.
@@ -309,6 +313,7 @@ impl Member {
         if let Some(listener) = listener {
             inner.listeners.release(listener).await;
         }
+
         self.node.inner().shutdown_without_timeout().await;
         let engine = self.engine.lock().take();
         if let Some(engine) = engine {

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use jraft_spi::env::Env;
-use jraft_spi::rpc::UserProcessor;
+use jraft_spi::rpc::{RaftRpcFactory, UserProcessor};
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
 use super::engine::{SharedLogEngine, Workers};
@@ -74,10 +74,8 @@ impl StartPlan {
     async fn take_engine(&mut self) -> Result<SharedLogEngine, StartError> {
         #[cfg(feature = "wal")]
         if let Some(dir) = self.data_dir.take() {
-            let (id, members, options) = (&self.id, &self.initial_conf, &self.options);
-            self.storages
-                .fill_from_directory(dir, id, members, options, &self.runtime, &self.env)
-                .await?;
+            let Self { id, initial_conf, options, runtime, env, storages, .. } = self;
+            storages.fill_from_directory(dir, id, initial_conf, options, runtime, env).await?;
         }
         let missing = StartError::Missing { missing: "log storage", call: "data_dir" };
         self.storages.engine.take().ok_or(missing)
@@ -107,6 +105,7 @@ impl StartPlan {
         let client = net.member_client(&self.event_loop, self.id.peer.endpoint());
         let factory = net.factory(&self.env);
         let (engine, workers) = self.start_log_workers().await?;
+
         let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
         let parts = NodeParts {
             id: self.id,
@@ -131,6 +130,7 @@ impl StartPlan {
                 return Err(error.into());
             }
         };
+
         // The processor factories are application code. If one panics, shut the node down before
         // resuming the panic.
         let processors = match make_processors(self.processors, &node) {
@@ -141,6 +141,7 @@ impl StartPlan {
                 resume_unwind(panic);
             }
         };
+
         let member = Arc::new(Member {
             node: node.clone(),
             runtime: self.runtime,
@@ -150,21 +151,35 @@ impl StartPlan {
             claim: Mutex::new(Some(Arc::new(claim))),
             released: tokio::sync::Mutex::new(false),
         });
-        let inner = Arc::clone(member.runtime.inner());
-        inner.manager.add(&node);
-        match inner.listeners.join(&*factory, &listen_address, &node, &processors).await {
-            Ok(listener) => *member.listener.lock() = Some(listener),
-            Err(error) => {
-                member.spawn_stop().await;
-                return Err(error);
-            }
-        }
+        register(&member, &*factory, &listen_address, &processors).await?;
+
         if let Some(on_open) = self.hooks.on_open {
             on_open(&node);
         }
         member.set_running();
         node.inner().start().await;
         Ok(member)
+    }
+}
+
+/// Makes the node of `member` reachable at `address`. Stops the member if that fails.
+async fn register(
+    member: &Arc<Member>,
+    factory: &dyn RaftRpcFactory,
+    address: &Endpoint,
+    processors: &[Arc<dyn UserProcessor>],
+) -> Result<(), StartError> {
+    let inner = member.runtime.inner();
+    inner.manager.add(&member.node);
+    match inner.listeners.join(factory, address, &member.node, processors).await {
+        Ok(listener) => {
+            *member.listener.lock() = Some(listener);
+            Ok(())
+        }
+        Err(error) => {
+            member.spawn_stop().await;
+            Err(error)
+        }
     }
 }
 

@@ -69,11 +69,13 @@ impl Storages {
             self.snapshots.get_or_insert_with(|| Box::new(snapshots));
             return Ok(());
         }
+
         let engine = runtime.inner().directories.engine(&path, id, options, env, runtime).await?;
         let dir = engine.data_dir().expect("the engine of a directory must have that directory");
         self.snapshots.get_or_insert_with(|| Box::new(dir.snapshots(&id.group, env.log.clone())));
         if let Some(backup) = recover_from {
-            let (group, members) = (id.group.clone(), members.clone());
+            let group = id.group.clone();
+            let members = members.clone();
             let recover = move || dir.recover(&group, &members, &backup);
             if let Err(error) = run_blocking(env, "recover", recover).await {
                 engine.release().await;

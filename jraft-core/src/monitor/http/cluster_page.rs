@@ -35,7 +35,9 @@ pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) 
         }
         @if !cluster.problems.is_empty() {
             h2 { "Problems" }
-            ul { @for it in cluster.problems.iter().take(MAX_LISTED_PROBLEMS) { (problem(it)) } }
+            ul { @for shared in cluster.problems.iter().take(MAX_LISTED_PROBLEMS) {
+                (problem(shared))
+            } }
         }
         (process_table(&cluster.processes))
         @if search.is_empty() && cluster.groups.len() * cluster.processes.len() <= MAX_GRID_CELLS {
@@ -82,7 +84,7 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
 /// Renders a row for each process, with a column for each group.
 fn grid(cluster: &ClusterHealth) -> Markup {
     let mut groups = Vec::from_iter(&cluster.groups);
-    groups.sort_by_key(|it| &it.group);
+    groups.sort_by_key(|health| &health.group);
     html! {
         h2 { "Replicas" }
         div.grid { table aria-label="Replicas" {
@@ -90,8 +92,8 @@ fn grid(cluster: &ClusterHealth) -> Markup {
             @for process in &cluster.processes { tr {
                 th scope="row" { (process.address) }
                 @for group in &groups { td {
-                    @for member in group.members.iter().filter(|it| *it.peer.endpoint() == process.address) {
-                        (cell(group, member))
+                    @for member in &group.members {
+                        @if *member.peer.endpoint() == process.address { (cell(group, member)) }
                     }
                 } }
             } }
@@ -116,7 +118,7 @@ fn cell(group: &GroupHealth, member: &MemberHealth) -> Markup {
 
 fn group_table(cluster: &ClusterHealth, search: &str) -> Markup {
     let matches: Vec<_> =
-        cluster.groups.iter().filter(|it| it.group.as_str().contains(search)).collect();
+        cluster.groups.iter().filter(|health| health.group.as_str().contains(search)).collect();
     html! {
         h2 {
             @if matches.len() > MAX_LISTED_GROUPS {

@@ -27,19 +27,27 @@ pub(super) struct Groups {
     watched: Mutex<BTreeMap<GroupId, Configuration>>,
     /// Processes whose groups are shown even if they share no group with this one.
     seeds: Mutex<Vec<Endpoint>>,
-    /// The latest health of all groups (`None`) and of single groups, and when its collection
-    /// ended.
+    /// The latest health of all groups (`None`) and of single groups.
     health: tokio::sync::Mutex<BTreeMap<Option<GroupId>, CachedHealth>>,
     /// The members of the groups that were found when all groups were last assessed.
     discovered: Mutex<BTreeMap<GroupId, Configuration>>,
     /// The groups whose details were requested recently, with the time of the last request.
     viewed: Mutex<BTreeMap<GroupId, MonoTime>>,
     history: Mutex<BTreeMap<GroupId, History>>,
-    /// The latest diagnoses of each group, and when they were refreshed.
-    diagnoses: Mutex<BTreeMap<GroupId, (MonoTime, Vec<Diagnosis>)>>,
+    diagnoses: Mutex<BTreeMap<GroupId, CachedDiagnoses>>,
 }
 
-type CachedHealth = (MonoTime, Arc<ClusterHealth>);
+struct CachedHealth {
+    /// When the collection ended.
+    collected_at: MonoTime,
+    health: Arc<ClusterHealth>,
+}
+
+struct CachedDiagnoses {
+    /// When the last refresh started or ended. `None` before the first one.
+    refreshed_at: Option<MonoTime>,
+    diagnoses: Vec<Diagnosis>,
+}
 
 /// The subject of a page.
 pub(super) enum Selection {
@@ -119,13 +127,21 @@ impl Groups {
             Some(_) => None,
         };
         let Some(group) = group else { return Selection::Nothing };
+        self.record_view(&group);
+        Selection::Group(group)
+    }
+
+    /// Records that the details of `group` were requested. Forgets the least recently viewed group
+    /// if there are too many.
+    fn record_view(&self, group: &GroupId) {
         let mut viewed = self.viewed.lock();
         viewed.insert(group.clone(), self.runtime.env().clock.now());
         if viewed.len() > MAX_SAMPLED_GROUPS {
             let oldest = viewed.iter().min_by_key(|(_, at)| **at).map(|(group, _)| group.clone());
-            viewed.retain(|group, _| Some(group) != oldest.as_ref());
+            if let Some(oldest) = oldest {
+                viewed.remove(&oldest);
+            }
         }
-        Selection::Group(group)
     }
 
     /// Returns the members to query for a group without a local node.
@@ -138,20 +154,24 @@ impl Groups {
     pub(super) async fn health(&self, group: Option<&GroupId>) -> Arc<ClusterHealth> {
         let clock = self.runtime.env().clock;
         let mut cache = self.health.lock().await;
-        let (now, cached) = (clock.now(), cache.get(&group.cloned()));
-        if let Some((collected_at, health)) = cached
-            && now.since(*collected_at) < HEALTH_TTL
+        let now = clock.now();
+        let cached = cache.get(&group.cloned());
+        if let Some(cached) = cached
+            && now.since(cached.collected_at) < HEALTH_TTL
         {
-            return Arc::clone(health);
+            return Arc::clone(&cached.health);
         }
+
         let inventory = self.inventory(group).await;
-        let previous = cached.map(|(_, health)| &**health);
+        let previous = cached.map(|cached| &*cached.health);
         let health = Arc::new(ClusterHealth::new(&inventory, now, previous));
         if group.is_none() {
-            let members = health.groups.iter().map(|it| (it.group.clone(), it.conf.clone()));
+            let members =
+                health.groups.iter().map(|found| (found.group.clone(), found.conf.clone()));
             *self.discovered.lock() = members.collect();
         }
-        cache.insert(group.cloned(), (clock.now(), Arc::clone(&health)));
+        let cached = CachedHealth { collected_at: clock.now(), health: Arc::clone(&health) };
+        cache.insert(group.cloned(), cached);
         health
     }
 
@@ -173,7 +193,10 @@ impl Groups {
     /// Reads the local nodes directly, so that they are shown even if they have `disable_cli`.
     fn local_inventory(&self, group: Option<&GroupId>) -> Inventory {
         let mut inventory = Inventory::new(group.cloned());
-        let nodes = group.map_or_else(|| self.runtime.nodes(), |it| self.runtime.nodes_of(it));
+        let nodes = match group {
+            Some(group) => self.runtime.nodes_of(group),
+            None => self.runtime.nodes(),
+        };
         for node in nodes {
             inventory.add(node.report(), group.map(|_| node.metrics()));
         }
@@ -185,18 +208,19 @@ impl Groups {
     pub(super) fn diagnoses(self: &Arc<Self>, group: &GroupId) -> Vec<Diagnosis> {
         let env = self.runtime.env();
         let now = env.clock.now();
-        let mut diagnoses = self.diagnoses.lock();
-        let (refreshed_at, cached) = diagnoses
-            .entry(group.clone())
-            .or_insert_with(|| (MonoTime::ZERO, diagnose(&self.local_records(group))));
-        let is_stale = *refreshed_at == MonoTime::ZERO || now.since(*refreshed_at) >= DIAGNOSES_TTL;
+        let mut cache = self.diagnoses.lock();
+        let cached = cache.entry(group.clone()).or_insert_with(|| CachedDiagnoses {
+            refreshed_at: None,
+            diagnoses: diagnose(&self.local_records(group)),
+        });
+        let is_stale = cached.refreshed_at.is_none_or(|time| now.since(time) >= DIAGNOSES_TTL);
         if is_stale {
-            *refreshed_at = now;
+            cached.refreshed_at = Some(now);
             let groups = Arc::clone(self);
             let group = group.clone();
             env.spawn_on_loop("diagnoses", async move { groups.refresh_diagnoses(group).await });
         }
-        cached.iter().rev().take(MAX_DIAGNOSES).cloned().collect()
+        cached.diagnoses.iter().rev().take(MAX_DIAGNOSES).cloned().collect()
     }
 
     async fn refresh_diagnoses(&self, group: GroupId) {
@@ -208,8 +232,9 @@ impl Groups {
         inventory.groups.retain(|_, group| !group.nodes.is_empty());
         let mut records = self.local_records(&group);
         records.extend(self.cli.records(&inventory).await.groups.into_values().flatten());
-        let refreshed = diagnose(&records);
-        self.diagnoses.lock().insert(group, (self.runtime.env().clock.now(), refreshed));
+        let diagnoses = diagnose(&records);
+        let refreshed_at = Some(self.runtime.env().clock.now());
+        self.diagnoses.lock().insert(group, CachedDiagnoses { refreshed_at, diagnoses });
     }
 
     /// Returns the recent events in the flight recorders of the group's local nodes.
@@ -241,7 +266,8 @@ impl Groups {
         self.health
             .lock()
             .await
-            .retain(|group, _| group.as_ref().is_none_or(|it| ids.contains(it)));
+            .retain(|group, _| group.as_ref().is_none_or(|id| ids.contains(id)));
+
         for group in ids {
             let mut inventory = self.local_inventory(Some(&group));
             if inventory.groups.is_empty() {
@@ -251,7 +277,8 @@ impl Groups {
             let mut histories = self.history.lock();
             let history = histories.entry(group).or_default();
             let health = ClusterHealth::new(&inventory, now, history.baseline.as_ref());
-            history.samples.push_back(health.groups.first().map(|it| it.load).unwrap_or_default());
+            let load = health.groups.first().map(|group| group.load).unwrap_or_default();
+            history.samples.push_back(load);
             history.baseline = Some(health);
             if history.samples.len() > MAX_SAMPLES {
                 history.samples.pop_front();

@@ -11,11 +11,25 @@ use tokio::sync::oneshot;
 use crate::node::Node;
 use crate::service::Runtime;
 
-/// Whether all checks passed, and a response body with one line per check.
-pub(super) type Health = (bool, String);
+/// The result of a probe.
+pub(super) struct Health {
+    /// Whether all checks passed.
+    pub(super) is_healthy: bool,
+    /// The response body, with one line per check.
+    pub(super) text: String,
+}
 
-/// The name of a check, and the problem if it fails.
-type CheckResult = (String, Option<String>);
+struct CheckResult {
+    name: String,
+    /// `None` if the check passed.
+    problem: Option<String>,
+}
+
+impl CheckResult {
+    fn new(name: impl Into<String>, problem: Option<String>) -> Self {
+        Self { name: name.into(), problem }
+    }
+}
 
 /// An event loop that does not run a task within this time is considered stalled.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,16 +49,20 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
         });
         let is_responsive = runtime.env().timeout(LIVENESS_TIMEOUT, receiver).await == Some(Ok(()));
         let problem = (!is_responsive).then(|| "not responding".to_owned());
-        checks.push((format!("event loop {number}"), problem));
+        checks.push(CheckResult::new(format!("event loop {number}"), problem));
     }
-    let nodes = runtime.nodes();
-    let has_failed = |node: &&Node| node.status().role == Role::Error;
-    let have_all_failed = nodes.iter().all(|node| has_failed(&node) || node.report().removed);
-    let reason =
-        |node: &Node| node.report().warnings.into_iter().next().unwrap_or_else(|| "failed".into());
-    let failed = nodes.iter().find(has_failed).filter(|_| have_all_failed);
-    checks.push(("nodes".to_owned(), failed.map(reason)));
+    checks.push(CheckResult::new("nodes", failure_of_all_nodes(&runtime.nodes())));
     summarize(checks)
+}
+
+/// Returns why a node has failed, if all the others have failed too or were removed.
+fn failure_of_all_nodes(nodes: &[Node]) -> Option<String> {
+    let has_failed = |node: &Node| node.status().role == Role::Error;
+    if !nodes.iter().all(|node| has_failed(node) || node.report().removed) {
+        return None;
+    }
+    let failed = nodes.iter().find(|node| has_failed(node))?;
+    Some(failed.report().warnings.into_iter().next().unwrap_or_else(|| "failed".into()))
 }
 
 /// Checks whether the local nodes of `group` are ready to serve clients.
@@ -57,10 +75,16 @@ pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Healt
 /// before it moves on to the next process.
 pub(super) fn check_readiness(runtime: &Runtime) -> Health {
     if let Some(problems) = runtime.custom_monitoring().readiness {
-        let mut results = Vec::from_iter(problems().into_iter().map(Some));
-        results.resize(results.len().clamp(1, MAX_LISTED_FAILURES), None);
-        return summarize(results.into_iter().map(|it| ("process".to_owned(), it)).collect());
+        let problems = problems();
+        if problems.is_empty() {
+            return summarize(vec![CheckResult::new("process", None)]);
+        }
+        let listed = problems.into_iter().take(MAX_LISTED_FAILURES);
+        return summarize(
+            listed.map(|problem| CheckResult::new("process", Some(problem))).collect(),
+        );
     }
+
     let nodes = runtime.nodes();
     let (removed, members): (Vec<_>, Vec<_>) =
         nodes.iter().map(Node::report).partition(|report| report.removed);
@@ -69,7 +93,7 @@ pub(super) fn check_readiness(runtime: &Runtime) -> Health {
     checks.extend(check_stored_groups(runtime, &nodes));
     if !removed.is_empty() {
         let names = list_groups(removed.iter().map(|report| &report.status.group));
-        checks.push((format!("removed from {names}"), None));
+        checks.push(CheckResult::new(format!("removed from {names}"), None));
     }
     checks.extend(check_nodes(members));
     summarize(checks)
@@ -84,7 +108,7 @@ fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<CheckResult> {
     for (path, log) in runtime.directory_logs() {
         let name = format!("data directory {}", path.display());
         let Some(mut groups) = log.stored_groups.lock().clone() else {
-            checks.push((name, Some("its log is being opened".to_owned())));
+            checks.push(CheckResult::new(name, Some("its log is being opened".to_owned())));
             continue;
         };
         groups.retain(|group| !running.contains(group));
@@ -94,7 +118,7 @@ fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<CheckResult> {
                  longer needed with `Runtime::destroy_stored_group`",
                 list_groups(groups.iter())
             );
-            checks.push((name, Some(problem)));
+            checks.push(CheckResult::new(name, Some(problem)));
         }
     }
     checks
@@ -104,25 +128,24 @@ fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<CheckResult> {
 fn check_nodes(reports: Vec<NodeReport>) -> Vec<CheckResult> {
     // A process without groups cannot be distinguished from one that is still recovering them.
     let Some(first) = reports.first() else {
-        return vec![(
-            "nodes".to_owned(),
-            Some("this process is not a member of any group".into()),
-        )];
+        let problem = "this process is not a member of any group".to_owned();
+        return vec![CheckResult::new("nodes", Some(problem))];
     };
     let is_one_group = reports.iter().all(|report| report.status.group == first.status.group);
     let mut checks = Vec::new();
     for NodeReport { status, failed_checks, .. } in &reports {
         for check in READINESS_CHECKS {
             let problem = failed_checks.get(&check);
-            if is_one_group || problem.is_some() && checks.len() < MAX_LISTED_FAILURES {
-                checks.push((format!("{} {} {check}", status.group, status.id), problem.cloned()));
+            if is_one_group || (problem.is_some() && checks.len() < MAX_LISTED_FAILURES) {
+                let name = format!("{} {} {check}", status.group, status.id);
+                checks.push(CheckResult::new(name, problem.cloned()));
             }
         }
     }
     if !is_one_group {
         let unready = reports.iter().filter(|report| !report.is_ready()).count();
         let problem = (unready > 0).then(|| format!("{unready} are not ready"));
-        checks.push((format!("{} nodes", reports.len()), problem));
+        checks.push(CheckResult::new(format!("{} nodes", reports.len()), problem));
     }
     checks
 }
@@ -136,10 +159,10 @@ fn list_groups<'a>(mut groups: impl Iterator<Item = &'a GroupId>) -> String {
 }
 
 fn summarize(checks: Vec<CheckResult>) -> Health {
-    let is_healthy = checks.iter().all(|(_, problem)| problem.is_none());
-    let line = |(name, problem): CheckResult| match problem {
+    let is_healthy = checks.iter().all(|check| check.problem.is_none());
+    let line = |CheckResult { name, problem }: CheckResult| match problem {
         None => format!("[+]{name} ok\n"),
         Some(problem) => format!("[-]{name}: {problem}\n"),
     };
-    (is_healthy, checks.into_iter().map(line).collect())
+    Health { is_healthy, text: checks.into_iter().map(line).collect() }
 }

@@ -73,9 +73,10 @@ fn member_rows(member: &MemberHealth) -> Markup {
         _ => "○",
     };
     let replication = member.replication.as_ref();
-    let last_contact = replication.map(|it| Duration::from_millis(it.last_contact_ms));
+    let last_contact = replication.map(|peer| Duration::from_millis(peer.last_contact_ms));
     let is_reachable = member.role != MemberRole::Unreachable;
-    let round_trip = replication.filter(|_| is_reachable).and_then(|it| it.round_trip_us);
+    let round_trip =
+        if is_reachable { replication.and_then(|peer| peer.round_trip_us) } else { None };
     let micros = |micros: Option<u64>| micros.map(format_micros).unwrap_or_default();
     html! {
         tr.bad[member.unhealthy] {
@@ -117,10 +118,13 @@ fn sparkline(samples: &[Option<f64>]) -> Markup {
     }
     // The image is 60 samples wide. A shorter history is aligned with its right edge.
     let offset = 60_usize.saturating_sub(samples.len());
-    let coordinate = |(i, sample): (usize, &Option<f64>)| {
-        sample.map(|sample| format!("{},{:.1}", (offset + i) * 2, 24.0 - sample / max * 22.0))
-    };
-    let coordinates: Vec<String> = samples.iter().enumerate().filter_map(coordinate).collect();
+    let mut coordinates = Vec::new();
+    for (index, sample) in samples.iter().enumerate() {
+        let Some(sample) = sample else { continue };
+        let x = (offset + index) * 2;
+        let y = 24.0 - sample / max * 22.0;
+        coordinates.push(format!("{x},{y:.1}"));
+    }
     html! {
         svg viewBox="0 0 120 25" preserveAspectRatio="none" aria-hidden="true" {
             polyline points=(coordinates.join(" ")) {}

@@ -144,6 +144,7 @@ impl Runtime {
                 .map_err(|_| listen_error("the runtime has shut down".to_owned()))?
                 .map_err(|error| listen_error(error.to_string()))?;
             let address = Endpoint::new(endpoint.host(), listener.port());
+
             let groups = Groups::new(self);
             let server = Arc::new(Server {
                 routes: Arc::new(Routes::new(groups)),
@@ -255,7 +256,8 @@ impl Server {
         let Some(acceptor) = acceptor else {
             // Without TLS there is no handshake, and every client is authorized.
             let is_authorized = true;
-            return self.serve(stream, is_authorized, slot).await;
+            self.serve(stream, is_authorized, slot).await;
+            return;
         };
         // Unlike the Raft port, this port does not log failed handshakes, because the HTTP client
         // already shows the error to its user.

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::cluster_page;
 use super::group::{Groups, Selection};
-use super::health::{check_group_readiness, check_liveness, check_readiness};
+use super::health::{Health, check_group_readiness, check_liveness, check_readiness};
 use super::page;
 use crate::admin::health::ClusterHealth;
 use crate::sync::Mutex;
@@ -26,18 +26,43 @@ pub(super) struct Routes {
     pub(super) groups: Arc<Groups>,
     /// Additional names that are allowed in the `Host` header.
     allowed_hosts: Mutex<Vec<String>>,
-    /// The time at which the metrics were last rendered, and their text. Scrapes within
-    /// `METRICS_TTL` reuse the text.
-    cached_metrics: Mutex<(MonoTime, String)>,
+    /// Scrapes within `METRICS_TTL` reuse this text.
+    cached_metrics: Mutex<Option<CachedMetrics>>,
+}
+
+struct CachedMetrics {
+    rendered_at: MonoTime,
+    text: String,
 }
 
 const METRICS_TTL: Duration = Duration::from_millis(100);
 
-/// Status code, content type and body.
-type Reply = (StatusCode, &'static str, String);
+struct Reply {
+    status: StatusCode,
+    content_type: &'static str,
+    body: String,
+}
+
+impl Reply {
+    fn ok(content_type: &'static str, body: impl Into<String>) -> Self {
+        Self { status: StatusCode::OK, content_type, body: body.into() }
+    }
+
+    /// Returns one line of plain text.
+    fn error(status: StatusCode, reason: &str) -> Self {
+        Self { status, content_type: TEXT, body: format!("{reason}\n") }
+    }
+
+    fn for_probe(health: Health) -> Self {
+        let status =
+            if health.is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        Self { status, content_type: TEXT, body: health.text }
+    }
+}
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
+const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
 impl Routes {
     pub(super) fn new(groups: Groups) -> Self {
@@ -57,7 +82,7 @@ impl Routes {
         request: Request<Incoming>,
         is_authorized: bool,
     ) -> Result<Response<String>, Infallible> {
-        let (status, content_type, body) = if is_authorized {
+        let Reply { status, content_type, body } = if is_authorized {
             self.route(&request).await
         } else {
             self.route_unauthorized(&request).await
@@ -77,52 +102,47 @@ impl Routes {
     /// of health probes, without details.
     async fn route_unauthorized(self: &Arc<Self>, request: &Request<Incoming>) -> Reply {
         if !is_probe(request) {
-            let reason = "a member or admin certificate is required\n";
-            return (StatusCode::FORBIDDEN, TEXT, reason.to_owned());
+            let reason = "a member or admin certificate is required";
+            return Reply::error(StatusCode::FORBIDDEN, reason);
         }
-        let (status, content_type, text) = self.route(request).await;
-        let text = match status {
-            StatusCode::OK => "ok\n".to_owned(),
+        let reply = self.route(request).await;
+        match reply.status {
+            StatusCode::OK => Reply::ok(TEXT, "ok\n"),
             StatusCode::SERVICE_UNAVAILABLE => {
-                "not ok: details require a member or admin certificate\n".to_owned()
+                Reply::error(reply.status, "not ok: details require a member or admin certificate")
             }
-            _ => text,
-        };
-        (status, content_type, text)
+            _ => reply,
+        }
     }
 
     async fn route(self: &Arc<Self>, request: &Request<Incoming>) -> Reply {
-        let reject = |status, reason: &str| (status, TEXT, format!("{reason}\n"));
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return reject(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported");
+            return Reply::error(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported");
         }
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         if !host.is_none_or(|host| self.is_host_allowed(host)) {
             let reason =
                 "host name not allowed: use the IP address, or call StatusPort::allow_host";
-            return reject(StatusCode::MISDIRECTED_REQUEST, reason);
+            return Reply::error(StatusCode::MISDIRECTED_REQUEST, reason);
         }
+
         let query = Query::parse(request.uri().query().unwrap_or_default());
-        let health = |(is_healthy, text): (bool, String)| {
-            (if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, TEXT, text)
-        };
+        let runtime = &self.groups.runtime;
         match request.uri().path() {
             "/" => self.on_worker(|routes| async move { routes.page(&query).await }).await,
-            "/page.css" => (StatusCode::OK, "text/css; charset=utf-8", page::STYLE.to_owned()),
-            "/page.js" => {
-                (StatusCode::OK, "text/javascript; charset=utf-8", page::SCRIPT.to_owned())
-            }
+            "/page.css" => Reply::ok("text/css; charset=utf-8", page::STYLE),
+            "/page.js" => Reply::ok("text/javascript; charset=utf-8", page::SCRIPT),
             "/metrics" => self.on_worker(|routes| async move { routes.metrics(&query) }).await,
             "/status.json" => {
                 self.on_worker(|routes| async move { routes.json(&query).await }).await
             }
-            "/livez" => health(check_liveness(&self.groups.runtime).await),
+            "/livez" => Reply::for_probe(check_liveness(runtime).await),
             "/readyz" | "/health" => match self.local_group(&query) {
-                Ok(Some(group)) => health(check_group_readiness(&self.groups.runtime, &group)),
-                Ok(None) => health(check_readiness(&self.groups.runtime)),
+                Ok(Some(group)) => Reply::for_probe(check_group_readiness(runtime, &group)),
+                Ok(None) => Reply::for_probe(check_readiness(runtime)),
                 Err(reply) => reply,
             },
-            _ => reject(
+            _ => Reply::error(
                 StatusCode::NOT_FOUND,
                 "not found: the paths are /, /metrics, /status.json, /livez and /readyz",
             ),
@@ -163,47 +183,51 @@ impl Routes {
                 reply = reply => drop(sender.send(reply)),
             }
         });
-        let failed =
-            |_| (StatusCode::INTERNAL_SERVER_ERROR, TEXT, "the worker has stopped\n".to_owned());
+        let failed = |_| Reply::error(StatusCode::INTERNAL_SERVER_ERROR, "the worker has stopped");
         receiver.await.unwrap_or_else(failed)
     }
 
     /// Returns the group that the query selects, if any. Fails unless this process runs it.
     fn local_group(&self, query: &Query) -> Result<Option<GroupId>, Reply> {
-        let is_local = |group: &_| !self.groups.runtime.nodes_of(group).is_empty();
-        let find = |name: &str| name.parse().ok().filter(is_local).ok_or_else(no_such_group);
-        query.group().map(find).transpose()
+        let Some(name) = query.group() else { return Ok(None) };
+        match name.parse::<GroupId>() {
+            Ok(group) if !self.groups.runtime.nodes_of(&group).is_empty() => Ok(Some(group)),
+            _ => Err(no_such_group()),
+        }
     }
 
     fn metrics(&self, query: &Query) -> Reply {
         let runtime = &self.groups.runtime;
-        let reply = |text| (StatusCode::OK, "text/plain; version=0.0.4", text);
         match self.local_group(query) {
-            Ok(Some(group)) => return reply(runtime.prometheus_text_of(&group)),
+            Ok(Some(group)) => return Reply::ok(PROMETHEUS, runtime.prometheus_text_of(&group)),
             Ok(None) => {}
             Err(reply) => return reply,
         }
+
         let now = runtime.env().clock.now();
         let mut cache = self.cached_metrics.lock();
-        let (rendered_at, text) = &mut *cache;
-        if text.is_empty() || now.since(*rendered_at) >= METRICS_TTL {
-            *rendered_at = now;
-            *text = runtime.prometheus_text();
+        if let Some(cached) = &*cache
+            && now.since(cached.rendered_at) < METRICS_TTL
+        {
+            return Reply::ok(PROMETHEUS, cached.text.clone());
         }
-        reply(text.clone())
+        let text = runtime.prometheus_text();
+        *cache = Some(CachedMetrics { rendered_at: now, text: text.clone() });
+        Reply::ok(PROMETHEUS, text)
     }
 
     async fn page(&self, query: &Query) -> Reply {
         let auto_refresh = query.auto_refresh();
         let html = match self.groups.select(query.group()).await {
             Selection::Nothing if query.group().is_some() => {
-                return (StatusCode::NOT_FOUND, HTML, page::no_nodes(query.group(), auto_refresh));
+                let body = page::no_nodes(query.group(), auto_refresh);
+                return Reply { status: StatusCode::NOT_FOUND, content_type: HTML, body };
             }
             Selection::Nothing => page::no_nodes(/* group */ None, auto_refresh),
             Selection::Group(group) => {
                 let health = self.groups.health(Some(&group)).await;
-                let (diagnoses, history) =
-                    (self.groups.diagnoses(&group), self.groups.history(&group));
+                let diagnoses = self.groups.diagnoses(&group);
+                let history = self.groups.history(&group);
                 match health.groups.first() {
                     Some(group) => page::render(group, &diagnoses, &history, auto_refresh),
                     None => cluster_page::render(&health, /* search */ "", auto_refresh),
@@ -214,7 +238,7 @@ impl Routes {
                 cluster_page::render(&health, query.search(), auto_refresh)
             }
         };
-        (StatusCode::OK, HTML, html)
+        Reply::ok(HTML, html)
     }
 
     /// Returns what `jraft-admin status --json` prints, for at most 50 groups.
@@ -225,18 +249,18 @@ impl Routes {
             Selection::Group(group) => Some(group),
         };
         let mut health = ClusterHealth::clone(&*self.groups.health(group.as_ref()).await);
-        health.groups.retain(|it| it.group.as_str().contains(query.search()));
+        health.groups.retain(|listed| listed.group.as_str().contains(query.search()));
         health.groups.truncate(cluster_page::MAX_LISTED_GROUPS);
         let mut body = json!(health);
         if let Some(group) = group {
             body["leader_changes"] = json!(self.groups.diagnoses(&group));
         }
-        (StatusCode::OK, "application/json", format!("{body}\n"))
+        Reply::ok("application/json", format!("{body}\n"))
     }
 }
 
 fn no_such_group() -> Reply {
-    (StatusCode::NOT_FOUND, TEXT, "this process has no such group\n".to_owned())
+    Reply::error(StatusCode::NOT_FOUND, "this process has no such group")
 }
 
 /// Returns whether the request is a health probe, which needs no certificate.

@@ -38,15 +38,19 @@ impl Placement {
         is_healthy: impl Fn(&'a PeerId) -> bool,
     ) -> Self {
         let listed_leader = voters.iter().find(|voter| **voter == leader).unwrap_or(&leader);
-        let has_priority = |voter: &PeerId| match voter.priority() {
-            PeerId::PRIORITY_NEVER => false,
-            PeerId::PRIORITY_DISABLED => true,
-            priority => priority >= listed_leader.priority(),
-        };
-        let candidates = voters
-            .iter()
-            .filter(|voter| **voter == leader || has_priority(voter) && is_healthy(voter));
+        let candidates = voters.iter().filter(|voter| {
+            **voter == leader
+                || (has_priority_to_replace(voter, listed_leader) && is_healthy(voter))
+        });
         Self { candidates: candidates.cloned().collect(), group, leader }
+    }
+}
+
+fn has_priority_to_replace(voter: &PeerId, leader: &PeerId) -> bool {
+    match voter.priority() {
+        PeerId::PRIORITY_NEVER => false,
+        PeerId::PRIORITY_DISABLED => true,
+        priority => priority >= leader.priority(),
     }
 }
 
@@ -60,13 +64,16 @@ pub(crate) fn plan_transfers(placements: &[Placement]) -> Vec<(&Placement, &Peer
             unsettled.remove(from);
         }
     }
-    let new_leaders = placements.iter().zip(plan.leaders);
-    let moved = new_leaders.filter(|(placement, to)| placement.leader.endpoint() != *to);
-    moved
-        .filter_map(|(placement, to)| {
-            Some((placement, placement.candidates.iter().find(|peer| peer.endpoint() == to)?))
-        })
-        .collect()
+
+    let mut transfers = Vec::new();
+    for (placement, to) in placements.iter().zip(plan.leaders) {
+        if placement.leader.endpoint() != to
+            && let Some(successor) = placement.candidates.iter().find(|peer| peer.endpoint() == to)
+        {
+            transfers.push((placement, successor));
+        }
+    }
+    transfers
 }
 
 /// An assignment of leaders to processes. Groups are identified by their index in `placements`.
@@ -125,8 +132,10 @@ impl<'a> Plan<'a> {
                     next_level.push(*to);
                 }
             }
+
             let least_loaded = next_level.iter().copied().min_by_key(|to| self.counts[to]);
-            if let Some(mut to) = least_loaded.filter(|to| self.counts[to] + 1 < self.counts[start])
+            if let Some(mut to) = least_loaded
+                && self.counts[to] + 1 < self.counts[start]
             {
                 while let Some(&group) = arrivals.get(to) {
                     let from = self.leaders[group];
@@ -148,7 +157,8 @@ pub(in crate::service) fn spawn_rebalancer(
     manager: &Arc<NodeManager>,
     interval: Duration,
 ) {
-    let (task_env, manager) = (env.clone(), Arc::downgrade(manager));
+    let task_env = env.clone();
+    let manager = Arc::downgrade(manager);
     env.spawn_on_loop("rebalance", async move {
         loop {
             task_env.sleep(interval).await;
@@ -181,6 +191,7 @@ fn plan_local_transfers(reports: &[NodeReport]) -> Vec<(NodeId, PeerId)> {
             *view = report;
         }
     }
+
     let mut transfers = Vec::new();
     for groups in by_voters.values() {
         // Only a leader knows which members are healthy. A process that is unhealthy in one group,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::identity::Access;
@@ -52,9 +53,9 @@ impl PortNodes {
 
     /// Removes `node`, but not a newer node with the same ID that started while `node` stopped.
     pub(in crate::service) fn remove(&self, node: &Node) {
-        let (mut nodes, key) = (self.0.lock(), key(node));
-        if nodes.get(&key).is_some_and(|added| std::sync::Arc::ptr_eq(added.inner(), node.inner()))
-        {
+        let mut nodes = self.0.lock();
+        let key = key(node);
+        if nodes.get(&key).is_some_and(|added| Arc::ptr_eq(added.inner(), node.inner())) {
             nodes.remove(&key);
         }
     }
@@ -68,19 +69,24 @@ impl PortNodes {
         let hidden = selected().filter(|node| !is_listed(node)).count();
         // An empty list would mean that the process runs none of the groups.
         if hidden == selected().count() {
-            selected().try_for_each(Node::check_cli_enabled)?;
+            for node in selected() {
+                node.check_cli_enabled()?;
+            }
         }
+
         let has_metrics = group.is_some() || all.len() == 1;
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let listed = all.range(range).map(|(_, node)| node).filter(is_selected).filter(is_listed);
         let nodes: Vec<Node> = listed.take(MAX_PAGE_NODES + 1).cloned().collect();
         drop(all);
+
         let read = |node: &Node| (shorten(node.report()), has_metrics.then(|| node.metrics()));
         let mut page = Page {
             nodes: nodes.iter().take(MAX_PAGE_NODES).map(read).collect(),
             has_more: nodes.len() > MAX_PAGE_NODES,
             hidden,
         };
+        // Halve the page until it fits into a response.
         loop {
             let response = encode(REPORTS_RPC, &page)?;
             if response.body.len() <= MAX_BODY_BYTES || page.nodes.len() == 1 {

@@ -69,7 +69,8 @@ impl Inbox {
     fn add(&self, logger: &Logger, record: &Record<'_>, values: &OwnedKVList) {
         if self.queued_lines.fetch_add(1, Ordering::Relaxed) < MAX_QUEUED_LINES {
             let line = LogTask::Line(logger.clone(), AsyncRecord::from(record, values));
-            return self.push(line);
+            self.push(line);
+            return;
         }
         self.queued_lines.fetch_sub(1, Ordering::Relaxed);
         // Consecutive dropped lines are reported together, to the logger of the first one.
@@ -95,7 +96,9 @@ impl Inbox {
         while self.queue.take(&mut work).await {
             let lines = work.iter().filter(|task| matches!(task, LogTask::Line(..))).count();
             self.queued_lines.fetch_sub(lines, Ordering::Relaxed);
-            work.drain(..).for_each(LogTask::execute);
+            for task in work.drain(..) {
+                task.execute();
+            }
         }
     }
 }

@@ -21,9 +21,16 @@ const MAX_LOGGING_GROUPS: usize = 5;
 /// The maximum number of lines that are tracked. Further lines are never suppressed.
 const MAX_LINES: usize = 256;
 
-/// Identifies a line: its source location, its message without numbers and the group name, and its
-/// field `peer`.
-type LineKey = (&'static str, u32, String, Option<String>);
+/// Identifies the lines that count as repetitions of each other.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct LineKey {
+    file: &'static str,
+    line: u32,
+    /// The message without numbers and the group name.
+    pattern: String,
+    /// The field `peer`.
+    peer: Option<String>,
+}
 
 /// Collects the field `peer` of a line.
 #[derive(Default)]
@@ -48,8 +55,13 @@ struct Window {
     ends_at: MonoTime,
     logging_groups: BTreeSet<GroupId>,
     suppressed_groups: BTreeSet<GroupId>,
-    /// The level and message of the first suppressed line.
-    example: Option<(Level, String)>,
+    /// The first suppressed line.
+    example: Option<Example>,
+}
+
+struct Example {
+    level: Level,
+    message: String,
 }
 
 impl Repeats {
@@ -66,15 +78,22 @@ impl Repeats {
     /// Reports all suppressed lines without waiting for their windows to end.
     pub(in crate::service) fn flush(&self) {
         let windows = std::mem::take(&mut *self.windows.lock());
-        windows.into_values().for_each(|window| self.report(window));
+        for window in windows.into_values() {
+            self.report(window);
+        }
     }
 
     /// Returns whether `group` may log `record`, and otherwise counts it as suppressed.
     fn admit(self: &Arc<Self>, group: &GroupId, record: &Record<'_>) -> bool {
         let message = record.msg().to_string();
-        let mut peer = PeerField::default();
-        drop(record.kv().serialize(record, &mut peer));
-        let key = (record.file(), record.line(), pattern(&message, group), peer.0.clone());
+        let peer = peer_field(record);
+        let key = LineKey {
+            file: record.file(),
+            line: record.line(),
+            pattern: pattern(&message, group),
+            peer: peer.clone(),
+        };
+
         let now = self.env.clock.now();
         let mut windows = self.windows.lock();
         // A window with suppressed lines is removed by the task that reports them.
@@ -94,10 +113,11 @@ impl Repeats {
         if window.logging_groups.contains(group) {
             return true;
         }
+
         window.suppressed_groups.insert(group.clone());
         if window.example.is_none() {
-            let suffix = peer.0.map(|peer| format!(", peer: {peer}")).unwrap_or_default();
-            window.example = Some((record.level(), message + &suffix));
+            let suffix = peer.map(|peer| format!(", peer: {peer}")).unwrap_or_default();
+            window.example = Some(Example { level: record.level(), message: message + &suffix });
             let window_end = self.env.clock.sleep_until(window.ends_at);
             drop(windows);
             let repeats = Arc::clone(self);
@@ -113,8 +133,9 @@ impl Repeats {
     }
 
     fn report(&self, window: Window) {
-        let Some((level, message)) = window.example else { return };
-        let (log, count) = (&self.env.log, window.suppressed_groups.len());
+        let Some(Example { level, message }) = window.example else { return };
+        let log = &self.env.log;
+        let count = window.suppressed_groups.len();
         let noun = if count == 1 { "group" } else { "groups" };
         let text = format!("{count} more {noun} logged a line like this: {message}");
         match level {
@@ -122,6 +143,12 @@ impl Repeats {
             _ => slog::error!(log, "{}", text; "suppressed" => count),
         }
     }
+}
+
+fn peer_field(record: &Record<'_>) -> Option<String> {
+    let mut field = PeerField::default();
+    drop(record.kv().serialize(record, &mut field));
+    field.0
 }
 
 /// Removes the parts of a message that differ between groups with the same problem. Addresses are

@@ -92,7 +92,10 @@ impl<T: tracing::Value + fmt::Display> Value for T {}
 impl fmt::Display for Fields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
-        self.values.iter().try_for_each(|(key, value)| write!(f, ", {key}: {value}"))
+        for (key, value) in &self.values {
+            write!(f, ", {key}: {value}")?;
+        }
+        Ok(())
     }
 }
 

@@ -163,8 +163,11 @@ impl Location {
         mut delete: impl FnMut(&GroupId) -> io::Result<()>,
     ) -> io::Result<()> {
         let files = &self.directory.files;
-        let mut groups = files.destroyed_groups()?.into_iter();
-        groups.try_for_each(|group| delete(&group).and_then(|()| files.forget_destroyed(&group)))
+        for group in files.destroyed_groups()? {
+            delete(&group)?;
+            files.forget_destroyed(&group)?;
+        }
+        Ok(())
     }
 
     /// Deletes the group's directory, and records the group as destroyed. Its store must be closed.
@@ -196,7 +199,8 @@ impl Location {
     /// Until `node` stops, reports the state of the disk to it, and periodically runs `maintain` on
     /// its FSM worker.
     pub(crate) fn monitor(&self, node: &Node, maintain: Maintain) {
-        let (directory, node) = (Arc::clone(&self.directory), node.inner());
+        let directory = Arc::clone(&self.directory);
+        let node = node.inner();
         let mut monitored = self.directory.monitored.lock();
         node.inbox.send(Event::LowSpace(self.is_low_on_space()));
         if monitored.is_none() {
@@ -243,9 +247,11 @@ impl Directory {
         // Some file systems cannot preallocate. The limit works without the ballast.
         drop(self.files.adjust_ballast(space.free_bytes, space.min_free_bytes));
         let monitored = self.monitored.lock();
-        if self.is_low_on_space.swap(space.is_low, Ordering::Relaxed) != space.is_low {
-            let nodes = monitored.iter().flatten().filter_map(Monitored::running_node);
-            nodes.for_each(|node| node.inbox.send(Event::LowSpace(space.is_low)));
+        let was_low = self.is_low_on_space.swap(space.is_low, Ordering::Relaxed);
+        if was_low != space.is_low {
+            for node in monitored.iter().flatten().filter_map(Monitored::running_node) {
+                node.inbox.send(Event::LowSpace(space.is_low));
+            }
         }
         Ok(space)
     }
@@ -256,7 +262,9 @@ impl Directory {
             if check.is_multiple_of(CHECKS_PER_MAINTENANCE) {
                 let Some(running) = self.retain_running() else { return };
                 let used_bytes = self.files.used_bytes();
-                running.into_iter().for_each(|it| it.schedule_maintenance(used_bytes, free_bytes));
+                for store in running {
+                    store.schedule_maintenance(used_bytes, free_bytes);
+                }
             }
             env.sleep(CHECK_INTERVAL).await;
         }
@@ -265,8 +273,11 @@ impl Directory {
     /// Forgets the nodes that have stopped. Returns the others, or `None` if the monitor must end.
     fn retain_running(&self) -> Option<Vec<Monitored>> {
         let mut monitored = self.monitored.lock();
-        monitored.as_mut()?.retain(|it| it.running_node().is_some());
-        monitored.take_if(|running| running.is_empty());
+        let stores = monitored.as_mut()?;
+        stores.retain(|store| store.running_node().is_some());
+        if stores.is_empty() {
+            *monitored = None;
+        }
         monitored.clone()
     }
 }
@@ -281,8 +292,9 @@ impl Monitored {
         node.storage.log.metrics.database_bytes.set(used_bytes);
         node.storage.log.metrics.disk_free_bytes.set(free_bytes);
         let inbox = Arc::clone(&node.inbox);
-        let maintain = move |turn: Result<(), Status>| {
-            if let Ok(Err(error)) = turn.map(|()| (self.maintain)())
+        let maintain = move |wait_result: Result<(), Status>| {
+            if wait_result.is_ok()
+                && let Err(error) = (self.maintain)()
                 && error.kind() != io::ErrorKind::StorageFull
             {
                 let message = format!("the database has failed: {error}");

@@ -85,10 +85,13 @@ impl Directories {
         loop_owner: &(impl Clone + Send + 'static),
     ) -> Result<SharedLogEngine, StartError> {
         let (mut latest, engine) = self.lock(path, env).await;
-        if let Some((latest, engine)) = latest.as_ref().zip(engine) {
+        if let Some(latest) = latest.as_ref()
+            && let Some(engine) = engine
+        {
             latest.check_address(path, id)?;
             return Ok(engine);
         }
+
         let disk = Arc::clone(&self.disk);
         let engine = DataDirEngine::new(disk, &path.given, wal_options(options), env.log.clone());
         let engine = SharedLogEngine::for_data_dir(engine.preallocate_on(env.clone()));
@@ -120,17 +123,21 @@ impl Directories {
     ) -> BoxFuture<'a, Result<Vec<GroupId>, StorageError>> {
         Box::pin(async move {
             let (latest, engine) = self.lock(path, env).await;
-            if let Some((worker, engine)) =
-                latest.as_ref().map(|latest| Arc::clone(&latest.worker)).zip(engine)
+            let worker = latest.as_ref().map(|latest| Arc::clone(&latest.worker));
+            if let Some(worker) = worker
+                && let Some(engine) = engine
             {
                 drop(latest);
                 let groups = worker.groups().await;
                 engine.release().await;
                 return groups;
             }
+
             // Starting groups wait until the directory is closed again, even if the caller has
             // dropped this future. The first of them then opens it with its own options.
-            let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
+            let disk = Arc::clone(&self.disk);
+            let path = path.given.clone();
+            let log = env.log.clone();
             run_blocking(env, "list groups", move || {
                 let _latest = latest;
                 DataDirEngine::stored_groups(disk, &path, log)
@@ -155,7 +162,10 @@ impl Directories {
                 engine.release().await;
                 return result;
             }
-            let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
+
+            let disk = Arc::clone(&self.disk);
+            let path = path.given.clone();
+            let log = env.log.clone();
             run_blocking(env, "destroy group", move || {
                 let _latest = latest;
                 DataDirEngine::destroy_stored_group(disk, &path, &group, log)
@@ -174,7 +184,9 @@ impl Directories {
         let entry = Arc::clone(self.engines.lock().entry(path.resolved.clone()).or_default());
         let latest = entry.lock_owned().await;
         let engine = latest.as_ref().and_then(|latest| latest.engine.upgrade());
-        if let Some(closing) = latest.as_ref().filter(|_| engine.is_none()) {
+        if engine.is_none()
+            && let Some(closing) = latest.as_ref()
+        {
             env.timeout(CLOSE_TIMEOUT, closing.worker.thread.wait_stopped()).await;
         }
         (latest, engine)
@@ -198,14 +210,15 @@ impl DirEngine {
 }
 
 fn wal_options(options: &NodeOptions) -> WalOptions {
-    let (segment_bytes, options) = (options.runtime.wal_segment_bytes, &options.raft);
+    let segment_bytes = options.runtime.wal_segment_bytes;
+    let raft = &options.raft;
     let mut wal = WalOptions { segment_bytes, ..WalOptions::default() };
-    if options.snapshot_log_bytes > 0 {
+    if raft.snapshot_log_bytes > 0 {
         // The WAL must hold the retained log and the growth between two snapshots. Members take
         // their snapshots at different times. The leader is the last to do so, and waits until the
         // log has grown by twice `snapshot_log_bytes`.
-        let max_growth = options.snapshot_log_bytes.saturating_mul(2);
-        wal.target_bytes = max_growth.saturating_add(options.log_retention_bytes);
+        let max_growth = raft.snapshot_log_bytes.saturating_mul(2);
+        wal.target_bytes = max_growth.saturating_add(raft.log_retention_bytes);
     }
     wal
 }

@@ -110,7 +110,8 @@ impl Listeners {
         endpoint: &Endpoint,
     ) -> Result<(), StartError> {
         let mut ports = self.ports.lock().await;
-        self.open(&mut ports, factory, endpoint, &[]).await?.is_kept_open = true;
+        let port = self.open(&mut ports, factory, endpoint, &[]).await?;
+        port.is_kept_open = true;
         Ok(())
     }
 
@@ -131,6 +132,7 @@ impl Listeners {
                 return Ok(port.into_mut());
             }
         };
+
         let registry = Arc::new(Registry::with_shared(&self.shared));
         let nodes = Arc::<PortNodes>::default();
         let records = RecordsProcessor(Arc::clone(&self.manager));
@@ -141,11 +143,11 @@ impl Listeners {
             registries.retain(|registry| registry.strong_count() > 0);
             registries.push(Arc::downgrade(&registry));
         }
+
         let raft = Arc::clone(&self.manager) as Arc<dyn RaftServerService>;
         let user_processors = Arc::clone(&registry) as Arc<dyn UserProcessors>;
         let listener = factory.listen(endpoint, raft, user_processors).await?;
-        let (node_count, is_kept_open) = (0, false);
-        Ok(vacant.insert(Port { node_count, is_kept_open, nodes, registry, listener }))
+        Ok(vacant.insert(Port { node_count: 0, is_kept_open: false, nodes, registry, listener }))
     }
 
     /// Registers a processor on all current and future ports.
@@ -161,7 +163,9 @@ impl Listeners {
     /// Reverts `keep_open` and `add_shared`, and closes the listeners that no node uses.
     pub(super) async fn release_runtime(&self) {
         let mut ports = self.ports.lock().await;
-        ports.values_mut().for_each(|port| port.is_kept_open = false);
+        for port in ports.values_mut() {
+            port.is_kept_open = false;
+        }
         let unused: Vec<_> = ports.extract_if(.., |_, port| port.node_count == 0).collect();
         for (_, port) in unused {
             port.listener.close().await;

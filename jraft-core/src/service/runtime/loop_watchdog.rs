@@ -30,7 +30,8 @@ pub(super) fn start_loop_watchdog(
                      by an `on_request` handler or a `UserProcessor`",
                     stall_time
                 );
-                (next_wait, stall_time) = (stall_time, stall_time * 2);
+                next_wait = stall_time;
+                stall_time *= 2;
             }
         }
     })

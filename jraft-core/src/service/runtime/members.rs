@@ -1,7 +1,8 @@
 //! The members of a runtime. A member is a node with its storage and listener.
 //!
 //! A member holds a [`Claim`] on its node ID from before it opens anything until its workers have
-//! stopped and its storage is closed. Two instances of a node therefore never overlap.
+//! stopped and its storage is closed. Two instances of a node therefore never overlap. The
+//! simulator checks this as the invariant `single_writer`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,13 +30,31 @@ pub(in crate::service) struct Members {
 }
 
 struct Entry {
-    /// `None` while the member is starting.
-    stop: Option<StopMember>,
-    /// Whether the member has started, and has not been asked to stop.
-    is_running: bool,
+    phase: Phase,
     /// Has no permits, and is closed when the claim is released. A `watch` channel would wake its
     /// waiters in a random order.
     claimed: Arc<Semaphore>,
+}
+
+enum Phase {
+    Starting,
+    Running(StopMember),
+    /// The member has started, and has been asked to stop.
+    Stopping(StopMember),
+}
+
+impl Entry {
+    const fn is_running(&self) -> bool {
+        matches!(self.phase, Phase::Running(_))
+    }
+
+    /// Returns the function that stops the member, once it has started.
+    fn stop_function(&self) -> Option<StopMember> {
+        match &self.phase {
+            Phase::Starting => None,
+            Phase::Running(stop) | Phase::Stopping(stop) => Some(Arc::clone(stop)),
+        }
+    }
 }
 
 /// The exclusive right to run a node in a runtime. Released on drop.
@@ -51,7 +70,7 @@ impl Members {
         id: &NodeId,
         env: &Env,
     ) -> Result<Claim, StartError> {
-        if self.entries.lock().get(id).is_some_and(|entry| entry.is_running) {
+        if self.entries.lock().get(id).is_some_and(Entry::is_running) {
             return Err(StartError::Duplicate(format!("the node {id}")));
         }
         self.wait_for_release(id, env).await;
@@ -59,7 +78,7 @@ impl Members {
         if entries.contains_key(id) {
             return Err(StartError::NotStopped(id.clone()));
         }
-        let entry = Entry { stop: None, is_running: false, claimed: Arc::new(Semaphore::new(0)) };
+        let entry = Entry { phase: Phase::Starting, claimed: Arc::new(Semaphore::new(0)) };
         entries.insert(id.clone(), entry);
         Ok(Claim { members: Arc::clone(self), id: id.clone() })
     }
@@ -75,7 +94,7 @@ impl Members {
     /// leader does not transfer its leadership to a member that is stopping too.
     pub(super) async fn stop_all(&self, env: &Env) -> Result<(), Status> {
         let ids: Vec<NodeId> = self.entries.lock().keys().cloned().collect();
-        let groups = ids.chunk_by(|a, b| a.group == b.group);
+        let groups = ids.chunk_by(|id, next| id.group == next.group);
         let stops: Vec<_> = groups.map(|ids| self.stop_group(ids, env)).collect();
         let errors = join_all(stops).await.concat();
         if errors.is_empty() {
@@ -89,7 +108,7 @@ impl Members {
     async fn stop_group(&self, ids: &[NodeId], env: &Env) -> Vec<String> {
         let mut errors = Vec::new();
         for id in ids {
-            let stop = self.entries.lock().get(id).and_then(|entry| entry.stop.clone());
+            let stop = self.entries.lock().get(id).and_then(Entry::stop_function);
             if let Some(stop) = stop
                 && let Err(error) = stop().await
             {
@@ -111,14 +130,16 @@ impl Claim {
     /// Records that the member has started, and that `stop` stops it.
     pub(in crate::service) fn set_running(&self, stop: StopMember) {
         if let Some(entry) = self.members.entries.lock().get_mut(&self.id) {
-            (entry.stop, entry.is_running) = (Some(stop), true);
+            entry.phase = Phase::Running(stop);
         }
         self.members.started.send_replace(());
     }
 
     pub(in crate::service) fn set_stopping(&self) {
-        if let Some(entry) = self.members.entries.lock().get_mut(&self.id) {
-            entry.is_running = false;
+        if let Some(entry) = self.members.entries.lock().get_mut(&self.id)
+            && let Some(stop) = entry.stop_function()
+        {
+            entry.phase = Phase::Stopping(stop);
         }
     }
 }

@@ -244,13 +244,15 @@ impl RuntimeBuilder {
                 (loops.collect::<Result<_, _>>()?, Some(log_thread))
             }
         };
+
         let manager = Arc::<NodeManager>::default();
         if let Some(interval) = self.rebalance_interval {
             spawn_rebalancer(&loops[0].env, &manager, interval);
         }
+        let loop_envs = loops.iter().map(|event_loop| event_loop.env.clone()).collect();
         let inner = Inner {
             repeats: Repeats::new(&loops[0].env),
-            net: self.net.build(loops.iter().map(|it| it.env.clone()).collect(), &self.options)?,
+            net: self.net.build(loop_envs, &self.options)?,
             options: self.options,
             loops,
             next_loop_index: AtomicUsize::new(0),

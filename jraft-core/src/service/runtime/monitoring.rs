@@ -11,9 +11,15 @@ type Callback<T> = Arc<dyn Fn() -> T + Send + Sync>;
 
 #[derive(Clone, Default)]
 pub(crate) struct CustomMonitoring {
-    /// The help text and the source of each metric, by name.
-    pub(crate) metrics: BTreeMap<&'static str, (&'static str, Callback<Samples>)>,
+    /// The metrics by name.
+    pub(crate) metrics: BTreeMap<&'static str, CustomMetric>,
     pub(crate) readiness: Option<Callback<Vec<String>>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct CustomMetric {
+    pub(crate) help: &'static str,
+    pub(crate) read: Callback<Samples>,
 }
 
 impl Runtime {
@@ -25,7 +31,8 @@ impl Runtime {
         help: &'static str,
         read: impl Fn() -> Samples + Send + Sync + 'static,
     ) {
-        self.inner.monitoring.lock().metrics.insert(name, (help, Arc::new(read)));
+        let metric = CustomMetric { help, read: Arc::new(read) };
+        self.inner.monitoring.lock().metrics.insert(name, metric);
     }
 
     /// Replaces the check of `/readyz`, which by default needs all nodes to be ready. `problems`

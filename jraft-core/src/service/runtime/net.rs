@@ -97,9 +97,14 @@ pub(in crate::service) struct SharedNet {
     member_clients: Mutex<Vec<(ClientKey, Weak<dyn RaftClientService>)>>,
 }
 
-/// What nodes must have in common to share a client: the event loop (by address) and their own
-/// endpoint. A peer infers from a closed connection that the endpoint may be gone.
-type ClientKey = (usize, Endpoint);
+/// What nodes must have in common to share a client.
+#[derive(PartialEq, Eq)]
+struct ClientKey {
+    /// The memory address of their event loop.
+    event_loop: usize,
+    /// Their own endpoint. A peer infers from a closed connection that the endpoint may be gone.
+    endpoint: Endpoint,
+}
 
 impl SharedNet {
     /// Returns the factory for the clients and listeners that run on the event loop of `env`.
@@ -141,15 +146,17 @@ impl SharedNet {
         event_loop: &Arc<EventLoop>,
         endpoint: &Endpoint,
     ) -> Arc<dyn RaftClientService> {
-        let key = (Arc::as_ptr(event_loop).addr(), endpoint.clone());
+        let key =
+            ClientKey { event_loop: Arc::as_ptr(event_loop).addr(), endpoint: endpoint.clone() };
         let mut clients = self.member_clients.lock();
         clients.retain(|(_, client)| client.strong_count() > 0);
-        let mut matching = clients.iter().filter(|(other, _)| *other == key);
-        matching.find_map(|(_, client)| client.upgrade()).unwrap_or_else(|| {
-            let client = self.factory(&event_loop.env).client();
-            clients.push((key, Arc::downgrade(&client)));
-            client
-        })
+        let mut matching = clients.iter().filter(|(client_key, _)| *client_key == key);
+        if let Some(client) = matching.find_map(|(_, client)| client.upgrade()) {
+            return client;
+        }
+        let client = self.factory(&event_loop.env).client();
+        clients.push((key, Arc::downgrade(&client)));
+        client
     }
 
     /// Registers the host of a local member, which renewed certificates must be valid for. Warns if

@@ -33,7 +33,14 @@ impl LoopThread {
         let stopped = Arc::clone(&stop);
         let builder = std::thread::Builder::new().name(format!("jraft-loop-{number}"));
         builder.spawn(move || runtime.block_on(stopped.notified()))?;
-        let pool = Pool::start(log).inspect_err(|_| stop.notify_one())?;
+        let pool = match Pool::start(log) {
+            Ok(pool) => pool,
+            Err(error) => {
+                stop.notify_one();
+                return Err(error);
+            }
+        };
+
         let log = log.clone();
         let event_loop = handle.clone();
         let spawner = OsSpawner { handle, pool: Arc::clone(&pool), log: log.clone() };
@@ -107,7 +114,8 @@ struct OsClock {
 /// event loop stops.
 async fn sleep_on(event_loop: Handle, duration: Duration) {
     if Handle::try_current().is_ok_and(|current| current.id() == event_loop.id()) {
-        return tokio::time::sleep(duration).await;
+        tokio::time::sleep(duration).await;
+        return;
     }
     // Wait in a task, because polling a timer would panic once its runtime has shut down.
     let (mut sender, elapsed) = oneshot::channel::<()>();
@@ -125,7 +133,8 @@ impl Clock for OsClock {
     }
 
     fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
-        let (start, event_loop) = (self.start, self.event_loop.clone());
+        let start = self.start;
+        let event_loop = self.event_loop.clone();
         Box::pin(async move { sleep_on(event_loop, deadline.since(time_since(start))).await })
     }
 

@@ -46,7 +46,7 @@ struct State {
     /// For each thread that runs a task, by thread number: when it took the task.
     busy: BTreeMap<u64, Instant>,
     /// The idle threads. The last one is woken first, so that surplus threads time out.
-    idle: Vec<(u64, Thread)>,
+    idle: Vec<IdleThread>,
     /// Whether a thread was woken or spawned, and has not looked at the queue yet.
     is_waking: bool,
     /// Whether [`Pool::batch`] is running.
@@ -55,6 +55,11 @@ struct State {
     is_monitor_active: bool,
     has_spawn_failed: bool,
     is_closed: bool,
+}
+
+struct IdleThread {
+    number: u64,
+    thread: Thread,
 }
 
 impl State {
@@ -81,7 +86,10 @@ impl Pool {
         let builder = thread::Builder::new().name("jraft-pool".to_owned());
         let monitor = builder.spawn(move || monitored.run_monitor())?;
         pool.monitor.get_or_init(|| monitor.thread().clone());
-        pool.spawn_thread(0).inspect_err(|_| pool.close())?;
+        if let Err(error) = pool.spawn_thread(0) {
+            pool.close();
+            return Err(error);
+        }
         Ok(pool)
     }
 
@@ -108,34 +116,43 @@ impl Pool {
         let mut state = self.state.lock();
         state.is_batching = false;
         self.dispatch(state);
-        result.unwrap_or_else(|panic| resume_unwind(panic));
+        if let Err(panic) = result {
+            resume_unwind(panic);
+        }
     }
 
     /// Makes idle threads exit. The remaining tasks still run to completion.
     pub(super) fn close(self: &Arc<Self>) {
         let mut state = self.state.lock();
         state.is_closed = true;
-        state
-            .idle
-            .iter()
-            .map(|(_, thread)| thread)
-            .chain(self.monitor.get())
-            .for_each(Thread::unpark);
+        for idle in &state.idle {
+            idle.thread.unpark();
+        }
+        if let Some(monitor) = self.monitor.get() {
+            monitor.unpark();
+        }
         self.dispatch(state);
     }
 
     /// Ensures that the first queued task will run: adds a thread now, or activates the monitor.
     fn dispatch(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        let Some((_, queued_at)) = state.queue.front().filter(|_| !state.is_waking) else { return };
+        if state.is_waking {
+            return;
+        }
+        let Some((_, queued_at)) = state.queue.front() else { return };
         let now = Instant::now();
         if !state.needs_thread(now - *queued_at, now, self.cpus) {
-            return self.activate_monitor(state);
+            self.activate_monitor(state);
+            return;
         }
+
         state.is_waking = true;
-        if let Some((_, thread)) = state.idle.pop() {
+        if let Some(idle) = state.idle.pop() {
             drop(state);
-            return thread.unpark();
+            idle.thread.unpark();
+            return;
         }
+
         state.last_thread_number += 1;
         let number = state.last_thread_number;
         drop(state);
@@ -154,7 +171,9 @@ impl Pool {
     fn activate_monitor(&self, mut state: MutexGuard<'_, State>) {
         let was_active = std::mem::replace(&mut state.is_monitor_active, true);
         drop(state);
-        self.monitor.get().filter(|_| !was_active).inspect(|monitor| monitor.unpark());
+        if !was_active && let Some(monitor) = self.monitor.get() {
+            monitor.unpark();
+        }
     }
 
     fn run_monitor(self: &Arc<Self>) {
@@ -196,7 +215,7 @@ impl Pool {
             state = self.state.lock();
         }
         state.busy.remove(&number);
-        state.idle.push((number, thread::current()));
+        state.idle.push(IdleThread { number, thread: thread::current() });
     }
 
     /// Returns `false` if the thread should exit instead.
@@ -204,7 +223,7 @@ impl Pool {
         let idle_since = Instant::now();
         loop {
             let mut state = self.state.lock();
-            let position = state.idle.iter().rposition(|(idle, _)| *idle == number);
+            let position = state.idle.iter().rposition(|idle| idle.number == number);
             let Some(position) = position else { return true };
             if state.is_closed || (state.idle.len() > 1 && idle_since.elapsed() >= IDLE_TIMEOUT) {
                 state.idle.remove(position);
@@ -289,7 +308,8 @@ mod tests {
         assert!(!needs_thread(2, 0, LONG_WAIT), "all CPUs are in use");
         assert!(!needs_thread(0, MANY_THREADS, SLOW) && needs_thread(0, MANY_THREADS, LONG_WAIT));
         let busy = (0..MANY_THREADS as u64).map(|number| (number, start)).collect();
-        let state = State { busy, idle: vec![(99, thread::current())], ..State::default() };
+        let idle = vec![IdleThread { number: 99, thread: thread::current() }];
+        let state = State { busy, idle, ..State::default() };
         assert!(state.needs_thread(Duration::ZERO, now, 2), "an idle thread is used at once");
     }
 }
