@@ -45,16 +45,14 @@ pub(crate) fn without_leadership(status: Status, node: &NodeStatus) -> Rejection
     }
     let local_id = &node.id;
     let leader = node.leader.clone();
-    let message = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {
+    let message = match (&leader, &node.error, &node.no_leader) {
         // Even the leader can reject a request with `EPERM`. Keep the original message in that
         // case, since "not the leader" would be wrong.
-        (Some(leader), _) if leader == local_id => status.message().to_owned(),
-        (Some(leader), _) => format!("{local_id} is not the leader; the leader is {leader}"),
-        (None, Some(reason)) if node.error.is_some() => {
-            format!("{local_id} has failed: {}", reason.message())
-        }
-        (None, Some(reason)) => format!("{local_id} is not the leader: {}", reason.message()),
-        (None, None) => format!("{local_id} is not the leader, and no leader is known"),
+        (Some(leader), _, _) if leader == local_id => status.message().to_owned(),
+        (Some(leader), _, _) => format!("{local_id} is not the leader; the leader is {leader}"),
+        (None, Some(error), _) => format!("{local_id} has failed: {}", error.message()),
+        (None, None, Some(reason)) => format!("{local_id} is not the leader: {}", reason.message()),
+        (None, None, None) => format!("{local_id} is not the leader, and no leader is known"),
     };
     Rejection::NotLeader { leader, status, message: message.into() }
 }

@@ -81,7 +81,8 @@ impl RejectedTask {
     /// does.
     pub fn run_callback(self) {
         let reason = self.reason.clone();
-        if let Some(done) = self.into_task().0.done {
+        let Task(task) = self.into_task();
+        if let Some(done) = task.done {
             done.run(Outcome::Rejected(reason));
         }
     }

@@ -32,7 +32,8 @@ impl LogEngine for MemoryLogEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let log = Arc::clone(self.logs.entry(group.clone()).or_default());
         let recovered = log.recovered();
-        Ok(OpenedLog::new(Box::new(Writer(Arc::clone(&log))), log, recovered))
+        let writer = Writer { log: Arc::clone(&log) };
+        Ok(OpenedLog::new(Box::new(writer), log, recovered))
     }
 
     fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
@@ -55,7 +56,9 @@ impl LogEngine for MemoryLogEngine {
 }
 
 #[derive(Debug, Default)]
-struct MemoryLog(Mutex<Entries>);
+struct MemoryLog {
+    entries: Mutex<Entries>,
+}
 
 #[derive(Debug)]
 struct Entries {
@@ -78,7 +81,7 @@ impl Entries {
 
 impl MemoryLog {
     fn recovered(&self) -> Recovered {
-        let log = self.0.lock();
+        let log = self.entries.lock();
         let mut recovered = Recovered::empty();
         recovered.first = log.first;
         recovered.last = log.first.prev();
@@ -89,22 +92,24 @@ impl MemoryLog {
     }
 }
 
-struct Writer(Arc<MemoryLog>);
+struct Writer {
+    log: Arc<MemoryLog>,
+}
 
 impl RaftMetaStorage for Writer {
     fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.0.0.lock().meta.clone())
+        Ok(self.log.entries.lock().meta.clone())
     }
 
     fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
-        self.0.0.lock().meta = Some(Bytes::copy_from_slice(meta));
+        self.log.entries.lock().meta = Some(Bytes::copy_from_slice(meta));
         Ok(())
     }
 }
 
 impl LogStorage for Writer {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
-        let mut log = self.0.0.lock();
+        let mut log = self.log.entries.lock();
         for entry in entries {
             let next_index = LogIndex(log.first.0 + log.entries.len() as u64);
             if entry.id.index != next_index {
@@ -119,7 +124,7 @@ impl LogStorage for Writer {
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        let mut log = self.0.0.lock();
+        let mut log = self.log.entries.lock();
         let count = log.offset(first_kept).min(log.entries.len());
         log.entries.drain(..count);
         log.first = log.first.max(first_kept);
@@ -127,15 +132,16 @@ impl LogStorage for Writer {
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
-        let mut log = self.0.0.lock();
+        let mut log = self.log.entries.lock();
         let count = log.offset(last_kept.next());
         log.entries.truncate(count);
         Ok(())
     }
 
     fn reset(&mut self, next_index: LogIndex) -> Result<(), StorageError> {
-        let mut log = self.0.0.lock();
-        (log.first, log.entries) = (next_index, VecDeque::new());
+        let mut log = self.log.entries.lock();
+        log.first = next_index;
+        log.entries = VecDeque::new();
         Ok(())
     }
 }
@@ -147,7 +153,7 @@ impl LogReader for MemoryLog {
         limit: ReadLimit,
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
-        let log = self.0.lock();
+        let log = self.entries.lock();
         if from < log.first {
             return Ok(());
         }

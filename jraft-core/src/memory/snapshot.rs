@@ -166,7 +166,8 @@ impl SnapshotFiles for Snapshot {
 
     fn read_at(&self, name: &str, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let file = self.files.get(name).ok_or(io::ErrorKind::NotFound)?;
-        let rest = &file[file.len().min(usize::try_from(offset).unwrap_or(usize::MAX))..];
+        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(file.len());
+        let rest = &file[start..];
         let count = rest.len().min(buf.len());
         buf[..count].copy_from_slice(&rest[..count]);
         Ok(count)

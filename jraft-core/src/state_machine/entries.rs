@@ -133,9 +133,12 @@ impl<'a> Entries<'a> {
     /// Describes `error`. If it aborts a transaction of several entries, also names the last one,
     /// which is the likely cause.
     pub(crate) fn describe(&self, error: &ApplyError) -> String {
-        match self.last_yielded.filter(|_| self.is_on_disk() && self.uncommitted > 1) {
-            Some(last) => format!("{error} (after taking the entries up to {})", last.index),
-            None => error.to_string(),
+        let aborts_several = self.is_on_disk() && self.uncommitted > 1;
+        match self.last_yielded {
+            Some(last) if aborts_several => {
+                format!("{error} (after taking the entries up to {})", last.index)
+            }
+            _ => error.to_string(),
         }
     }
 
@@ -156,16 +159,19 @@ impl<'a> Entries<'a> {
             return Err(ApplyError::new(message).roll_back(0));
         }
         let Some(last) = self.position_id else { return Ok(()) };
-        match (self.is_on_disk(), self.positions.stored.get().id() == last) {
-            (true, false) => Err(ApplyError::new(
+        let has_taken_position = self.positions.stored.get().id() == last;
+        if self.is_on_disk() && !has_taken_position {
+            return Err(ApplyError::new(
                 "on_apply did not call `entries.position()` after taking the last entry",
-            )),
-            (false, true) => Err(ApplyError::new(
+            ));
+        }
+        if !self.is_on_disk() && has_taken_position {
+            return Err(ApplyError::new(
                 "on_apply called `entries.position()`, but `on_open` returned `None`, so a restart \
                  would apply the entries again",
-            )),
-            _ => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Returns an iterator over the next commands, without their envelopes. Does not advance
@@ -175,7 +181,8 @@ impl<'a> Entries<'a> {
         // After `on_time`, a database has no valid position to store until it has taken a command.
         let is_past_deadline: &dyn Fn() -> bool =
             if self.is_on_disk() { &|| false } else { self.is_past_shutdown_deadline };
-        let (entries, slots) = (&self.entries[..count], &mut self.slots[..count]);
+        let entries = &self.entries[..count];
+        let slots = &mut self.slots[..count];
         let batch =
             Entries::new(entries, slots, self.positions, &mut *self.on_commit, is_past_deadline);
         Entries { commands: Some(commands), ..batch }
@@ -211,8 +218,10 @@ impl<'a> Iterator for Entries<'a> {
         let (slot, slots) = mem::take(&mut self.slots).split_first_mut()?;
         self.entries = rest;
         self.slots = slots;
-        (self.last_yielded, self.position_id) = (Some(entry.id), Some(entry.id));
+        self.last_yielded = Some(entry.id);
+        self.position_id = Some(entry.id);
         self.uncommitted += 1;
+
         let Some(commands) = &mut self.commands else {
             // Outside a forwarding group, the group time is always 0 and the application version 1.
             let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);

@@ -70,6 +70,7 @@ impl<'a> SnapshotWriter<'a> {
     ) -> Self {
         Self { is_hash_check: true, ..Self::new(draft, on_write) }
     }
+
     /// Returns `true` if the files are hashed instead of stored. The hash is used to compare this
     /// member's state with that of the others.
     pub const fn is_hash_check(&self) -> bool {

@@ -73,6 +73,7 @@ impl<T> WorkQueue<T> {
     /// Waits for work and swaps all of it into `out`, which must be empty. Returns `false` if the
     /// queue is closed and empty.
     pub(crate) async fn take(&self, out: &mut Vec<T>) -> bool {
+        assert!(out.is_empty(), "work that was taken must not return to the queue");
         poll_fn(|context| {
             let mut state = self.state.lock();
             if !state.work.is_empty() {
@@ -90,6 +91,7 @@ impl<T> WorkQueue<T> {
 
     /// Swaps all work into `out`, which must be empty, without waiting.
     pub(crate) fn try_take(&self, out: &mut Vec<T>) {
+        assert!(out.is_empty(), "work that was taken must not return to the queue");
         std::mem::swap(&mut self.state.lock().work, out);
     }
 

@@ -54,17 +54,20 @@ impl Timer {
     pub fn schedule(&self, delay: Duration, job: Job) -> Option<Timeout> {
         let shared = &self.owner.0;
         let deadline = shared.clock.now() + delay;
-        let (key, is_earlier) = {
-            let mut state = shared.state.lock();
-            if state.stopped {
-                return None;
-            }
-            let fires_at = state.wheel.fires_at(deadline);
-            // Wake the driver if this job is due before the driver's wake-up time. Clearing that
-            // time prevents redundant wake-ups until the driver has computed a new one.
-            let is_earlier = state.sleeping_until.take_if(|until| fires_at < *until).is_some();
-            (state.wheel.insert(deadline, job), is_earlier)
-        };
+        let mut state = shared.state.lock();
+        if state.stopped {
+            return None;
+        }
+        let fires_at = state.wheel.fires_at(deadline);
+        // Wake the driver if this job is due before the driver's wake-up time. Clearing that time
+        // prevents redundant wake-ups until the driver has computed a new one.
+        let is_earlier = state.sleeping_until.is_some_and(|until| fires_at < until);
+        if is_earlier {
+            state.sleeping_until = None;
+        }
+        let key = state.wheel.insert(deadline, job);
+        drop(state);
+
         if is_earlier {
             shared.wake.notify_one();
         }
@@ -135,11 +138,14 @@ pub(super) fn catch_callback_panic<R>(
     name: &str,
     callback: impl FnOnce() -> R,
 ) -> Option<R> {
-    catch_unwind(AssertUnwindSafe(callback))
-        .inspect_err(|panic| {
-            slog::error!(log, "timer callback panicked"; "name" => name, "panic" => panic_text(&**panic));
-        })
-        .ok()
+    match catch_unwind(AssertUnwindSafe(callback)) {
+        Ok(result) => Some(result),
+        Err(panic) => {
+            let text = panic_text(&*panic);
+            slog::error!(log, "timer callback panicked"; "name" => name, "panic" => text);
+            None
+        }
+    }
 }
 
 /// Stops the timer when dropped. Only the `Timer` clones hold a reference to it, not the driver
@@ -178,11 +184,12 @@ impl State {
 
 impl Shared {
     fn stop(&self) -> usize {
-        let (scheduled_jobs, due) = {
-            let mut state = self.state.lock();
-            state.stopped = true;
-            (state.wheel.drain(), std::mem::take(&mut state.due))
-        };
+        let mut state = self.state.lock();
+        state.stopped = true;
+        let scheduled_jobs = state.wheel.drain();
+        let due = std::mem::take(&mut state.due);
+        drop(state);
+
         self.wake.notify_one();
         scheduled_jobs.len() + due.len()
     }
@@ -237,7 +244,10 @@ async fn drive(shared: Arc<Shared>) {
 }
 
 async fn sleep(shared: &Shared, deadline: Option<MonoTime>) {
-    let Some(deadline) = deadline else { return shared.wake.notified().await };
+    let Some(deadline) = deadline else {
+        shared.wake.notified().await;
+        return;
+    };
     tokio::select! {
         biased;
         () = shared.wake.notified() => {}

@@ -20,7 +20,7 @@ pub type Adjust = Box<dyn FnMut(Duration) -> Duration + Send>;
 /// Every stop or restart begins a new *generation*. A timeout that was scheduled in an older
 /// generation neither calls `on_trigger` nor schedules another timeout. A restart during
 /// `on_trigger` therefore leaves exactly one timeout pending. In SOFAJRaft it leaves two, which
-/// doubles the rate.
+/// doubles the rate. The test `restart_in_callback_keeps_rate` checks this.
 #[derive(Clone)]
 #[must_use = "a timer without a handle never fires"]
 pub struct RepeatedTimer {

@@ -8,6 +8,8 @@
 //! SOFAJRaft stores in each entry the number of remaining revolutions, which it must decrement on
 //! every revolution. Here, entries store their absolute tick number, so advancing after a long
 //! pause can skip the ticks in which nothing is due.
+//!
+//! The test `wheel_matches_sorted_map_model` checks that each entry fires once, in its tick.
 
 use std::iter;
 use std::time::Duration;
@@ -189,7 +191,11 @@ impl<T> Wheel<T> {
             };
             let mut bits = self.occupied[word] & mask;
             iter::from_fn(move || {
-                let bit = (bits != 0).then_some(bits.trailing_zeros() as usize)?;
+                if bits == 0 {
+                    return None;
+                }
+                let bit = bits.trailing_zeros() as usize;
+                // Clear the lowest set bit.
                 bits &= bits - 1;
                 Some(word * WORD_BITS + bit)
             })
