@@ -427,8 +427,8 @@ pub(crate) fn into_retryable(error: StorageError, dir: &Path) -> StorageError {
 /// The result of [`read_or_fill`].
 pub(crate) struct Filled {
     pub(crate) len: usize,
-    /// The offset at which the last unreadable page ends, or zero if there is none.
-    pub(crate) unreadable_end: u64,
+    /// The offset at which the last unreadable page ends, if there is one.
+    pub(crate) unreadable_end: Option<u64>,
 }
 
 /// Reads like [`DiskFile::read_at`], but fills each page that the disk cannot read with `0xff`. The
@@ -441,7 +441,7 @@ pub(crate) fn read_or_fill(
     for delay in READ_RETRY_DELAYS {
         match file.read_at(offset, buffer) {
             Err(error) if is_bad_sector(&error) => file.back_off(delay),
-            result => return result.map(|len| Filled { len, unreadable_end: 0 }),
+            result => return result.map(|len| Filled { len, unreadable_end: None }),
         }
     }
     read_or_fill_pages(file, offset, buffer)
@@ -453,7 +453,7 @@ pub(crate) fn read_or_fill_pages(
     offset: u64,
     buffer: &mut [u8],
 ) -> io::Result<Filled> {
-    let mut filled = Filled { len: 0, unreadable_end: 0 };
+    let mut filled = Filled { len: 0, unreadable_end: None };
     while filled.len < buffer.len() {
         let position = offset + filled.len as u64;
         let end = buffer.len().min(filled.len + (PAGE_BYTES - position % PAGE_BYTES) as usize);
@@ -461,7 +461,7 @@ pub(crate) fn read_or_fill_pages(
         filled.len += match file.read_at(position, page) {
             Err(error) if is_bad_sector(&error) => {
                 page.fill(0xff);
-                filled.unreadable_end = (position + 1).next_multiple_of(PAGE_BYTES);
+                filled.unreadable_end = Some((position + 1).next_multiple_of(PAGE_BYTES));
                 page.len()
             }
             result => result?,

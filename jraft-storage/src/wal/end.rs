@@ -6,6 +6,10 @@
 //!
 //! The file has two *slots*, which are written in turn. Recovery uses the valid slot with the
 //! higher sequence number. `FORMAT.md` specifies the bytes.
+//!
+//! The test `end_never_names_unsynced_writes` checks that `END` is never ahead of the log.
+//! `deleted_newest_segment_is_data_loss_even_right_after_crash` and
+//! `zeroed_last_block_is_data_loss_after_close` check that it reveals the damage.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -72,12 +76,14 @@ impl EndFile {
         directory_id: u64,
         log: Logger,
     ) -> Result<(Self, EndState), StorageError> {
-        let (mut slots, mut state) = (Slots::default(), EndState::Missing);
+        let mut slots = Slots::default();
+        let mut state = EndState::Missing;
         if disk.exists(&path).context("stat", &path)? {
             let file = disk.open(&path).context("open", &path)?;
             let mut bytes = vec![0; FILE_BYTES];
             let length = read_or_fill(&*file, 0, &mut bytes).context("read", &path)?.len;
-            let valid_slots = bytes.chunks(SLOT_DISTANCE).filter_map(|s| decode(s, directory_id));
+            let valid_slots =
+                bytes.chunks(SLOT_DISTANCE).filter_map(|slot| decode(slot, directory_id));
             state = EndState::Corrupt;
             if let Some((sequence, record)) = valid_slots.max_by_key(|(sequence, _)| *sequence) {
                 slots.sequence = sequence;
@@ -124,8 +130,12 @@ impl EndFile {
     pub(super) fn try_write_slot(&self) -> bool {
         let Err(error) = self.write_slot() else { return true };
         // A full disk is reported elsewhere. It affects `END` on a copy-on-write file system.
+        if error.is_full() {
+            return false;
+        }
         // After any other error the file may be unusable, so the next call replaces it.
-        if !error.is_full() && self.slots.lock().file.take().is_some() {
+        let was_open = self.slots.lock().file.take().is_some();
+        if was_open {
             warn!(self.log, "cannot record the end of the log, retrying"; "error" => %error);
         }
         false
@@ -147,9 +157,9 @@ impl EndFile {
             file.sync_data().context_or_disk_full("fsync", path)?;
         } else {
             let mut bytes = vec![0; FILE_BYTES];
-            bytes
-                .chunks_mut(SLOT_DISTANCE)
-                .for_each(|page| page[..SLOT_BYTES].copy_from_slice(&slot));
+            for page in bytes.chunks_mut(SLOT_DISTANCE) {
+                page[..SLOT_BYTES].copy_from_slice(&slot);
+            }
             replace_atomically(&*self.disk, path, &bytes)?;
             slots.file = Some(self.disk.open(path).context("open", path)?);
         }

@@ -19,6 +19,7 @@ use super::end::{END, EndFile, EndRecord};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::groups::Groups;
+use super::listing::Listing;
 use super::maintenance::Maintenance;
 use super::names::{GROUPS, Names, NamesFile};
 use super::pool::Pool;
@@ -113,11 +114,12 @@ impl Wal {
         for (header, body) in Groups::new().checkpoint(/* previous_segment */ 0) {
             tail.push(&header, &body);
         }
-        let (offset, bytes) = tail.seal(Position::default()).expect("a record is pending");
+        let batch = tail.seal(Position::default()).expect("a record is pending");
         let file = segment.file()?;
-        file.write_at(offset, &bytes).context_or_disk_full("write", &segment.path)?;
+        file.write_at(batch.offset, &batch.bytes).context_or_disk_full("write", &segment.path)?;
         file.sync_data().context_or_disk_full("fsync", &segment.path)?;
-        let durable = Position::new(segment.sequence(), offset + bytes.len() as u64);
+
+        let durable = Position::new(segment.sequence(), batch.end());
         NamesFile::new(Arc::clone(disk), dir, directory_id).write(&Names::new())?;
         let (end_file, _) =
             EndFile::open(Arc::clone(disk), dir.join(END), directory_id, log.clone())?;
@@ -144,7 +146,8 @@ impl Wal {
         dir: &Path,
         directory_id: u64,
     ) -> Option<u64> {
-        let (dir, files) = (dir.join(LOG), Arc::new(FileCache::new(Arc::clone(disk))));
+        let dir = dir.join(LOG);
+        let files = Arc::new(FileCache::new(Arc::clone(disk)));
         (disk.list(&dir).ok()?.iter())
             .filter_map(|name| Segment::parse_name(name.to_str()?))
             .filter_map(|sequence| Segment::open(&files, &dir, sequence, directory_id).ok()?.ok())
@@ -170,20 +173,18 @@ impl Wal {
         let names_file = NamesFile::new(Arc::clone(&disk), dir, directory_id);
         let names = names_file.read()?;
         let files = Arc::new(FileCache::new(Arc::clone(&disk)));
-        let Recovery { replay, segments, spares, data_loss } = recover(
-            &files,
-            (&log_dir, directory_id, &options),
-            (&end_file, end_state),
-            names.as_ref(),
-            &log,
-        )?;
+        let listing = Listing::read(&files, &log_dir, directory_id, &options)?;
+        let Recovery { replay, segments, spares, data_loss } =
+            recover(&files, listing, &options, &end_file, end_state, names.as_ref(), &log)?;
         let end = replay.end();
         end_file.advance(end);
         end_file.try_write_both_slots();
+
         let Replay { mut groups, listed_segments, segment, chain, salvaged_removals, .. } = replay;
         let snapshots = SnapshotDirs::new(Arc::clone(&disk), dir);
         reconcile(&mut groups, &snapshots, data_loss.as_deref(), &log)?;
         groups.have_names_changed = names != Some(groups.names());
+
         let path = log_dir.clone();
         let pool = Pool::new(files, path, directory_id, options, &segments, spares, log.clone());
         let pool = Arc::new(pool);
@@ -203,7 +204,9 @@ impl Wal {
         );
         if data_loss.is_some() {
             writer.sync_with_changed_groups()?;
-            salvaged_removals.into_iter().try_for_each(|number| writer.remove_group(number))?;
+            for number in salvaged_removals {
+                writer.remove_group(number)?;
+            }
             writer.sync()?;
             writer.clear_data_loss_in_end_file()?;
         }
@@ -260,12 +263,17 @@ impl Wal {
             self.maintenance.lock().repair(writer, &reader)?;
             recovered = summarize(&reader);
         }
+
         let reader = PersistingReader { reader, writer: Arc::downgrade(&self.writer) };
-        let (writer, shared) = (Arc::clone(&self.writer), Arc::clone(&self.shared));
-        let storage = Box::new(GroupWriter { writer, shared, group });
+        let storage = Box::new(GroupWriter {
+            writer: Arc::clone(&self.writer),
+            shared: Arc::clone(&self.shared),
+            group,
+        });
         let opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
         if let Some(group) = self.shared.lock().groups.by_number.get_mut(&group) {
-            (group.is_open, group.needs_verification) = (true, false);
+            group.is_open = true;
+            group.needs_verification = false;
         }
         Ok(opened)
     }
@@ -338,7 +346,8 @@ impl Wal {
         let mut usage = LogUsage::default();
         usage.disk_bytes = self.pool.disk_bytes();
         let groups = &self.shared.lock().groups;
-        (usage.groups, usage.live_bytes) = (groups.by_number.len(), groups.live.total);
+        usage.groups = groups.by_number.len();
+        usage.live_bytes = groups.live.total;
         usage
     }
 
@@ -347,7 +356,10 @@ impl Wal {
         // Without this lock, a segment could be released and retired before it is checked.
         let _writer = self.writer.lock();
         let segments: Vec<_> = self.shared.lock().segments.values().cloned().collect();
-        segments.iter().try_for_each(|segment| segment.check_exists())
+        for segment in &segments {
+            segment.check_exists()?;
+        }
+        Ok(())
     }
 
     pub(crate) fn sync_count(&self) -> u64 {
@@ -381,7 +393,8 @@ impl Wal {
             return;
         }
         if let Some(worker) = &self.worker {
-            return worker.start(&self.pool);
+            worker.start(&self.pool);
+            return;
         }
         for _ in 0..MAX_INLINE_STEPS {
             if !self.pool.run_step() {
@@ -404,10 +417,11 @@ fn summarize(reader: &GroupReader) -> Result<Recovered, StorageError> {
     let mut recovered = Recovered::empty();
     let configuration_indexes = {
         let group = &reader.shared.lock().groups.by_number[&reader.group];
-        let (index, range) = (&group.index, group.index.range());
-        (recovered.first, recovered.last) = (LogIndex(range.start), LogIndex(range.end - 1));
+        let index = &group.index;
+        recovered.first = LogIndex(index.range().start);
+        recovered.last = LogIndex(index.range().end - 1);
         recovered.terms =
-            index.terms().iter().map(|&(i, term)| (LogIndex(i), Term(term))).collect();
+            index.terms().iter().map(|start| (LogIndex(start.index), Term(start.term))).collect();
         recovered.bytes = index.bytes();
         recovered.incarnation = group.state.incarnation;
         recovered.data_loss.clone_from(&group.state.data_loss);

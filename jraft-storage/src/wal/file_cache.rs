@@ -1,7 +1,8 @@
 //! A bounded cache of open segment files.
 //!
 //! A log can have more segments than the process has file descriptors. The newest segments stay
-//! open, and older ones share a small LRU cache.
+//! open, and older ones share a small LRU cache. The tests `open_files_are_bounded` and
+//! `caches_newest_and_recently_read_files` check this.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -18,13 +19,19 @@ use crate::disk::{Context, Disk, DiskFile};
 /// without locking.
 pub(super) struct FileCache {
     pub(super) disk: Arc<dyn Disk>,
-    /// Files of the most recently opened or created segments, with their sequence numbers.
+    /// Files of the most recently opened or created segments.
     newest: Mutex<Files>,
     /// Files of older segments, least recently used first.
     older: Mutex<Files>,
 }
 
-type Files = VecDeque<(u64, Arc<dyn DiskFile>)>;
+type Files = VecDeque<CachedFile>;
+
+struct CachedFile {
+    /// The sequence number of the segment.
+    sequence: u64,
+    file: Arc<dyn DiskFile>,
+}
 
 impl FileCache {
     pub(super) fn new(disk: Arc<dyn Disk>) -> Self {
@@ -33,12 +40,8 @@ impl FileCache {
 
     /// Adds the file of the newest segment. If `newest` is full, evicts its oldest file.
     pub(super) fn insert_newest(&self, sequence: u64, file: Arc<dyn DiskFile>) {
-        insert_file(
-            &self.newest,
-            threshold("open_newest_segments", MAX_NEWEST_FILES),
-            sequence,
-            file,
-        );
+        let limit = threshold("open_newest_segments", MAX_NEWEST_FILES);
+        insert_file(&self.newest, limit, sequence, file);
     }
 
     /// Returns the file of a segment that is no longer among the newest, opening it if necessary.
@@ -55,12 +58,8 @@ impl FileCache {
             // Open the file without holding a lock, so that other readers are not blocked.
             None => self.disk.open(path).context("open", path)?,
         };
-        insert_file(
-            &self.older,
-            threshold("open_older_segments", MAX_OLDER_FILES),
-            sequence,
-            Arc::clone(&file),
-        );
+        let limit = threshold("open_older_segments", MAX_OLDER_FILES);
+        insert_file(&self.older, limit, sequence, Arc::clone(&file));
         if is_retired.load(Ordering::SeqCst) {
             // The segment was retired concurrently, and `evict` may have run before the insert.
             drop(remove_file(&self.older, sequence));
@@ -70,7 +69,8 @@ impl FileCache {
 
     /// Drops the cached file of a retired segment.
     pub(super) fn evict(&self, sequence: u64) {
-        drop((remove_file(&self.newest, sequence), remove_file(&self.older, sequence)));
+        drop(remove_file(&self.newest, sequence));
+        drop(remove_file(&self.older, sequence));
     }
 }
 
@@ -78,15 +78,15 @@ impl FileCache {
 fn insert_file(files: &Mutex<Files>, limit: usize, sequence: u64, file: Arc<dyn DiskFile>) {
     let mut files = files.lock();
     let evicted = if files.len() == limit { files.pop_front() } else { None };
-    files.push_back((sequence, file));
+    files.push_back(CachedFile { sequence, file });
     drop(files);
     drop(evicted);
 }
 
 fn remove_file(files: &Mutex<Files>, sequence: u64) -> Option<Arc<dyn DiskFile>> {
     let mut files = files.lock();
-    let i = files.iter().position(|(cached, _)| *cached == sequence)?;
-    files.remove(i).map(|(_, file)| file)
+    let position = files.iter().position(|cached| cached.sequence == sequence)?;
+    files.remove(position).map(|cached| cached.file)
 }
 
 /// Number of newest segments that stay open: the active one, the one prepared to follow it, and

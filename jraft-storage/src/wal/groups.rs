@@ -1,7 +1,8 @@
 //! The state of all groups in a log, and how each record changes it.
 //!
 //! The writer and recovery both apply control records with [`Groups::apply`], so that a replay
-//! yields the state that the writer had.
+//! yields the state that the writer had. The tests `recovers_from_crash_at_any_operation` and
+//! `survives_random_truncations_and_crashes` compare the replayed state with a model.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -151,7 +152,8 @@ impl Groups {
     /// Replaces the name of an existing group.
     pub(super) fn rename(&mut self, number: u32, name: GroupId) {
         let group = self.by_number.get_mut(&number).expect("the group exists");
-        self.numbers.remove(&std::mem::replace(&mut group.state.name, name.clone()));
+        self.numbers.remove(&group.state.name);
+        group.state.name = name.clone();
         self.numbers.insert(name, number);
     }
 
@@ -164,7 +166,8 @@ impl Groups {
         self.next_number = self.next_number.max(number + 1);
         self.numbers.insert(state.name.clone(), number);
         let group = Group { state, index, is_open: false, needs_verification: false };
-        self.by_number.insert(number, group);
+        let replaced = self.by_number.insert(number, group);
+        assert!(replaced.is_none(), "two groups must not have the same number");
         self.have_names_changed = true;
     }
 
@@ -191,14 +194,18 @@ impl Groups {
     /// many groups, and each would otherwise need a restart of its own when it reads them.
     pub(super) fn verify_all_if_any_is_suspect(&mut self) {
         if self.by_number.values().any(Group::is_suspect) {
-            self.by_number.values_mut().for_each(|group| group.needs_verification = true);
+            for group in self.by_number.values_mut() {
+                group.needs_verification = true;
+            }
         }
     }
 
     /// Returns the highest corrupt entry of each open group in which any read has found a new one
     /// since the previous call.
     pub(super) fn take_corrupt_entries(&mut self) -> Vec<(GroupId, LogIndex)> {
-        (std::mem::take(&mut self.newly_suspect).iter())
+        let newly_suspect = std::mem::take(&mut self.newly_suspect);
+        newly_suspect
+            .iter()
             .filter_map(|number| self.by_number.get(number))
             .filter(|group| group.is_open && group.is_suspect())
             .map(|group| (group.state.name.clone(), LogIndex(group.state.suspect_index)))
@@ -222,14 +229,22 @@ impl Groups {
 
     /// Returns the records of the first batch of the segment that follows `previous_segment`.
     pub(super) fn checkpoint(&self, previous_segment: u64) -> Vec<(Header, Vec<u8>)> {
+        // The `Start` record tells recovery which segments it needs.
+        debug_assert!(
+            self.live.is_sum_of(self.by_number.values().flat_map(|group| group.index.stretches())),
+            "the live bytes of each segment must equal the size of its stretches"
+        );
         let segments = self.live.by_segment.keys();
         let start = Header::new(Kind::Start, 0, self.next_number.into());
         let start = Header { count: to_u32(segments.len()), ..start };
-        let mut records = vec![(start, segments.flat_map(|s| s.to_le_bytes()).collect())];
+        let mut records =
+            vec![(start, segments.flat_map(|segment| segment.to_le_bytes()).collect())];
+
         for (&number, Group { state, index, .. }) in &self.by_number {
             records.push(state.encode(number, index));
-            let (mut header, mut body) = (Header::new(Kind::Index, number, 0), Vec::new());
-            for stretch in index.stretches().filter(|s| s.segment == previous_segment) {
+            let mut header = Header::new(Kind::Index, number, 0);
+            let mut body = Vec::new();
+            for stretch in index.stretches().filter(|stretch| stretch.segment == previous_segment) {
                 stretch.encode(&mut body);
                 header.count += 1;
             }

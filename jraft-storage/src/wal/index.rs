@@ -3,6 +3,10 @@
 //! The index is sparse. A *stretch* is a range of entries in one segment. Its *marks* give the
 //! offset of one record per [`MARK_DISTANCE`] bytes of the segment. A reader starts at the nearest
 //! mark, and skips the records of other groups.
+//!
+//! The stretches are in index order and do not overlap, which is asserted whenever a record is
+//! added. The tests `reads_interleaved_groups_from_any_index` and `never_reads_truncated_entries`
+//! check that the marks lead to the right records.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -28,8 +32,8 @@ pub(super) struct GroupIndex {
     first: u64,
     /// The last log index plus one.
     next: u64,
-    /// Each term in the log, as the index of its first entry and the term.
-    terms: Vec<(u64, u64)>,
+    /// Each term in the log, in index order.
+    terms: Vec<TermStart>,
     /// The indexes of the entries that hold a configuration.
     configurations: Vec<u64>,
     /// In index order. They cover `first..next`, unless a segment is lost.
@@ -39,6 +43,13 @@ pub(super) struct GroupIndex {
     needs_mark: bool,
     /// Incremented whenever entries are removed. If it changes during a read, the reader retries.
     generation: u64,
+}
+
+/// A term, and the index of its first entry in the log.
+#[derive(Clone, Copy)]
+pub(super) struct TermStart {
+    pub(super) index: u64,
+    pub(super) term: u64,
 }
 
 /// Consecutive entries in one segment.
@@ -64,8 +75,8 @@ struct Mark {
 /// Where to look for an entry.
 #[derive(Clone, Copy)]
 pub(super) struct Location {
-    /// The nearest mark. Its segment is 0 if the entry is missing from the index.
-    pub(super) mark: Position,
+    /// The nearest mark, or `None` if the entry is in no stretch.
+    pub(super) mark: Option<Position>,
     /// The entries before this index have the same mark and the same term.
     pub(super) end_index: u64,
     pub(super) term: u64,
@@ -87,6 +98,15 @@ impl LiveBytes {
     fn add(&mut self, segment: u64, bytes: u64) {
         self.total += bytes;
         *self.by_segment.entry(segment).or_default() += bytes;
+    }
+
+    /// Returns whether these are the sizes of `stretches`. Visits all of them.
+    pub(super) fn is_sum_of<'a>(&self, stretches: impl Iterator<Item = &'a Stretch>) -> bool {
+        let mut sum = Self::default();
+        for stretch in stretches {
+            sum.add(stretch.segment, stretch.bytes);
+        }
+        sum.total == self.total && sum.by_segment == self.by_segment
     }
 
     fn remove(&mut self, segment: u64, bytes: u64) {
@@ -118,7 +138,7 @@ impl GroupIndex {
         self.first..self.next
     }
 
-    pub(super) fn terms(&self) -> &[(u64, u64)] {
+    pub(super) fn terms(&self) -> &[TermStart] {
         &self.terms
     }
 
@@ -156,15 +176,17 @@ impl GroupIndex {
     #[inline]
     pub(super) fn append(&mut self, record: StoredRecord<'_>, live: &mut LiveBytes) {
         let header = record.header;
+        let indexes = header.entry_indexes();
+        assert!(self.accepts(indexes.start), "appended entries must continue the log");
         if self.first == self.next {
-            self.first = header.a;
+            self.first = indexes.start;
         }
-        self.next = header.a + u64::from(header.count);
-        if self.terms.last().is_none_or(|&(_, term)| term != header.b) {
-            self.terms.push((header.a, header.b));
+        self.next = indexes.end;
+        if self.terms.last().is_none_or(|last| last.term != header.term()) {
+            self.terms.push(TermStart { index: indexes.start, term: header.term() });
         }
         if header.kind == Kind::Configuration {
-            self.configurations.push(header.a);
+            self.configurations.push(indexes.start);
         }
         let needs_mark = std::mem::take(&mut self.needs_mark);
         self.add_record(self.stretches.len(), record, needs_mark, live);
@@ -173,38 +195,54 @@ impl GroupIndex {
     /// Returns whether `indexes` are in the log, and none of them has a location.
     pub(super) fn is_unlocated(&self, indexes: &Range<u64>) -> bool {
         let following = self.stretches.get(self.position(indexes.start));
-        self.first <= indexes.start && indexes.end <= following.map_or(self.next, |s| s.first)
+        let gap_end = following.map_or(self.next, |stretch| stretch.first);
+        self.first <= indexes.start && indexes.end <= gap_end
     }
 
     /// Moves the entries of a record of copies to that record. They must either be a prefix of one
     /// stretch, or have no location.
     pub(super) fn relocate(&mut self, record: StoredRecord<'_>, live: &mut LiveBytes) {
-        let (first, next) = (record.header.a, record.header.a + u64::from(record.header.count));
-        let i = self.position(first);
-        if self.stretches.get(i).is_some_and(|old| old.first < next) {
-            self.trim(i, next..u64::MAX, live);
+        let Range { start: first, end: next } = record.header.entry_indexes();
+        let position = self.position(first);
+        if self.stretches.get(position).is_some_and(|old| old.first < next) {
+            self.trim(position, next..u64::MAX, live);
         }
-        self.add_record(i, record, /* needs_mark */ false, live);
+        self.add_record(position, record, /* needs_mark */ false, live);
     }
 
-    /// Extends the stretch before position `i` with a record, or inserts a new stretch at `i`.
+    /// Extends the stretch before `position` with a record, or inserts a new stretch at `position`.
     #[inline]
     fn add_record(
         &mut self,
-        i: usize,
+        position: usize,
         record: StoredRecord<'_>,
         needs_mark: bool,
         live: &mut LiveBytes,
     ) {
         let StoredRecord { header, at, bytes } = record;
-        let (first, next) = (header.a, header.a + u64::from(header.count));
-        let (segment, offset) = (at.segment, to_u32(at.offset));
+        let Range { start: first, end: next } = header.entry_indexes();
+        let segment = at.segment;
+        let offset = to_u32(at.offset);
         live.add(segment, bytes);
-        let previous = i.checked_sub(1).map(|i| &mut self.stretches[i]);
-        let Some(stretch) = previous.filter(|s| s.segment == segment && s.next == first) else {
+
+        let following = self.stretches.get(position);
+        assert!(
+            following.is_none_or(|stretch| next <= stretch.first),
+            "stretches must not overlap"
+        );
+        let previous = position.checked_sub(1).map(|previous| &mut self.stretches[previous]);
+        assert!(
+            previous.as_ref().is_none_or(|stretch| stretch.next <= first),
+            "stretches must not overlap"
+        );
+
+        let extended =
+            previous.filter(|stretch| stretch.segment == segment && stretch.next == first);
+        let Some(stretch) = extended else {
             let marks = vec![Mark { index: 0, offset }];
             let stretch = Stretch { segment, first, next, bytes, base: first, marks };
-            return self.stretches.insert(i, stretch);
+            self.stretches.insert(position, stretch);
+            return;
         };
         let last_mark = stretch.marks.last().expect("a stretch has a mark");
         if needs_mark || at.offset >= u64::from(last_mark.offset) + MARK_DISTANCE {
@@ -218,14 +256,18 @@ impl GroupIndex {
     /// Recovery calls this for the newest segment first, because a later record of an entry
     /// supersedes an earlier one.
     pub(super) fn fill(&mut self, stretch: &Stretch, live: &mut LiveBytes) {
-        let (mut from, end) = (stretch.first.max(self.first), stretch.next.min(self.next));
+        let mut from = stretch.first.max(self.first);
+        let end = stretch.next.min(self.next);
         while from < end {
-            let i = self.position(from);
-            let following = self.stretches.get(i).map_or(end..end, |s| s.first..s.next);
+            let position = self.position(from);
+            let following = self
+                .stretches
+                .get(position)
+                .map_or(end..end, |located| located.first..located.next);
             if from < following.start {
                 let part = stretch.slice(from..following.start.min(end));
                 live.add(part.segment, part.bytes);
-                self.stretches.insert(i, part);
+                self.stretches.insert(position, part);
             }
             from = following.end;
         }
@@ -244,13 +286,16 @@ impl GroupIndex {
 
     /// Removes all entries and sets the next index.
     pub(super) fn reset(&mut self, next: u64, live: &mut LiveBytes) {
-        self.stretches().for_each(|stretch| live.remove(stretch.segment, stretch.bytes));
+        for stretch in &self.stretches {
+            live.remove(stretch.segment, stretch.bytes);
+        }
         *self = Self { generation: self.generation + 1, ..Self::new(next) };
     }
 
     fn retain(&mut self, kept: Range<u64>, live: &mut LiveBytes) {
         if kept.is_empty() {
-            return self.reset(kept.start, live);
+            self.reset(kept.start, live);
+            return;
         }
         while self.stretches.front().is_some_and(|stretch| stretch.first < kept.start) {
             self.trim(0, kept.clone(), live);
@@ -258,26 +303,36 @@ impl GroupIndex {
         while self.stretches.back().is_some_and(|stretch| stretch.next > kept.end) {
             self.trim(self.stretches.len() - 1, kept.clone(), live);
         }
-        self.terms.truncate(self.terms.partition_point(|&(first, _)| first < kept.end));
-        self.terms.drain(..self.terms.partition_point(|&(first, _)| first <= kept.start) - 1);
-        self.terms[0].0 = kept.start;
+
+        let terms_before_end = self.terms.partition_point(|start| start.index < kept.end);
+        self.terms.truncate(terms_before_end);
+        let first_kept_term = self.term_position(kept.start);
+        self.terms.drain(..first_kept_term);
+        self.terms[0].index = kept.start;
+
         self.configurations.retain(|index| kept.contains(index));
-        (self.first, self.next) = (kept.start, kept.end);
+        self.first = kept.start;
+        self.next = kept.end;
         self.generation += 1;
     }
 
-    /// Restricts the stretch at position `i` to `kept`, and removes it if nothing is left.
-    fn trim(&mut self, i: usize, kept: Range<u64>, live: &mut LiveBytes) {
-        let old = &self.stretches[i];
-        let (segment, bytes) = (old.segment, old.bytes);
+    /// Restricts the stretch at `position` to `kept`, and removes it if nothing is left.
+    fn trim(&mut self, position: usize, kept: Range<u64>, live: &mut LiveBytes) {
+        let old = &self.stretches[position];
+        let Stretch { segment, bytes: old_bytes, .. } = *old;
         let kept = old.first.max(kept.start)..old.next.min(kept.end);
         if kept.is_empty() {
-            self.stretches.remove(i);
+            self.stretches.remove(position);
         } else {
-            self.stretches[i] = old.slice(kept);
-            live.add(segment, self.stretches[i].bytes);
+            self.stretches[position] = old.slice(kept);
+            live.add(segment, self.stretches[position].bytes);
         }
-        live.remove(segment, bytes);
+        live.remove(segment, old_bytes);
+    }
+
+    /// Returns the position in `terms` of the term of the entry `index`, which must be in the log.
+    fn term_position(&self, index: u64) -> usize {
+        self.terms.partition_point(|start| start.index <= index) - 1
     }
 
     /// Returns the position of the first stretch that ends after `index`.
@@ -290,20 +345,17 @@ impl GroupIndex {
         if !self.range().contains(&index) {
             return None;
         }
-        let term_count = self.terms.partition_point(|&(first, _)| first <= index);
-        let term = self.terms[term_count - 1].1;
-        let end_index = self.terms.get(term_count).map_or(self.next, |&(first, _)| first);
+        let term_position = self.term_position(index);
+        let term = self.terms[term_position].term;
+        let end_index = self.terms.get(term_position + 1).map_or(self.next, |start| start.index);
         let stretch = self.stretches.get(self.position(index));
         let Some(stretch) = stretch.filter(|stretch| stretch.first <= index) else {
-            return Some(Location {
-                mark: Position::default(),
-                end_index,
-                term,
-                expected_bytes: 0,
-            });
+            return Some(Location { mark: None, end_index, term, expected_bytes: 0 });
         };
-        let i = stretch.mark_position(index);
-        let (mark, next_mark) = (stretch.marks[i], stretch.marks.get(i + 1));
+
+        let mark_position = stretch.mark_position(index);
+        let mark = stretch.marks[mark_position];
+        let next_mark = stretch.marks.get(mark_position + 1);
         let mark_end = next_mark.map_or(stretch.next, |next| stretch.index_of(next));
         let count = mark_end - stretch.index_of(&mark);
         // With many groups, a mark often has one small entry. Do not read 16 KiB for it.
@@ -311,7 +363,7 @@ impl GroupIndex {
         let estimate = stretch.bytes * count / (stretch.next - stretch.first) + slack;
         let distance = next_mark.map_or(u32::MAX, |next| next.offset - mark.offset);
         Some(Location {
-            mark: Position::new(stretch.segment, mark.offset.into()),
+            mark: Some(Position::new(stretch.segment, mark.offset.into())),
             end_index: end_index.min(mark_end),
             term,
             expected_bytes: estimate.min(distance.into()),
@@ -321,8 +373,8 @@ impl GroupIndex {
     /// Appends the terms and the configuration indexes to the body of a state record.
     pub(super) fn encode_summary(&self, out: &mut Vec<u8>) {
         out.extend(to_u32(self.terms.len()).to_le_bytes());
-        for (first, term) in &self.terms {
-            out.extend(first.to_le_bytes());
+        for TermStart { index, term } in &self.terms {
+            out.extend(index.to_le_bytes());
             out.extend(term.to_le_bytes());
         }
         out.extend(to_u32(self.configurations.len()).to_le_bytes());
@@ -334,17 +386,15 @@ impl GroupIndex {
         range: Range<u64>,
         fields: &mut Fields<'_>,
     ) -> Result<Self, RecordError> {
-        let terms = fields.list(|term| Ok((term.u64()?, term.u64()?)))?;
+        let terms =
+            fields.list(|start| Ok(TermStart { index: start.u64()?, term: start.u64()? }))?;
         let configurations = fields.list(Fields::u64)?;
         let is_valid = (1..=range.end).contains(&range.start)
-            && terms.first().map_or(range.end, |&(first, _)| first) == range.start
-            && terms.is_sorted_by(|a, b| a.0 < b.0)
-            && configurations.is_sorted_by(|a, b| a < b)
-            && terms
-                .iter()
-                .map(|(first, _)| first)
-                .chain(&configurations)
-                .all(|i| range.contains(i));
+            && terms.first().map_or(range.end, |start| start.index) == range.start
+            && terms.is_sorted_by(|earlier, later| earlier.index < later.index)
+            && terms.iter().all(|start| range.contains(&start.index))
+            && configurations.is_sorted_by(|earlier, later| earlier < later)
+            && configurations.iter().all(|index| range.contains(index));
         let index = Self { first: range.start, terms, configurations, ..Self::new(range.end) };
         if is_valid { Ok(index) } else { Err(MALFORMED.into()) }
     }
@@ -369,7 +419,8 @@ impl Stretch {
 
     /// Appends the stretch to the body of an index record.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let (first, next) = (self.first - self.base, self.next - self.base);
+        let first = self.first - self.base;
+        let next = self.next - self.base;
         out.extend(self.base.to_le_bytes());
         for number in [first, next, self.bytes, self.marks.len() as u64] {
             out.extend(to_u32(number).to_le_bytes());
@@ -381,20 +432,26 @@ impl Stretch {
     }
 
     pub(super) fn decode(segment: u64, fields: &mut Fields<'_>) -> Result<Self, RecordError> {
-        let (base, first, next, bytes) =
-            (fields.u64()?, fields.u32()?, fields.u32()?, fields.u32()?);
+        let base = fields.u64()?;
+        let first = fields.u32()?;
+        let next = fields.u32()?;
+        let bytes = fields.u32()?;
         let marks = fields.list(|mark| Ok(Mark { index: mark.u32()?, offset: mark.u32()? }))?;
         let min_offset = DATA_START + BATCH_HEADER_BYTES as u64;
         let is_valid = first < next
             && base.checked_add(next.into()).is_some()
             && bytes > 0
-            && marks.first().is_some_and(|m| m.index <= first && u64::from(m.offset) >= min_offset)
+            && marks.first().is_some_and(|mark| mark.index <= first)
+            && marks.first().is_some_and(|mark| u64::from(mark.offset) >= min_offset)
             && marks.last().is_some_and(|mark| mark.index < next)
-            && marks.is_sorted_by(|a, b| a.index < b.index && a.offset < b.offset);
+            && marks.is_sorted_by(|earlier, later| {
+                earlier.index < later.index && earlier.offset < later.offset
+            });
         if !is_valid {
             return Err(MALFORMED.into());
         }
-        let (first, next) = (base + u64::from(first), base + u64::from(next));
+        let first = base + u64::from(first);
+        let next = base + u64::from(next);
         Ok(Self { segment, first, next, bytes: bytes.into(), base, marks })
     }
 }

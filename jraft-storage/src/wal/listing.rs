@@ -9,7 +9,7 @@ use jraft_spi::storage::StorageError;
 use super::WalOptions;
 use super::file_cache::FileCache;
 use super::pool::{SPARE_SUFFIX, check_spare};
-use super::segment::{CORRUPT_SUFFIX, Segment};
+use super::segment::{CORRUPT_SUFFIX, InvalidHeader, Segment};
 use crate::disk::Context;
 
 /// The files of a log directory.
@@ -19,7 +19,7 @@ pub(super) struct Listing {
     /// The segments with a valid header, oldest first. Their sequence numbers may have gaps.
     pub(super) segments: Vec<Arc<Segment>>,
     /// For each segment with a corrupt header, by sequence number: what is wrong with it.
-    pub(super) unreadable: BTreeMap<u64, String>,
+    pub(super) invalid_headers: BTreeMap<u64, InvalidHeader>,
     /// Files that are not part of the log and can be reused as segments.
     pub(super) spares: Vec<PathBuf>,
     /// The files that an earlier repair has set aside.
@@ -46,7 +46,9 @@ impl Listing {
             if let Some(sequence) = Segment::parse_name(&name) {
                 match Segment::open(files, dir, sequence, directory_id)? {
                     Ok(segment) => listing.segments.push(Arc::new(segment)),
-                    Err(reason) => drop(listing.unreadable.insert(sequence, reason)),
+                    Err(reason) => {
+                        listing.invalid_headers.insert(sequence, reason);
+                    }
                 }
             } else if name.ends_with(CORRUPT_SUFFIX) {
                 listing.set_aside.push(path);
@@ -72,11 +74,12 @@ impl Listing {
     /// Returns segment `sequence`, if it exists and has a valid header.
     pub(super) fn segment(&self, sequence: u64) -> Option<&Arc<Segment>> {
         let position = self.segments.binary_search_by_key(&sequence, |segment| segment.sequence());
-        position.ok().map(|i| &self.segments[i])
+        self.segments.get(position.ok()?)
     }
 
     pub(super) fn segments_after(&self, sequence: u64) -> &[Arc<Segment>] {
-        &self.segments[self.segments.partition_point(|other| other.sequence() <= sequence)..]
+        let start = self.segments.partition_point(|segment| segment.sequence() <= sequence);
+        &self.segments[start..]
     }
 }
 

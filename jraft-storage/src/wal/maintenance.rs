@@ -18,18 +18,26 @@ use crate::snapshot::SnapshotDirs;
 pub(super) struct Maintenance {
     shared: Arc<Shared>,
     snapshots: SnapshotDirs,
-    /// The segment whose entries are being copied forward, or 0.
-    source: u64,
+    /// The segment whose entries are being copied forward.
+    source: Option<u64>,
     /// The groups that may still have entries in `source`.
     source_groups: Vec<u32>,
     /// How many more bytes may be copied. Negative if the last step exceeded the budget.
     copy_budget: i64,
     /// Bytes copied since the previous sync. They do not count as new writes.
     unwritten_copy_bytes: u64,
-    /// The group number and the index of the next entry to scrub.
-    scrub_position: (u32, u64),
+    scrub_position: ScrubPosition,
     scrub_budget: i64,
     log: Logger,
+}
+
+/// Where scrubbing continues. The default is before the first entry of the first group.
+#[derive(Default)]
+struct ScrubPosition {
+    /// The number of a group, which need not exist.
+    group: u32,
+    /// The entries of that group before this index are verified.
+    index: u64,
 }
 
 /// The result of [`Maintenance::read`].
@@ -47,11 +55,11 @@ impl Maintenance {
         Self {
             shared,
             snapshots,
-            source: 0,
+            source: None,
             source_groups: Vec::new(),
             copy_budget: 0,
             unwritten_copy_bytes: 0,
-            scrub_position: (0, 0),
+            scrub_position: ScrubPosition::default(),
             scrub_budget: 0,
             log,
         }
@@ -78,7 +86,7 @@ impl Maintenance {
     /// Copies a fixed amount forward, and retries the segments that an earlier pass had to skip.
     pub(super) fn copy_periodically(&mut self, writer: &mut Writer) -> Result<(), StorageError> {
         if self.source_groups.is_empty() {
-            self.source = 0;
+            self.source = None;
         }
         let bytes =
             if writer.is_short_of_space() { FULL_DISK_COPY_BYTES } else { PERIODIC_COPY_BYTES };
@@ -94,14 +102,20 @@ impl Maintenance {
         min_read_cost: usize,
     ) -> Result<(), StorageError> {
         if !writer.is_fragmented() {
-            (self.source, self.copy_budget) = (0, 0);
+            self.source = None;
+            self.copy_budget = 0;
             self.source_groups.clear();
             return Ok(());
         }
         self.copy_budget = self.copy_budget.min(0) + bytes.cast_signed();
         while self.copy_budget > 0 {
-            let Some(number) = self.next_source_group(writer) else { break };
-            let Some((reader, indexes)) = self.first_stretch_in_source(number) else {
+            if self.source_groups.is_empty() {
+                self.advance_source(writer);
+            }
+            let (Some(source), Some(&number)) = (self.source, self.source_groups.last()) else {
+                break;
+            };
+            let Some((reader, indexes)) = self.first_stretch_in(source, number) else {
                 self.source_groups.pop();
                 continue;
             };
@@ -109,7 +123,7 @@ impl Maintenance {
             self.copy_budget -= step.cost;
             // This includes the records of new segments, or else copies would cause more copies.
             let bytes_before = writer.unreported_and_pending_bytes();
-            let result = writer.copy(self.source, number, &step.entries);
+            let result = writer.copy(source, number, &step.entries);
             self.unwritten_copy_bytes +=
                 writer.unreported_and_pending_bytes().saturating_sub(bytes_before);
             if result.is_err() {
@@ -125,24 +139,30 @@ impl Maintenance {
         Ok(())
     }
 
-    /// Returns a group that may have entries in `source`, and advances `source` if there is none.
-    /// Visits all groups, but only once per segment.
-    fn next_source_group(&mut self, writer: &Writer) -> Option<u32> {
-        if self.source_groups.is_empty() {
-            let groups = &self.shared.lock().groups;
-            let next = groups.live.by_segment.range(self.source + 1..).next().map(|(&s, _)| s);
-            self.source = next.filter(|&next| next <= writer.newest_copy_source())?;
-            let owners = (groups.by_number.iter())
-                .filter(|(_, group)| group.index.stretches().any(|s| s.segment == self.source));
-            self.source_groups.extend(owners.map(|(&number, _)| number));
+    /// Makes the next segment with live entries the `source`, and finds its groups. Does nothing if
+    /// there is no such segment that may be copied. Visits all groups, but only once per segment.
+    fn advance_source(&mut self, writer: &Writer) {
+        let groups = &self.shared.lock().groups;
+        let first_candidate = self.source.map_or(0, |source| source + 1);
+        let Some((&source, _)) = groups.live.by_segment.range(first_candidate..).next() else {
+            return;
+        };
+        if source > writer.newest_copy_source() {
+            return;
         }
-        self.source_groups.last().copied()
+        self.source = Some(source);
+        for (&number, group) in &groups.by_number {
+            if group.index.stretches().any(|stretch| stretch.segment == source) {
+                self.source_groups.push(number);
+            }
+        }
     }
 
-    fn first_stretch_in_source(&self, number: u32) -> Option<(GroupReader, Range<u64>)> {
+    /// Returns the reader of a group, and the indexes of its first stretch in `segment`.
+    fn first_stretch_in(&self, segment: u64, number: u32) -> Option<(GroupReader, Range<u64>)> {
         let reader = GroupReader::new(&self.shared, number)?;
         let index = &self.shared.lock().groups.by_number[&number].index;
-        let stretch = index.stretches().find(|stretch| stretch.segment == self.source)?;
+        let stretch = index.stretches().find(|stretch| stretch.segment == segment)?;
         Some((reader, stretch.first..stretch.next))
     }
 
@@ -155,10 +175,11 @@ impl Maintenance {
         error: StorageError,
     ) -> bool {
         let is_open = self.shared.lock().groups.by_number[&reader.group].is_open;
-        let Some((index, reason)) = into_corruption(error).ok().filter(|_| !is_open) else {
+        if is_open {
             return false;
-        };
-        let result = self.remove_corrupt_entry(writer, reader, index, reason);
+        }
+        let Ok(corrupt) = into_corrupt_entry(error) else { return false };
+        let result = self.remove_corrupt_entry(writer, reader, corrupt);
         if let Err(error) = &result {
             warn!(self.log, "cannot repair the log"; "group" => %reader.name, "error" => %error);
         }
@@ -188,11 +209,9 @@ impl Maintenance {
             let bytes: usize = step.entries[count..].iter().map(entry_length).sum();
             step.cost += bytes.max(min_read_cost) as i64;
         }
-        let is_known = |error: &StorageError| match error {
-            StorageError::Corrupt { index, .. } => index.0 <= suspect_index,
-            _ => false,
-        };
-        if let Some(error) = step.error.as_ref().filter(|error| !is_known(error)) {
+        if let Some(error) = &step.error
+            && !is_known_corruption(error, suspect_index)
+        {
             error!(self.log, "cannot read old log entries";
                 "group" => %reader.name, "error" => %error);
         }
@@ -209,22 +228,28 @@ impl Maintenance {
             let step = self.read(&reader, first..u64::MAX, self.scrub_budget, MIN_READ_COST);
             self.scrub_budget -= step.cost;
             self.scrub_position = match step.error {
-                None => (reader.group, first + step.entries.len() as u64),
-                Some(_) => (reader.group + 1, 0),
+                None => {
+                    ScrubPosition { group: reader.group, index: first + step.entries.len() as u64 }
+                }
+                Some(_) => ScrubPosition { group: reader.group + 1, index: 0 },
             };
         }
     }
 
     /// Returns the next entry to scrub. After the last one it returns `None`, and starts over.
     fn next_scrub_position(&mut self) -> Option<(GroupReader, u64)> {
-        let (current, next_index) = std::mem::take(&mut self.scrub_position);
+        let position = std::mem::take(&mut self.scrub_position);
+        let state = self.shared.lock();
         let (number, first) =
-            self.shared.lock().groups.by_number.range(current..).find_map(|(&number, group)| {
+            state.groups.by_number.range(position.group..).find_map(|(&number, group)| {
                 let range = group.index.range();
-                let first = range.start.max(group.state.suspect_index.saturating_add(1));
-                let first = if number == current { next_index.max(first) } else { first };
+                let mut first = range.start.max(group.state.suspect_index.saturating_add(1));
+                if number == position.group {
+                    first = first.max(position.index);
+                }
                 range.contains(&first).then_some((number, first))
             })?;
+        drop(state);
         Some((GroupReader::new(&self.shared, number)?, first))
     }
 
@@ -236,8 +261,9 @@ impl Maintenance {
     ) -> Result<(), StorageError> {
         let first_index = || self.shared.lock().groups.by_number[&reader.group].index.range().start;
         let mut next = first_index();
-        while let Some((index, reason)) = find_corruption(reader, next)? {
-            self.remove_corrupt_entry(writer, reader, index, reason)?;
+        while let Some(corrupt) = find_corrupt_entry(reader, next)? {
+            let index = corrupt.index;
+            self.remove_corrupt_entry(writer, reader, corrupt)?;
             next = index.max(first_index());
         }
         if self.shared.lock().groups.by_number[&reader.group].state.suspect_index == 0 {
@@ -246,16 +272,16 @@ impl Maintenance {
         writer.update_group(reader.group, |state| state.suspect_index = 0)
     }
 
-    /// Compacts a closed group's log past the corrupt entry `index` if the group's snapshot covers
-    /// it. Otherwise records a data loss, and truncates the log before the entry.
+    /// Compacts a closed group's log past a corrupt entry if the group's snapshot covers it.
+    /// Otherwise records a data loss, and truncates the log before the entry.
     fn remove_corrupt_entry(
         &self,
         writer: &mut Writer,
         reader: &GroupReader,
-        index: u64,
-        reason: String,
+        CorruptEntry { index, reason }: CorruptEntry,
     ) -> Result<(), StorageError> {
-        let (number, name) = (reader.group, &reader.name);
+        let number = reader.group;
+        let name = &reader.name;
         let (range, has_lost_data) = {
             let group = &self.shared.lock().groups.by_number[&number];
             (group.index.range(), group.state.data_loss.is_some())
@@ -281,31 +307,48 @@ impl Maintenance {
     /// hold the only copy of these entries.
     fn preserve_segments(&self, number: u32, index: u64) {
         let state = self.shared.lock();
-        let stretches = state.groups.by_number[&number].index.stretches();
-        let segments = stretches.filter(|s| s.next > index).map(|s| state.segments.get(&s.segment));
-        segments.flatten().for_each(|segment| segment.preserve());
+        for stretch in state.groups.by_number[&number].index.stretches() {
+            if stretch.next > index
+                && let Some(segment) = state.segments.get(&stretch.segment)
+            {
+                segment.preserve();
+            }
+        }
     }
 }
 
-/// Returns the index of the first corrupt entry from `next` on, and a description.
-fn find_corruption(
+/// An entry that has failed verification.
+struct CorruptEntry {
+    index: u64,
+    /// Names the file and the problem.
+    reason: String,
+}
+
+/// Returns whether `error` is about an entry that the group's `suspect_index` already covers.
+fn is_known_corruption(error: &StorageError, suspect_index: u64) -> bool {
+    matches!(error, StorageError::Corrupt { index, .. } if index.0 <= suspect_index)
+}
+
+/// Returns the first corrupt entry from `next` on.
+fn find_corrupt_entry(
     reader: &GroupReader,
     mut next: u64,
-) -> Result<Option<(u64, String)>, StorageError> {
+) -> Result<Option<CorruptEntry>, StorageError> {
     loop {
         let mut entries = Vec::new();
         match reader.read(LogIndex(next), STEP, &mut entries) {
             Ok(()) if entries.is_empty() => return Ok(None),
             Ok(()) => next += entries.len() as u64,
-            Err(error) => return into_corruption(error).map(Some),
+            Err(error) => return into_corrupt_entry(error).map(Some),
         }
     }
 }
 
-/// Returns the index and a description of the corrupt entry that `error` names, or else `error`.
-fn into_corruption(error: StorageError) -> Result<(u64, String), StorageError> {
+/// Returns the corrupt entry that `error` names, or else `error`.
+fn into_corrupt_entry(error: StorageError) -> Result<CorruptEntry, StorageError> {
     let StorageError::Corrupt { file, index, reason, .. } = error else { return Err(error) };
-    Ok((index.0, format!("{} is corrupt at entry {index}: {reason}", file.display())))
+    let reason = format!("{} is corrupt at entry {index}: {reason}", file.display());
+    Ok(CorruptEntry { index: index.0, reason })
 }
 
 /// The size of one step. It is small because the log is not written meanwhile, and the entries of a

@@ -32,6 +32,36 @@
 //! [`StorageError::Full`](jraft_spi::storage::StorageError::Full), or in the background.
 //!
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
+//!
+//! # Invariants
+//!
+//! The writer asserts these where the state changes:
+//!
+//! - The durable position never moves back, and a watermark is never after its own batch.
+//! - Each batch starts where the previous one ends, and fits in its segment.
+//! - Segments are numbered consecutively. Each is durable before the next one starts, and its first
+//!   batch has room for the state of all groups.
+//! - A recycled segment holds no live entry and no index of one, and the record that frees it is
+//!   durable.
+//! - A failed log is never written again.
+//!
+//! The other guarantees concern what is on the disk after a crash or after damage. These tests
+//! check them:
+//!
+//! | Guarantee | Test |
+//! | --- | --- |
+//! | A sync takes one write and one fsync. | `sync_issues_one_write_and_one_fsync` |
+//! | All groups share that fsync. | `thousand_groups_share_fsyncs_and_need_no_files` |
+//! | A first batch holds the current state. | `metadata_outlives_its_segment` |
+//! | Copying forward bounds the disk use. | `disk_use_is_bounded_with_silent_groups` |
+//! | Recovery skips old entries. | `opening_reads_only_newest_segment_and_first_batches` |
+//! | A crash loses no synced write. | `recovers_from_crash_at_any_operation` |
+//! | A watermark names only durable data. | `watermark_never_names_unsynced_writes` |
+//! | Damage to durable data is reported. | `bit_flip_is_corruption_or_torn_tail` |
+//! | A corrupt entry affects one group. | `corrupt_entry_affects_only_its_group` |
+//! | A corrupt header affects all groups. | `crash_during_repair_keeps_loss_of_every_group` |
+//! | A failed fsync is not retried. | `failed_fsync_is_not_retried` |
+//! | Other failures are retried. | `any_other_failed_operation_is_retried` |
 
 mod end;
 mod engine;

@@ -2,7 +2,8 @@
 //!
 //! If corruption destroys the record that created a group, the log cannot distinguish it
 //! from a new one, which would bootstrap with an empty state. The file lists only groups whose
-//! creation is durable, so a crash cannot leave it ahead of the log.
+//! creation is durable, so a crash cannot leave it ahead of the log. The writer asserts this
+//! before it replaces the file. The test `no_damage_makes_stored_group_look_new` checks the effect.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -57,11 +58,15 @@ impl NamesFile {
     fn decode(&self, bytes: &[u8]) -> Result<Names, RecordError> {
         let (content, checksum) = bytes.split_last_chunk().ok_or(MALFORMED)?;
         let mut fields = Fields(content);
-        if crc32fast::hash(content).to_le_bytes() != *checksum || fields.u64()? != self.directory_id
-        {
+        let is_intact = crc32fast::hash(content).to_le_bytes() == *checksum;
+        if !is_intact || fields.u64()? != self.directory_id {
             return Err(MALFORMED.into());
         }
-        let names = fields.list(|f| Ok((f.u32()?, f.text()?.parse().map_err(|_| MALFORMED)?)))?;
+        let names = fields.list(|group| {
+            let number = group.u32()?;
+            let name = group.text()?.parse().map_err(|_| MALFORMED)?;
+            Ok((number, name))
+        })?;
         Ok(names.into_iter().collect())
     }
 }

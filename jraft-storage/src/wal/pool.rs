@@ -12,6 +12,8 @@
 //!
 //! None of this work touches a file that the log needs, so any failure can be retried. A failed
 //! operation may have taken effect, so the pool then finds its spares by listing the directory.
+//! The pool asserts that it never retires the active segment or replaces a prepared one. The test
+//! `any_other_failed_operation_is_retried` checks the retries.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -58,9 +60,10 @@ struct ReadySegments {
     segment_file_bytes: u64,
     /// Total size of the spares, as of the last change to them.
     spare_bytes: u64,
-    /// The largest size of the live entries in the current and in the previous period of
-    /// [`PEAK_PERIOD_SECONDS`].
-    peak_live_bytes: [u64; 2],
+    /// The largest size of the live entries in the current period of [`PEAK_PERIOD_SECONDS`].
+    peak_live_bytes: u64,
+    /// The same for the previous period.
+    previous_peak_live_bytes: u64,
     /// Number of calls of [`Pool::tick`].
     seconds: u64,
     /// See [`min_unused_files`].
@@ -115,7 +118,8 @@ impl Pool {
             written_bytes: 0,
             segment_file_bytes: segments.iter().map(|segment| segment.header.file_size).sum(),
             spare_bytes: spares.len() as u64 * options.segment_bytes,
-            peak_live_bytes: [0; 2],
+            peak_live_bytes: 0,
+            previous_peak_live_bytes: 0,
             seconds: 0,
             min_unused_files: 1,
             has_failed: false,
@@ -246,7 +250,7 @@ impl Pool {
     }
 
     fn update_spare_bytes(&self, spare_files: &SpareFiles) {
-        let partial_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
+        let partial_bytes = spare_files.filled_bytes();
         let complete_bytes = spare_files.spares.len() as u64 * self.options.segment_bytes;
         self.ready.lock().spare_bytes = complete_bytes + partial_bytes;
     }
@@ -257,7 +261,7 @@ impl Pool {
         let mut ready = self.ready.lock();
         ready.active_offset = offset;
         ready.written_bytes += new_bytes;
-        ready.peak_live_bytes[0] = ready.peak_live_bytes[0].max(groups.live.total);
+        ready.peak_live_bytes = ready.peak_live_bytes.max(groups.live.total);
         ready.min_unused_files = min_unused_files(groups.by_number.len());
     }
 
@@ -266,7 +270,8 @@ impl Pool {
         let mut ready = self.ready.lock();
         ready.seconds += 1;
         if ready.seconds.is_multiple_of(PEAK_PERIOD_SECONDS) {
-            ready.peak_live_bytes = [0, ready.peak_live_bytes[0]];
+            ready.previous_peak_live_bytes = ready.peak_live_bytes;
+            ready.peak_live_bytes = 0;
         }
     }
 
@@ -275,8 +280,8 @@ impl Pool {
     /// It depends on their recent peak, because a busy log regrows right after each compaction, and
     /// would have to zero-fill the files that it has just deleted.
     fn justified_bytes(&self, ready: &ReadySegments) -> u64 {
-        let [current, previous] = ready.peak_live_bytes;
-        2 * current.max(previous) + 4 * self.options.segment_bytes
+        let peak = ready.peak_live_bytes.max(ready.previous_peak_live_bytes);
+        2 * peak + 4 * self.options.segment_bytes
     }
 
     /// Returns the total size of files above which only [`min_unused_files`] are kept.
@@ -304,10 +309,11 @@ impl Pool {
             return false;
         }
         let result = self.change_files(spare_files, |spare_files| self.run_next_job(spare_files));
-        if let Err(error) = &result
-            && !std::mem::replace(&mut self.ready.lock().has_failed, true)
-        {
-            warn!(self.log, "cannot prepare or recycle a log segment"; "error" => %error);
+        if let Err(error) = &result {
+            let had_failed = std::mem::replace(&mut self.ready.lock().has_failed, true);
+            if !had_failed {
+                warn!(self.log, "cannot prepare or recycle a log segment"; "error" => %error);
+            }
         }
         result.unwrap_or(false)
     }
@@ -334,7 +340,7 @@ impl Pool {
     }
 
     fn compute_progress(&self, spare_files: &SpareFiles, is_filling: bool) -> Progress {
-        let filled_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
+        let filled_bytes = spare_files.filled_bytes();
         let ready = self.ready.lock();
         let size = self.options.segment_bytes;
         let remaining_bytes = size.saturating_sub(ready.active_offset);
@@ -355,21 +361,18 @@ impl Pool {
             Some(Job::Activate) => self.prepare_next(spare_files, /* min_bytes */ 0)?,
             Some(Job::Retire) => return self.retire_oldest_released(spare_files),
             Some(Job::Delete) => {
-                let partial = spare_files.partial.take().map(|partial| partial.path);
-                let path = partial.or_else(|| Some(spare_files.spares.pop()?.path));
-                let path = path.expect("there is a file to delete");
+                let path = match spare_files.partial.take() {
+                    Some(partial) => partial.path,
+                    None => spare_files.spares.pop().expect("there is a file to delete").path,
+                };
                 self.disk.remove(&path).context("remove", &path)?;
             }
             Some(Job::Fill) => {
-                let filled_bytes =
-                    spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
-                let is_late = self.compute_progress(spare_files, /* is_filling */ true).urgency
-                    == Urgency::Late;
+                let progress = self.compute_progress(spare_files, /* is_filling */ true);
+                let is_late = progress.urgency == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
-                self.fill_spare(
-                    spare_files,
-                    (filled_bytes + chunk).min(self.options.segment_bytes),
-                )?;
+                let end = (spare_files.filled_bytes() + chunk).min(self.options.segment_bytes);
+                self.fill_spare(spare_files, end)?;
             }
         }
         Ok(true)
@@ -378,7 +381,9 @@ impl Pool {
     /// Like [`Self::fill`], but turns a complete file into a spare.
     fn fill_spare(&self, spare_files: &mut SpareFiles, end: u64) -> Result<(), StorageError> {
         self.fill(spare_files, end)?;
-        if let Some(partial) = spare_files.partial.take_if(|_| end == self.options.segment_bytes) {
+        if end == self.options.segment_bytes
+            && let Some(partial) = spare_files.partial.take()
+        {
             spare_files.spares.push(Spare { path: partial.path, zeroed: true });
         }
         Ok(())
@@ -474,6 +479,7 @@ impl Pool {
         let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.file_cache));
         let mut ready = self.ready.lock();
         ready.segment_file_bytes += bytes;
+        assert!(ready.next.is_none(), "a prepared segment must not be replaced");
         ready.next = Some(segment);
         Ok(())
     }
@@ -500,6 +506,9 @@ impl Pool {
     /// differs from the configured segment size, or if the files exceed their limit and enough
     /// others are available.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
+        let active_sequence = self.ready.lock().active_sequence;
+        assert_ne!(segment.sequence(), active_sequence, "the active segment must not be retired");
+
         // The file may have been truncated. Failing to open it must not stop the log.
         let size = segment.size().unwrap_or(segment.header.file_size);
         let is_wanted = {
@@ -562,6 +571,13 @@ enum Job {
     Fill,
 }
 
+impl SpareFiles {
+    /// Returns the size of the partial file, or 0 if there is none.
+    fn filled_bytes(&self) -> u64 {
+        self.partial.as_ref().map_or(0, |partial| partial.filled_bytes)
+    }
+}
+
 impl ReadySegments {
     /// Counts the complete files that are not in use.
     fn available_files(&self, spare_files: &SpareFiles) -> usize {
@@ -594,7 +610,8 @@ pub(super) fn check_spare(
     if disk.open(&path).and_then(|file| file.size()).context("open", &path)? == segment_bytes {
         return Ok(Some(path));
     }
-    disk.remove(&path).context("remove", &path).map(|()| None)
+    disk.remove(&path).context("remove", &path)?;
+    Ok(None)
 }
 
 /// Writes and fsyncs zeros, which allocates the file's blocks in advance. With a sparse file, each

@@ -1,5 +1,6 @@
 //! Reads a group's entries from segment files or from the write buffer. Safe to use from any
-//! thread.
+//! thread, which the tests `concurrent_readers_see_exactly_appended_entries` and
+//! `truncation_during_read_is_not_corruption` check.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader, Position};
 use super::index::{Location, MARK_DISTANCE};
 use super::record::{EncodedEntry, Fields, RECORD_HEADER_BYTES, Record, RecordError};
 use super::segment::{Segment, record_error};
@@ -84,13 +85,17 @@ impl GroupReader {
             let Some(group) = state.groups.by_number.get(&self.group) else { break };
             let Some(location) = group.index.locate(output.next) else { break };
             let generation = group.index.generation();
-            let segment = state.segments.get(&location.mark.segment).cloned();
+            let segment = location.mark.and_then(|mark| state.segments.get(&mark.segment)).cloned();
             drop(state);
-            let result = match segment {
-                Some(segment) => self.read_from_mark(&segment, &location, output),
-                None => Err(self.missing_segment_error(&location, output.next)),
+
+            let result = match (segment, location.mark) {
+                (Some(segment), Some(mark)) => {
+                    self.read_from_mark(&segment, mark.offset, &location, output)
+                }
+                _ => Err(self.missing_segment_error(location.mark, output.next)),
             };
             let Err(error) = result else { continue };
+
             // The error means nothing if the entry has been removed or copied forward meanwhile,
             // because its segment may have been recycled.
             let groups = &mut self.shared.lock().groups;
@@ -106,32 +111,40 @@ impl GroupReader {
         Ok(())
     }
 
-    fn missing_segment_error(&self, location: &Location, index: u64) -> StorageError {
+    fn missing_segment_error(&self, mark: Option<Position>, index: u64) -> StorageError {
         let dir = &self.shared.dir;
-        let (path, reason) = match location.mark.segment {
-            0 => (dir.clone(), "the segment with this entry or its index is missing or corrupt"),
-            segment => (dir.join(Segment::file_name(segment)), "the file is missing or unreadable"),
+        let (path, reason) = match mark {
+            None => (dir.clone(), "the segment with this entry or its index is missing or corrupt"),
+            Some(mark) => {
+                (dir.join(Segment::file_name(mark.segment)), "the file is missing or unreadable")
+            }
         };
-        record_error(&path, /* offset */ 0, self.name.as_str(), index, reason.into())
+        record_error(&path, /* offset */ 0, Some(&self.name), Some(index), reason.into())
     }
 
-    /// Reads the entries that `location` covers.
+    /// Reads the entries that `location` covers. Its mark is at `mark_offset` of `segment`.
     fn read_from_mark(
         &self,
         segment: &Segment,
+        mark_offset: u64,
         location: &Location,
         output: &mut Output<'_>,
     ) -> Result<(), StorageError> {
-        let (shared, read_ahead) = (&*self.shared, location.expected_bytes);
-        let mut window = Window { shared, segment, start: 0, bytes: Bytes::new(), read_ahead };
-        let mut offset = location.mark.offset;
+        let mut window = Window {
+            shared: &self.shared,
+            segment,
+            start: 0,
+            bytes: Bytes::new(),
+            read_ahead: location.expected_bytes,
+        };
+        let mut offset = mark_offset;
         while output.next < location.end_index && !output.is_complete {
-            let (name, index) = (self.name.as_str(), output.next);
-            let to_error = |at, error| record_error(&segment.path, at, name, index, error);
-            let Some(record) = window.find_record(offset, location.mark.offset + MARK_DISTANCE)?
-            else {
+            let index = output.next;
+            let to_error =
+                |at, error| record_error(&segment.path, at, Some(&self.name), Some(index), error);
+            let Some(record) = window.find_record(offset, mark_offset + MARK_DISTANCE)? else {
                 let reason = "the entry's record is missing or has a corrupt header";
-                return Err(to_error(location.mark.offset, reason.into()));
+                return Err(to_error(mark_offset, reason.into()));
             };
             if record.header.has_entry(self.group, index) {
                 let bytes = window.take(record.offset, record.length)?;
@@ -150,15 +163,17 @@ impl GroupReader {
         location: &Location,
         output: &mut Output<'_>,
     ) -> Result<(), RecordError> {
-        let (header, body) = (record.header, record.body(bytes)?);
-        if header.b != location.term {
+        let header = record.header;
+        let body = record.body(bytes)?;
+        if header.term() != location.term {
             return Err("record has an unexpected term".into());
         }
         let mut fields = Fields(body);
         for index in (header.a..location.end_index).take(header.count as usize) {
             let entry = EncodedEntry::parse(&mut fields)?;
             if index == output.next {
-                output.push(entry.decode(LogId::new(LogIndex(index), Term(header.b)), bytes)?);
+                let id = LogId::new(LogIndex(index), Term(header.term()));
+                output.push(entry.decode(id, bytes)?);
             }
             if output.is_complete {
                 break;

@@ -3,7 +3,12 @@
 //! A record consists of a header and a body. The header verifies on its own, so a corrupt body
 //! affects only the group and the indexes that the header names. One record holds a run of
 //! consecutive entries of one group and term, so that small entries share a header.
+//!
+//! The tests `corrupt_entry_affects_only_its_group` and
+//! `corrupt_metadata_affects_only_its_group_and_only_if_it_is_current` check the effect of a
+//! corrupt body. The range and the term of a run are asserted when it is buffered.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -102,6 +107,16 @@ impl Header {
         })
     }
 
+    /// Returns the indexes of the entries in a record with entries. They must not overflow.
+    pub(super) fn entry_indexes(&self) -> Range<u64> {
+        self.a..self.a + u64::from(self.count)
+    }
+
+    /// Returns the term of the entries in a record with entries.
+    pub(super) const fn term(&self) -> u64 {
+        self.b
+    }
+
     /// Returns whether the record holds the entry `index` of `group`.
     pub(super) fn has_entry(&self, group: u32, index: u64) -> bool {
         self.kind.has_entries()
@@ -143,7 +158,8 @@ impl Record {
     /// segment with this `seed`.
     pub(super) fn parse(bytes: &[u8], offset: u64, seed: u32) -> Result<Self, RecordError> {
         let bytes = bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or("truncated record")?;
-        let (length, checksum) = (get_u32(bytes, 0) as usize, get_u32(bytes, 36));
+        let length = get_u32(bytes, 0) as usize;
+        let checksum = get_u32(bytes, 36);
         if !(RECORD_HEADER_BYTES..=MAX_RECORD_BYTES).contains(&length)
             || header_checksum(bytes, offset, seed) != checksum
         {
@@ -264,8 +280,8 @@ impl<'a> EncodedEntry<'a> {
         let Some(kind) = kind.filter(|_| flags & !(HAS_CHECKSUM | HAS_PEERS) == 0) else {
             return Err(RecordError::Unsupported("unknown entry type or flag"));
         };
-        let checksum = (flags & HAS_CHECKSUM != 0).then(|| fields.u64()).transpose()?;
-        let peers = (flags & HAS_PEERS != 0).then(|| fields.bytes()).transpose()?;
+        let checksum = if flags & HAS_CHECKSUM != 0 { Some(fields.u64()?) } else { None };
+        let peers = if flags & HAS_PEERS != 0 { Some(fields.bytes()?) } else { None };
         Ok(Self { kind, checksum, peers, data: fields.take(get_u32(header, 0) as usize)? })
     }
 
@@ -293,7 +309,8 @@ pub(super) fn check_entry_size(entry: &LogEntry) -> Result<(), StorageError> {
     if RECORD_HEADER_BYTES + entry_length(entry) <= MAX_RECORD_BYTES {
         return Ok(());
     }
-    let (index, bytes) = (entry.id.index, entry.data.len());
+    let index = entry.id.index;
+    let bytes = entry.data.len();
     Err(StorageError::Other(format!("entry {index} of {bytes} bytes is too large for the log")))
 }
 
@@ -319,8 +336,9 @@ pub(super) fn run_length(entries: &[LogEntry], room: usize) -> usize {
 /// Appends `entry` to the body of a record.
 #[inline]
 pub(super) fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) {
-    let flags =
-        entry.checksum.map_or(0, |_| HAS_CHECKSUM) | entry.conf.as_ref().map_or(0, |_| HAS_PEERS);
+    let checksum_flag = if entry.checksum.is_some() { HAS_CHECKSUM } else { 0 };
+    let peers_flag = if entry.conf.is_some() { HAS_PEERS } else { 0 };
+    let flags = checksum_flag | peers_flag;
     let mut header = [0; ENTRY_HEADER_BYTES];
     put_u32(&mut header, 0, to_u32(entry.data.len()));
     put_u32(&mut header, 4, entry.kind as u32 | flags << 8);

@@ -1,7 +1,8 @@
 //! Recovery: makes the files match the part of the log that [`verify`] has decided to keep.
 //!
 //! A data loss is persisted in `END` before any segment is changed. If the repair is interrupted,
-//! the next recovery therefore still reports the loss, although the evidence may be gone.
+//! the next recovery therefore still reports the loss, although the evidence may be gone. The test
+//! `crash_during_repair_keeps_loss_and_prefix` checks this.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -45,15 +46,17 @@ struct Repair<'a> {
     log: &'a Logger,
 }
 
-/// Recovers the log in `dir`, and records any data loss in `end`.
+/// Recovers the log whose files are in `listing`, and records any data loss in `end`. `end_state`
+/// and `names` are what was read from `END` and `GROUPS`.
 pub(super) fn recover(
-    files: &Arc<FileCache>,
-    (dir, directory_id, options): (&Path, u64, &WalOptions),
-    (end, end_state): (&EndFile, EndState),
+    files: &FileCache,
+    listing: Listing,
+    options: &WalOptions,
+    end: &EndFile,
+    end_state: EndState,
     names: Option<&Names>,
     log: &Logger,
 ) -> Result<Recovery, StorageError> {
-    let listing = Listing::read(files, dir, directory_id, options)?;
     let path = end.path().display();
     let (recorded, end_loss) = match end_state {
         EndState::Valid(record) => (record, None),
@@ -65,9 +68,11 @@ pub(super) fn recover(
     let EndRecord { durable, data_loss: earlier_loss } = recorded;
     let Verdict { replay, tail, last_used_segment, data_loss: new_loss } =
         verify(&listing, durable, names)?;
-    let (is_corrupt, is_resumed) = (new_loss.is_some(), earlier_loss.is_some());
+    let is_corrupt = new_loss.is_some();
+    let is_resumed = earlier_loss.is_some();
     let data_loss = earlier_loss.or(new_loss).or(end_loss);
     check_names(&replay, data_loss.as_deref().filter(|_| names.is_none()))?;
+
     let mut repair = Repair { disk: &*files.disk, files, listing, kept: &replay, log };
     if let Some(reason) = &data_loss {
         error!(log, "the log may have lost durable entries"; "reason" => reason);
@@ -80,11 +85,12 @@ pub(super) fn recover(
         repair.retire_segments_after(last_used_segment, options.segment_bytes)?;
         repair.set_aside_newest_segments(options.segment_bytes)?;
     }
-    repair.remove_unreadable_segments(data_loss.is_some())?;
+    repair.remove_segments_with_invalid_header(data_loss.is_some())?;
     repair.zero_tail(&tail, is_corrupt)?;
     repair.retire_segments_after(replay.segment.sequence(), options.segment_bytes)?;
     repair.remove_excess_spares(options)?;
     repair.persist_tail()?;
+
     let Listing { segments, spares, .. } = repair.listing;
     info!(log, "log recovered"; "segments" => segments.len(), "end" => %replay.end(),
         "groups" => replay.groups.by_number.len());
@@ -95,7 +101,8 @@ pub(super) fn recover(
 /// groups while `GROUPS` is lost too.
 fn check_names(replay: &Replay, unbounded_loss: Option<&str>) -> Result<(), StorageError> {
     let mut groups = replay.groups.by_number.iter();
-    let unnamed = groups.find(|(number, g)| g.state.name == replay.placeholder_name(**number));
+    let unnamed =
+        groups.find(|(number, group)| group.state.name == replay.placeholder_name(**number));
     let own_loss = unnamed.and_then(|(_, group)| group.state.data_loss.as_deref());
     let Some(reason) = unbounded_loss.or(own_loss) else { return Ok(()) };
     Err(StorageError::Other(format!(
@@ -182,11 +189,11 @@ impl Repair<'_> {
     }
 
     /// Removes the segments with a corrupt header. Sets aside those that may have live entries.
-    fn remove_unreadable_segments(&self, has_lost_data: bool) -> Result<(), StorageError> {
-        for (&sequence, reason) in &self.listing.unreadable {
+    fn remove_segments_with_invalid_header(&self, has_lost_data: bool) -> Result<(), StorageError> {
+        for (&sequence, reason) in &self.listing.invalid_headers {
             let path = self.listing.path(sequence);
             warn!(self.log, "removing a corrupt segment from the log";
-                "file" => %path.display(), "reason" => reason);
+                "file" => %path.display(), "reason" => %reason);
             if has_lost_data || self.kept.listed_segments.contains(&sequence) {
                 self.set_aside(sequence)?;
             } else {

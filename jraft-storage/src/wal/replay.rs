@@ -13,7 +13,7 @@ use super::index::{GroupIndex, StoredRecord, Stretch};
 use super::record::{
     CORRUPT_BODY, EncodedEntry, Fields, Header, Kind, MALFORMED, Record, RecordError,
 };
-use super::scan::{Batch, NO_BATCH, SegmentReader};
+use super::scan::{Batch, InvalidBatch, SegmentReader};
 use super::segment::{Segment, record_error};
 
 /// The state after the valid batches of a segment. Entries in earlier segments have no location.
@@ -30,7 +30,7 @@ pub(super) struct Replay {
     /// batches and from [`Self::resume`].
     pub(super) watermark: Position,
     /// Why there is no valid batch at `offset`.
-    pub(super) reason: &'static str,
+    pub(super) reason: InvalidBatch,
     /// The groups that a record after the corruption removes. They are still in `groups`, because
     /// the repair discards that record, and must write it again.
     pub(super) salvaged_removals: Vec<u32>,
@@ -43,19 +43,19 @@ impl Replay {
     ///
     /// Fails if a record has a valid checksum but contradicts the records before it.
     pub(super) fn run(segment: &Arc<Segment>) -> Result<Option<Self>, StorageError> {
-        let mut this = Self {
+        let mut replay = Self {
             groups: Groups::new(),
             listed_segments: BTreeSet::new(),
             segment: Arc::clone(segment),
             offset: DATA_START,
             chain: segment.checksum_seed,
             watermark: Position::default(),
-            reason: NO_BATCH,
+            reason: InvalidBatch::NoHeader,
             salvaged_removals: Vec::new(),
             corrupt_meta: BTreeMap::new(),
         };
-        this.resume(Position::default())?;
-        Ok((this.offset > DATA_START).then_some(this))
+        replay.resume(Position::default())?;
+        Ok((replay.offset > DATA_START).then_some(replay))
     }
 
     /// Continues the replay, given that the log was durable up to `durable`. A corrupt body before
@@ -70,7 +70,7 @@ impl Replay {
             };
             let is_intact = batch.records.iter().all(|(_, body)| body.is_some());
             if !is_intact && Position::new(self.segment.sequence(), batch.header.end()) > durable {
-                break CORRUPT_BODY;
+                break InvalidBatch::Corrupt(CORRUPT_BODY);
             }
             self.apply_batch(&batch)?;
         };
@@ -93,8 +93,8 @@ impl Replay {
             };
             result.map_err(|error| {
                 let group = self.groups.by_number.get(&record.header.group);
-                let name = group.map_or("", |group| group.state.name.as_str());
-                record_error(&self.segment.path, record.offset, name, /* index */ 0, error)
+                let name = group.map(|group| &group.state.name);
+                record_error(&self.segment.path, record.offset, name, /* index */ None, error)
             })?;
         }
         self.offset = batch.header.end();
@@ -104,7 +104,7 @@ impl Replay {
     }
 
     fn apply(&mut self, record: &Record, body: &[u8]) -> Result<(), RecordError> {
-        let (header, sequence) = (&record.header, self.segment.sequence());
+        let header = &record.header;
         if matches!(header.kind, Kind::Meta | Kind::State) {
             self.corrupt_meta.remove(&header.group);
         }
@@ -113,17 +113,11 @@ impl Replay {
                 check_entries(header, body)?;
                 self.index_entries(record)?;
             }
-            Kind::Start => {
-                let mut fields = Fields(body);
-                for _ in 0..header.count {
-                    let segment = Some(fields.u64()?).filter(|s| (1..sequence).contains(s));
-                    self.listed_segments.insert(segment.ok_or(MALFORMED)?);
-                }
-                fields.finish()?;
-                let next_number = u32::try_from(header.a).map_err(|_| MALFORMED)?;
-                self.groups.next_number = self.groups.next_number.max(next_number);
+            Kind::Start => self.apply_start(header, body)?,
+            Kind::Release => {
+                let released = header.a..header.b;
+                self.listed_segments.retain(|segment| !released.contains(segment));
             }
-            Kind::Release => self.listed_segments.retain(|s| !(header.a..header.b).contains(s)),
             // `read_index` reads the index, if the previous segment is still needed.
             Kind::Index | Kind::Optional => {}
             _ => self.groups.apply(header, body)?,
@@ -131,16 +125,35 @@ impl Replay {
         Ok(())
     }
 
+    fn apply_start(&mut self, header: &Header, body: &[u8]) -> Result<(), RecordError> {
+        let earlier_segments = 1..self.segment.sequence();
+        let mut fields = Fields(body);
+        for _ in 0..header.count {
+            let segment = fields.u64()?;
+            if !earlier_segments.contains(&segment) {
+                return Err(MALFORMED.into());
+            }
+            self.listed_segments.insert(segment);
+        }
+        fields.finish()?;
+
+        let next_number = u32::try_from(header.a).map_err(|_| MALFORMED)?;
+        self.groups.next_number = self.groups.next_number.max(next_number);
+        Ok(())
+    }
+
     /// Applies what the header of a record with a corrupt body shows.
     fn apply_corrupt(&mut self, record: &Record) -> Result<(), RecordError> {
-        let Header { kind, group, count, a, .. } = record.header;
+        let Header { kind, group, .. } = record.header;
         match kind {
             // The group is repaired when it is opened, as for an entry in an older segment.
             kind if kind.has_entries() => {
                 self.index_entries(record)?;
-                self.groups.mark_suspect(group, a + u64::from(count) - 1);
+                self.groups.mark_suspect(group, record.header.entry_indexes().end - 1);
             }
-            Kind::Meta => drop(self.corrupt_meta.insert(group, record.offset)),
+            Kind::Meta => {
+                self.corrupt_meta.insert(group, record.offset);
+            }
             Kind::State if !matches!(group, 0 | u32::MAX) => {
                 if !self.groups.by_number.contains_key(&group) {
                     self.insert_lost_group(group, self.placeholder_name(group));
@@ -171,15 +184,17 @@ impl Replay {
 
     fn index_entries(&mut self, record: &Record) -> Result<(), RecordError> {
         let header = &record.header;
-        let next = header.a.checked_add(header.count.into()).filter(|_| header.count > 0);
-        let next = next.ok_or(MALFORMED)?;
+        if header.count == 0 || header.a.checked_add(header.count.into()).is_none() {
+            return Err(MALFORMED.into());
+        }
+        let indexes = header.entry_indexes();
         let Groups { by_number, live, .. } = &mut self.groups;
         let index = &mut by_number.get_mut(&header.group).ok_or(UNKNOWN_GROUP)?.index;
         let at = Position::new(self.segment.sequence(), record.offset);
         let location = StoredRecord { header, at, bytes: record.length as u64 };
         match header.kind {
-            Kind::Copy if index.is_unlocated(&(header.a..next)) => index.relocate(location, live),
-            Kind::Append | Kind::Configuration if index.accepts(header.a) => {
+            Kind::Copy if index.is_unlocated(&indexes) => index.relocate(location, live),
+            Kind::Append | Kind::Configuration if index.accepts(indexes.start) => {
                 index.append(location, live);
             }
             _ => return Err("entries do not match the group's log".into()),
@@ -225,7 +240,8 @@ impl Replay {
 
 /// Checks that `body` holds the entries that `header` announces.
 fn check_entries(header: &Header, body: &[u8]) -> Result<(), RecordError> {
-    let (mut fields, mut has_peers) = (Fields(body), false);
+    let mut fields = Fields(body);
+    let mut has_peers = false;
     for _ in 0..header.count {
         has_peers |= EncodedEntry::parse(&mut fields)?.peers.is_some();
     }
@@ -248,7 +264,7 @@ pub(super) fn read_index(
         let Some(mut fields) = body.map(Fields) else { return Ok(None) };
         for _ in 0..count {
             let stretch = Stretch::decode(segment.sequence() - 1, &mut fields);
-            let to_error = |error| record_error(&segment.path, record.offset, "", 0, error);
+            let to_error = |error| record_error(&segment.path, record.offset, None, None, error);
             stretches.push((group, stretch.map_err(to_error)?));
         }
     }

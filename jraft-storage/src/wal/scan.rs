@@ -1,6 +1,7 @@
 //! Reads and verifies a segment's batches during recovery, and searches for batch headers after the
 //! point where replay stopped.
 
+use std::fmt;
 use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
@@ -24,6 +25,24 @@ pub(super) struct Batch<'a> {
     pub(super) header: BatchHeader,
     /// The records with their bodies. A corrupt body is `None`.
     pub(super) records: Vec<(Record, Option<&'a [u8]>)>,
+}
+
+/// The reason why there is no valid batch at an offset.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum InvalidBatch {
+    /// No batch starts there, as at the end of a segment's batches.
+    NoHeader,
+    /// The header is valid, but the batch fails verification for the given reason.
+    Corrupt(&'static str),
+}
+
+impl fmt::Display for InvalidBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoHeader => "no valid batch header",
+            Self::Corrupt(reason) => reason,
+        })
+    }
 }
 
 /// The result of scanning the rest of a segment.
@@ -79,29 +98,27 @@ impl SegmentReader {
         &mut self,
         offset: u64,
         chain: u32,
-    ) -> Result<Result<Batch<'_>, &'static str>, StorageError> {
+    ) -> Result<Result<Batch<'_>, InvalidBatch>, StorageError> {
         let checksum_seed = self.segment.checksum_seed;
         let head = self.slice(offset, BATCH_HEADER_BYTES as u64)?;
         let Some(header) = BatchHeader::decode(head, offset, checksum_seed) else {
-            return Ok(Err(NO_BATCH));
+            return Ok(Err(InvalidBatch::NoHeader));
         };
         if header.end() > self.segment.header.file_size {
-            return Ok(Err("batch extends past the end of the segment"));
+            return Ok(Err(InvalidBatch::Corrupt("batch extends past the end of the segment")));
         }
         if header.chain_before != chain {
-            return Ok(Err("batch does not continue the checksum chain"));
+            return Ok(Err(InvalidBatch::Corrupt("batch does not continue the checksum chain")));
         }
         let segment = Arc::clone(&self.segment);
-        let body = self.slice(
-            offset + BATCH_HEADER_BYTES as u64,
-            header.end() - offset - BATCH_HEADER_BYTES as u64,
-        )?;
+        let records_start = offset + BATCH_HEADER_BYTES as u64;
+        let body = self.slice(records_start, header.end() - records_start)?;
         match verify(&header, body, checksum_seed) {
             Ok(batch) => Ok(Ok(batch)),
-            Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
+            Err(RecordError::Corrupt(reason)) => Ok(Err(InvalidBatch::Corrupt(reason))),
             // Fail instead of discarding the batch as a torn write: the record is intact, and may
             // have been acknowledged.
-            Err(unsupported) => Err(record_error(&segment.path, offset, "", 0, unsupported)),
+            Err(unsupported) => Err(record_error(&segment.path, offset, None, None, unsupported)),
         }
     }
 
@@ -115,9 +132,11 @@ impl SegmentReader {
             if bytes == &ZEROS[..bytes.len()] {
                 continue;
             }
-            let decode = |i| BatchHeader::decode(&bytes[i..], offset + i as u64, checksum_seed);
-            if let Some(header) = (0..bytes.len()).step_by(ALIGN as usize).find_map(decode) {
-                return Ok(Some(header));
+            for at in (0..bytes.len()).step_by(ALIGN as usize) {
+                let header = BatchHeader::decode(&bytes[at..], offset + at as u64, checksum_seed);
+                if header.is_some() {
+                    return Ok(header);
+                }
             }
         }
         Ok(None)
@@ -142,16 +161,19 @@ impl SegmentReader {
             // Chunks overlap, so that a header that spans a boundary is still found.
             offset += (step as u64).next_multiple_of(ALIGN);
         }
-        tail.batches_end = tail.batches_end.max(self.segment.unreadable_end()).min(size);
+        if let Some(unreadable_end) = self.segment.unreadable_end() {
+            tail.batches_end = tail.batches_end.max(unreadable_end);
+        }
+        tail.batches_end = tail.batches_end.min(size);
         Ok(tail)
     }
 }
 
 impl TailScan {
     fn scan_chunk(&mut self, bytes: &[u8], offset: u64, checksum_seed: u32) {
-        let last = bytes.iter().rposition(|&byte| byte != 0);
-        self.nonzero_bytes_end =
-            self.nonzero_bytes_end.max(last.map_or(0, |last| offset + last as u64 + 1));
+        if let Some(last_nonzero) = bytes.iter().rposition(|&byte| byte != 0) {
+            self.nonzero_bytes_end = self.nonzero_bytes_end.max(offset + last_nonzero as u64 + 1);
+        }
         for i in (0..bytes.len()).step_by(ALIGN as usize) {
             if !bytes[i..].starts_with(&BATCH_MAGIC) {
                 continue;
@@ -181,8 +203,6 @@ fn verify<'a>(header: &BatchHeader, bytes: &'a [u8], seed: u32) -> Result<Batch<
     Ok(Batch { header: *header, records })
 }
 
-/// The reason that [`SegmentReader::read_batch`] gives at the end of a segment's batches.
-pub(super) const NO_BATCH: &str = "no valid batch header";
 /// Minimum read size, which is large enough for several typical batches.
 const WINDOW_BYTES: u64 = 4 << 20;
 /// Bytes examined per step of `scan_tail`.

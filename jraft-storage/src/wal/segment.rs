@@ -1,11 +1,12 @@
 //! Segment files: naming, header validation and file access.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use jraft_spi::LogIndex;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
+use jraft_spi::{GroupId, LogIndex};
 
 use super::file_cache::FileCache;
 use super::format::{
@@ -30,6 +31,23 @@ pub(super) struct Segment {
     is_preserved: AtomicBool,
     /// The offset at which the last page ends that the disk has failed to read, or zero.
     unreadable_end: AtomicU64,
+}
+
+/// The reason why a file has no valid segment header.
+pub(super) enum InvalidHeader {
+    /// The disk fails to read the header. A crash does not cause this.
+    Unreadable,
+    /// The bytes are not the header of this segment, for the given reason.
+    Corrupt(String),
+}
+
+impl fmt::Display for InvalidHeader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Unreadable => "its header cannot be read",
+            Self::Corrupt(reason) => reason,
+        })
+    }
 }
 
 impl Segment {
@@ -62,21 +80,23 @@ impl Segment {
         dir: &Path,
         sequence: u64,
         directory_id: u64,
-    ) -> Result<Result<Self, String>, StorageError> {
+    ) -> Result<Result<Self, InvalidHeader>, StorageError> {
+        let corrupt = |reason: &str| Ok(Err(InvalidHeader::Corrupt(reason.to_owned())));
         let path = dir.join(Self::file_name(sequence));
         let file = file_cache.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         let filled = read_or_fill(&*file, 0, &mut bytes).context("read", &path)?;
-        if filled.unreadable_end > 0 {
-            return Ok(Err(UNREADABLE_HEADER.to_owned()));
+        if filled.unreadable_end.is_some() {
+            return Ok(Err(InvalidHeader::Unreadable));
         }
         if filled.len < SEGMENT_HEADER_BYTES {
-            return Ok(Err("file is shorter than the segment header".to_owned()));
+            return corrupt("file is shorter than the segment header");
         }
+
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            Err(HeaderError::Magic) => return Ok(Err("not a log segment".to_owned())),
-            Err(HeaderError::Checksum) => return Ok(Err("header checksum mismatch".to_owned())),
+            Err(HeaderError::Magic) => return corrupt("not a log segment"),
+            Err(HeaderError::Checksum) => return corrupt("header checksum mismatch"),
             Err(HeaderError::Version(version)) => {
                 return Err(StorageError::Other(format!(
                     "{} has unsupported format version {version}, expected {VERSION}",
@@ -95,12 +115,12 @@ impl Segment {
         }
         if header.sequence != sequence {
             let actual = header.sequence;
-            return Ok(Err(format!("expected segment {sequence}, but the header has {actual}")));
+            return corrupt(&format!("expected segment {sequence}, but the header has {actual}"));
         }
         let size = header.file_size;
         if !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&size) || !size.is_multiple_of(DATA_START)
         {
-            return Ok(Err(format!("invalid size {size}")));
+            return corrupt(&format!("invalid size {size}"));
         }
         Ok(Ok(Self::new(header, path, file, file_cache)))
     }
@@ -131,15 +151,18 @@ impl Segment {
     /// Reads like [`read_or_fill`].
     pub(super) fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, StorageError> {
         // Retries can delay the writes of all groups, so a segment gets them only until they fail.
-        let read = if self.unreadable_end() == 0 { read_or_fill } else { read_or_fill_pages };
+        let read = if self.unreadable_end().is_none() { read_or_fill } else { read_or_fill_pages };
         let filled = read(&*self.file()?, offset, buffer).context("read", &self.path)?;
-        self.unreadable_end.fetch_max(filled.unreadable_end, Ordering::Relaxed);
+        if let Some(end) = filled.unreadable_end {
+            self.unreadable_end.fetch_max(end, Ordering::Relaxed);
+        }
         Ok(filled.len)
     }
 
-    /// Returns the offset at which the last page ends that the disk has failed to read, or zero.
-    pub(super) fn unreadable_end(&self) -> u64 {
-        self.unreadable_end.load(Ordering::Relaxed)
+    /// Returns the offset at which the last page ends that the disk has failed to read, if any.
+    pub(super) fn unreadable_end(&self) -> Option<u64> {
+        let end = self.unreadable_end.load(Ordering::Relaxed);
+        (end > 0).then_some(end)
     }
 
     /// Fails if the file was removed.
@@ -204,20 +227,23 @@ impl Segment {
     const MAX_BYTES: u64 = 1 << 32;
 }
 
-/// Converts the error of the record at `offset`. Pass an empty `group` or an `index` of 0 if that
-/// value is unknown.
+/// Converts the error of the record at `offset`. `group` and `index` identify the affected entry,
+/// as far as they are known.
 pub(super) fn record_error(
     path: &Path,
     offset: u64,
-    group: &str,
-    index: u64,
+    group: Option<&GroupId>,
+    index: Option<u64>,
     error: RecordError,
 ) -> StorageError {
     match error {
-        RecordError::Corrupt(reason) => {
-            let (file, group, index) = (path.to_owned(), group.to_owned(), LogIndex(index));
-            StorageError::Corrupt { file, offset, group, index, reason: reason.to_owned() }
-        }
+        RecordError::Corrupt(reason) => StorageError::Corrupt {
+            file: path.to_owned(),
+            offset,
+            group: group.map_or("", GroupId::as_str).to_owned(),
+            index: index.map_or(LogIndex::ZERO, LogIndex),
+            reason: reason.to_owned(),
+        },
         RecordError::Unsupported(reason) => StorageError::Other(format!(
             "{}: {reason} at byte {offset}; the log was written by a newer version of jraft, use \
              that version",
@@ -231,7 +257,5 @@ pub(super) fn set_aside_path(path: &Path) -> PathBuf {
     path.with_extension(format!("wal{CORRUPT_SUFFIX}"))
 }
 
-/// The reason that [`Segment::open`] gives for a read error.
-pub(super) const UNREADABLE_HEADER: &str = "its header cannot be read";
 /// Ends the name of a segment that a repair has set aside.
 pub(super) const CORRUPT_SUFFIX: &str = ".corrupt";

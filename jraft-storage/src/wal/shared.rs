@@ -65,9 +65,24 @@ pub(super) struct Tail {
     chain: u32,
     /// Set until the writer has checked that it has another file to copy entries to. If it has
     /// none, the rest of this segment is reserved for copies, which free older segments.
-    pub(super) is_reserved: bool,
-    /// Offset and bytes of the batch that is being written to the file.
-    in_flight: Option<(u64, Arc<Vec<u8>>)>,
+    is_reserved: bool,
+    /// The batch that is being written to the file.
+    in_flight: Option<SealedBatch>,
+}
+
+/// A complete batch, including its header and its padding.
+#[derive(Clone)]
+pub(super) struct SealedBatch {
+    /// Offset in the active segment.
+    pub(super) offset: u64,
+    pub(super) bytes: Arc<Vec<u8>>,
+}
+
+impl SealedBatch {
+    /// Returns the offset of the next batch.
+    pub(super) fn end(&self) -> u64 {
+        self.offset + self.bytes.len() as u64
+    }
 }
 
 impl Shared {
@@ -105,16 +120,27 @@ impl State {
         let mut rest = entries;
         while self.tail.pending_bytes() < max_pending_bytes() {
             let room = self.tail.room(priority, group_count);
-            let run;
-            (run, rest) = rest.split_at(record::run_length(rest, room));
-            let Some(first) = run.first() else { break };
-            let (count, a, b) = (to_u32(run.len()), first.id.index.0, first.id.term.0);
+            let run = &rest[..record::run_length(rest, room)];
+            let (Some(first), Some(last)) = (run.first(), run.last()) else { break };
+            rest = &rest[run.len()..];
             let kind = match priority {
                 Priority::Normal if first.conf.is_some() => Kind::Configuration,
                 Priority::Normal => Kind::Append,
                 _ => Kind::Copy,
             };
-            let header = Header { kind, group, count, a, b };
+            let header = Header {
+                kind,
+                group,
+                count: to_u32(run.len()),
+                a: first.id.index.0,
+                b: first.id.term.0,
+            };
+            assert!(
+                header.entry_indexes().end - 1 == last.id.index.0
+                    && header.term() == last.id.term.0,
+                "a record must hold consecutive entries of one term"
+            );
+
             let at = Position::new(self.tail.segment.sequence(), self.tail.end());
             self.tail.push_with(&header, |out| {
                 for entry in run {
@@ -153,8 +179,15 @@ impl State {
 impl Tail {
     /// Creates an empty tail at `offset` of `segment`, where the checksum chain is `chain`.
     pub(super) fn new(segment: Arc<Segment>, offset: u64, chain: u32) -> Self {
-        let (bytes, chain_before) = (Vec::new(), chain);
-        Self { segment, offset, bytes, chain_before, chain, is_reserved: true, in_flight: None }
+        Self {
+            segment,
+            offset,
+            bytes: Vec::new(),
+            chain_before: chain,
+            chain,
+            is_reserved: true,
+            in_flight: None,
+        }
     }
 
     /// Returns the offset of the next record.
@@ -166,6 +199,16 @@ impl Tail {
     /// Returns the number of pending bytes.
     pub(super) fn pending_bytes(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// Returns whether the rest of the segment is reserved for copies.
+    pub(super) const fn is_reserved(&self) -> bool {
+        self.is_reserved
+    }
+
+    /// Admits new entries to the segment.
+    pub(super) const fn end_reservation(&mut self) {
+        self.is_reserved = false;
     }
 
     /// Returns the size of the largest record that fits in the segment.
@@ -192,7 +235,8 @@ impl Tail {
             self.bytes.resize(BATCH_HEADER_BYTES, 0);
             self.chain_before = self.chain;
         }
-        let (offset, seed) = (self.end(), self.segment.checksum_seed);
+        let offset = self.end();
+        let seed = self.segment.checksum_seed;
         let checksum = record::encode(&mut self.bytes, offset, seed, header, encode_body);
         self.chain = extend_chain(self.chain, checksum);
     }
@@ -200,35 +244,49 @@ impl Tail {
     /// Moves the tail to `offset` of an empty segment.
     pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) {
         assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
-        (self.offset, self.chain, self.is_reserved) = (offset, segment.checksum_seed, true);
+        self.offset = offset;
+        self.chain = segment.checksum_seed;
+        self.is_reserved = true;
         self.segment = segment;
     }
 
-    /// Finalizes the pending batch and returns its offset and bytes for writing. The batch remains
-    /// readable from memory while the write is in flight. `durable` is the position up to which the
-    /// log has been fsynced; it is stored in the batch's header.
-    pub(super) fn seal(&mut self, durable: Position) -> Option<(u64, Arc<Vec<u8>>)> {
+    /// Finalizes the pending batch and returns it for writing. The batch remains readable from
+    /// memory while the write is in flight. `durable` is the position up to which the log has been
+    /// fsynced; it is stored in the batch's header.
+    pub(super) fn seal(&mut self, durable: Position) -> Option<SealedBatch> {
         if self.bytes.is_empty() {
             return None;
         }
-        let offset = self.offset;
         let length =
             u32::try_from(self.bytes.len() - BATCH_HEADER_BYTES).expect("batch fits in a segment");
-        let (chain_before, chain_after) = (self.chain_before, self.chain);
-        let header = BatchHeader { offset, length, durable, chain_before, chain_after };
+        let header = BatchHeader {
+            offset: self.offset,
+            length,
+            durable,
+            chain_before: self.chain_before,
+            chain_after: self.chain,
+        };
+        assert!(self.in_flight.is_none(), "only one batch may be in flight");
+        assert!(header.end() <= self.segment.header.file_size, "a batch must fit in its segment");
+        assert!(
+            durable <= Position::new(self.segment.sequence(), self.offset),
+            "the durable watermark must not be after the start of its batch"
+        );
+
         self.bytes[..BATCH_HEADER_BYTES]
             .copy_from_slice(&header.encode(self.segment.checksum_seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);
-        self.offset += self.bytes.len() as u64;
-        let batch = (offset, Arc::new(std::mem::take(&mut self.bytes)));
+        let batch =
+            SealedBatch { offset: self.offset, bytes: Arc::new(std::mem::take(&mut self.bytes)) };
+        self.offset = batch.end();
         self.in_flight = Some(batch.clone());
         Some(batch)
     }
 
     /// Completes the in-flight write. Readers now use the file, so the buffer can be reused.
-    pub(super) fn finish_write(&mut self, batch: Arc<Vec<u8>>) {
+    pub(super) fn finish_write(&mut self, batch: SealedBatch) {
         self.in_flight = None;
-        if let Ok(mut bytes) = Arc::try_unwrap(batch)
+        if let Ok(mut bytes) = Arc::try_unwrap(batch.bytes)
             && bytes.capacity() <= MAX_REUSED_BUFFER_BYTES
             && self.bytes.is_empty()
         {
@@ -240,10 +298,12 @@ impl Tail {
     /// Splits the bytes `start..end` of a segment into those in the file and those only in memory.
     /// Returns the offset at which the former end, and a copy of the latter.
     pub(super) fn unwritten(&self, segment: u64, start: u64, end: u64) -> (u64, Vec<u8>) {
-        let (mut file_end, mut copy) = (end, Vec::new());
+        let mut file_end = end;
+        let mut copy = Vec::new();
         if segment == self.segment.sequence() {
-            let in_flight = self.in_flight.as_ref().map(|(offset, bytes)| (*offset, &bytes[..]));
-            for (offset, bytes) in in_flight.into_iter().chain([(self.offset, &self.bytes[..])]) {
+            let in_flight = self.in_flight.as_ref().map(|batch| (batch.offset, &batch.bytes[..]));
+            let pending = (self.offset, &self.bytes[..]);
+            for (offset, bytes) in in_flight.into_iter().chain([pending]) {
                 let position = |at: u64| (at.saturating_sub(offset) as usize).min(bytes.len());
                 copy.extend_from_slice(&bytes[position(start)..position(end)]);
                 file_end = file_end.min(offset);

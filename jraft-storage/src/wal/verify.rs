@@ -1,5 +1,9 @@
 //! The read-only part of recovery: replays the newest segment, distinguishes a torn tail from
 //! corruption, and loads the index of the earlier segments.
+//!
+//! The tests `bit_flip_is_corruption_or_torn_tail` and `unreadable_page_is_never_a_torn_tail` check
+//! the distinction. `rejects_unknown_kind_or_flag_without_changing_anything` checks that a log that
+//! fails verification is left as it was.
 
 use std::sync::Arc;
 
@@ -11,8 +15,8 @@ use super::index::Stretch;
 use super::listing::Listing;
 use super::names::{GROUPS, Names};
 use super::replay::{Replay, read_index};
-use super::scan::{NO_BATCH, SegmentReader, TailScan};
-use super::segment::{Segment, UNREADABLE_HEADER};
+use super::scan::{InvalidBatch, SegmentReader, TailScan};
+use super::segment::{InvalidHeader, Segment};
 
 /// The result of [`verify`].
 pub(super) struct Verdict {
@@ -33,15 +37,16 @@ pub(super) fn verify(
     recorded_end: Position,
     names: Option<&Names>,
 ) -> Result<Verdict, StorageError> {
-    let mut replays = listing.segments.iter().rev().map(Replay::run);
-    let Some(mut replay) = replays.find_map(Result::transpose).transpose()? else {
+    let Some(mut replay) = replay_newest_segment(listing)? else {
         return Err(no_log_error(listing, recorded_end));
     };
+
     let later_segments = listing.segments_after(replay.segment.sequence());
     let mut tail = scan_tail(&replay)?;
     let mut watermark = tail.durable_watermark;
     // Without `END`, a segment whose batches are all corrupt looks like an unused one.
-    let mut last_used_segment = Some(recorded_end.segment).filter(|&s| s != 0).unwrap_or(u64::MAX);
+    let mut last_used_segment =
+        if recorded_end.segment == 0 { u64::MAX } else { recorded_end.segment };
     for segment in later_segments {
         let tail = SegmentReader::new(Arc::clone(segment)).scan_tail(DATA_START)?;
         watermark = watermark.max(tail.durable_watermark);
@@ -54,15 +59,31 @@ pub(super) fn verify(
         replay.resume(durable)?;
         tail = scan_tail(&replay)?;
     }
-    let lost_creation = names.and_then(|names| restore_names(&mut replay, names));
+
+    let lost_creation = match names {
+        Some(names) => restore_names(&mut replay, names),
+        None => None,
+    };
     let data_loss = corruption_at_end(listing, &replay, durable)?;
     let data_loss = data_loss.or_else(|| unreadable_tail(listing, &replay)).or(lost_creation);
     if data_loss.is_some() {
         replay.salvage(&Arc::clone(&replay.segment), replay.offset)?;
-        later_segments.iter().try_for_each(|segment| replay.salvage(segment, DATA_START))?;
+        for segment in later_segments {
+            replay.salvage(segment, DATA_START)?;
+        }
     }
     load_earlier_segments(listing, &mut replay)?;
     Ok(Verdict { replay, tail, last_used_segment, data_loss })
+}
+
+/// Returns `None` if no segment has a valid first batch.
+fn replay_newest_segment(listing: &Listing) -> Result<Option<Replay>, StorageError> {
+    for segment in listing.segments.iter().rev() {
+        if let Some(replay) = Replay::run(segment)? {
+            return Ok(Some(replay));
+        }
+    }
+    Ok(None)
 }
 
 fn scan_tail(replay: &Replay) -> Result<TailScan, StorageError> {
@@ -72,7 +93,8 @@ fn scan_tail(replay: &Replay) -> Result<TailScan, StorageError> {
 /// Restores the names whose records are lost. If a group was created after the end of the replayed
 /// log, returns a description of that loss.
 fn restore_names(replay: &mut Replay, names: &Names) -> Option<String> {
-    let (mut loss, next_number) = (None, replay.groups.next_number);
+    let next_number = replay.groups.next_number;
+    let mut loss = None;
     for (&number, name) in names {
         if replay.groups.numbers.contains_key(&replay.placeholder_name(number)) {
             replay.groups.rename(number, name.clone());
@@ -100,7 +122,7 @@ fn no_log_error(listing: &Listing, recorded_end: Position) -> StorageError {
 /// Describes a segment that could not be replayed.
 fn describe_segment(listing: &Listing, sequence: u64) -> String {
     let path = listing.path(sequence);
-    match (listing.unreadable.get(&sequence), listing.segment(sequence)) {
+    match (listing.invalid_headers.get(&sequence), listing.segment(sequence)) {
         (Some(reason), _) => format!("{} is corrupt: {reason}", path.display()),
         (None, Some(_)) => format!("{} is corrupt: its first batch is invalid", path.display()),
         (None, None) => format!("{} is missing", path.display()),
@@ -114,12 +136,13 @@ fn corruption_at_end(
     replay: &Replay,
     durable: Position,
 ) -> Result<Option<String>, StorageError> {
-    let (end, reason) = (replay.end(), replay.reason);
+    let end = replay.end();
+    let reason = replay.reason;
     let size = replay.segment.size()?;
     // A crash cannot truncate a segment, so a truncation counts as corruption even if it may have
     // removed only batches that are newer than `durable`.
     let is_truncated = size < replay.segment.header.file_size
-        && (reason != NO_BATCH || size < end.offset + BATCH_HEADER_BYTES as u64);
+        && (reason != InvalidBatch::NoHeader || size < end.offset + BATCH_HEADER_BYTES as u64);
     let problem = if is_truncated {
         format!("the file is truncated to {size} bytes")
     } else if end.segment < durable.segment {
@@ -137,17 +160,22 @@ fn corruption_at_end(
 /// have held durable batches, so this is never a torn tail.
 fn unreadable_tail(listing: &Listing, replay: &Replay) -> Option<String> {
     let end = replay.end();
-    let mut headers = listing.unreadable.range(end.segment..);
-    if let Some((&sequence, _)) = headers.find(|(_, reason)| *reason == UNREADABLE_HEADER) {
-        return Some(describe_segment(listing, sequence));
+    for (&sequence, reason) in listing.invalid_headers.range(end.segment..) {
+        if matches!(reason, InvalidHeader::Unreadable) {
+            return Some(describe_segment(listing, sequence));
+        }
     }
-    let mut segments = listing.segments_after(end.segment - 1).iter();
-    let segment = segments.find(|segment| {
-        let offset = segment.unreadable_end();
-        offset > 0 && Position::new(segment.sequence(), offset) > end
-    })?;
-    let (path, offset) = (segment.path.display(), segment.unreadable_end());
-    Some(format!("{path} is corrupt: the page that ends at byte {offset} cannot be read"))
+    for segment in listing.segments_after(end.segment - 1) {
+        if let Some(offset) = segment.unreadable_end()
+            && Position::new(segment.sequence(), offset) > end
+        {
+            let path = segment.path.display();
+            return Some(format!(
+                "{path} is corrupt: the page that ends at byte {offset} cannot be read"
+            ));
+        }
+    }
+    None
 }
 
 /// Locates the entries in the earlier segments, without reading them. Marks a group as suspect if
@@ -165,19 +193,29 @@ fn load_earlier_segments(listing: &Listing, replay: &mut Replay) -> Result<(), S
         let mut fill = |number: u32, stretch: &Stretch| {
             if let Some(group) = by_number.get_mut(&number) {
                 group.index.fill(stretch, live);
-                suspects.extend((!is_intact).then_some(number));
+                if !is_intact {
+                    suspects.push(number);
+                }
             }
         };
         match listing.segment(sequence + 1).map(read_index).transpose()?.flatten() {
-            Some(index) => index.iter().for_each(|(number, stretch)| fill(*number, stretch)),
+            Some(index) => {
+                for (number, stretch) in &index {
+                    fill(*number, stretch);
+                }
+            }
             None => {
                 is_index_complete = false;
                 rebuild_index(segment, fill)?;
             }
         }
     }
-    let incomplete = by_number.iter().filter(|(_, g)| !is_index_complete || g.index.has_gap());
-    suspects.extend(incomplete.map(|(&number, _)| number));
+
+    for (&number, group) in by_number.iter() {
+        if !is_index_complete || group.index.has_gap() {
+            suspects.push(number);
+        }
+    }
     for number in suspects {
         let last = replay.groups.by_number[&number].index.range().end - 1;
         replay.groups.mark_suspect(number, last);
@@ -195,7 +233,9 @@ fn rebuild_index(
     if let Some(mut replay) = segment.map(Replay::run).transpose()?.flatten() {
         replay.resume(Position::new(replay.segment.sequence() + 1, DATA_START))?;
         for (&number, group) in &replay.groups.by_number {
-            group.index.stretches().for_each(|stretch| fill(number, stretch));
+            for stretch in group.index.stretches() {
+                fill(number, stretch);
+            }
         }
     }
     Ok(())

@@ -5,6 +5,10 @@
 //! being appended, the worker therefore fills only the next segment, and just fast enough to finish
 //! before the current one is full. An append has to wait for a new segment only if entries arrive
 //! faster than the disk can fill segments.
+//!
+//! The tests `appends_do_no_file_management_while_worker_keeps_up` and
+//! `worker_is_throttled_during_writes_and_never_blocks_them` check this. They also wait for all
+//! tasks to end, which shows that no thread outlives its work.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -104,7 +104,8 @@ impl Writer {
         let meta = Bytes::copy_from_slice(meta);
         let state = GroupState { meta, ..GroupState::new(name.clone(), incarnation) };
         let (header, body) = state.encode(number, &GroupIndex::new(1));
-        self.write_control(&header, &body, Priority::Normal).map(|()| number)
+        self.write_control(&header, &body, Priority::Normal)?;
+        Ok(number)
     }
 
     /// Changes the state of a group, in log order.
@@ -152,18 +153,18 @@ impl Writer {
         body: &[u8],
         priority: Priority,
     ) -> Result<(), StorageError> {
-        self.run_unless_failed(|this| {
+        self.run_unless_failed(|writer| {
             loop {
-                let mut state = this.shared.lock();
+                let mut state = writer.shared.lock();
                 if state.tail.pending_bytes() < max_pending_bytes()
                     && state.try_push(header, body, priority)
                 {
                     state.groups.apply(header, body).expect("the writer's records are valid");
-                    this.last_modified_segment = this.written.segment;
+                    writer.last_modified_segment = writer.written.segment;
                     return Ok(());
                 }
                 drop(state);
-                this.make_room(RECORD_HEADER_BYTES + body.len(), priority)?;
+                writer.make_room(RECORD_HEADER_BYTES + body.len(), priority)?;
             }
         })
     }
@@ -213,7 +214,7 @@ impl Writer {
     ) -> Result<(), StorageError> {
         while let Some(entry) = entries.get(count) {
             let record_bytes = RECORD_HEADER_BYTES + entry_length(entry);
-            self.run_unless_failed(|this| this.make_room(record_bytes, priority))
+            self.run_unless_failed(|writer| writer.make_room(record_bytes, priority))
                 .map_err(|error| with_appended_count(count, error))?;
             count += self.shared.lock().buffer_entries(priority, group, &entries[count..]);
         }
@@ -231,11 +232,12 @@ impl Writer {
     /// sync tries again.
     fn update_names_file(&mut self) {
         let names = {
-            let groups = &self.shared.lock().groups;
-            if !groups.have_names_changed {
+            let state = self.shared.lock();
+            if !state.groups.have_names_changed {
                 return;
             }
-            groups.names()
+            assert!(self.is_all_durable(&state), "`GROUPS` must not be ahead of the durable log");
+            state.groups.names()
         };
         let result = self.names_file.write(&names);
         if let Err(error) = &result
@@ -259,7 +261,7 @@ impl Writer {
         if self.shared.lock().groups.changed.is_empty() {
             return Ok(());
         }
-        self.run_unless_failed(|this| this.start_segment(/* record_bytes */ 0))?;
+        self.run_unless_failed(|writer| writer.start_segment(/* record_bytes */ 0))?;
         self.sync()
     }
 
@@ -283,7 +285,7 @@ impl Writer {
         if std::mem::take(&mut self.may_release) {
             // The previous segment is kept, so that the groups are known if the active one is lost.
             let first_kept = self.written.segment - 1;
-            self.run_unless_failed(|this| this.release_segments_before(first_kept))?;
+            self.run_unless_failed(|writer| writer.release_segments_before(first_kept))?;
         }
         let new_bytes = std::mem::take(&mut self.unreported_bytes);
         self.pool.record_write_progress(self.written.offset, new_bytes, &self.shared.lock().groups);
@@ -353,6 +355,11 @@ impl Writer {
         result
     }
 
+    /// Returns whether every record that was buffered has been written and fsynced.
+    fn is_all_durable(&self, state: &State) -> bool {
+        state.tail.pending_bytes() == 0 && self.durable == self.written
+    }
+
     fn write_and_sync(&mut self) -> Result<(), StorageError> {
         self.write_batch()?;
         self.sync_written()
@@ -362,19 +369,26 @@ impl Writer {
     fn write_batch(&mut self) -> Result<(), StorageError> {
         let batch = {
             let state = &mut *self.shared.lock();
+            assert!(state.failure.is_none(), "a failed or closed log must not be written");
             buffer_changed_groups(state);
             self.may_release |= buffer_releases(state, &mut self.listed_segments);
             state.tail.seal(self.durable)
         };
-        let Some((offset, bytes)) = batch else { return Ok(()) };
-        self.active.file()?.write_at(offset, &bytes).context("write", &self.active.path)?;
-        self.written.offset = offset + bytes.len() as u64;
-        self.unreported_bytes += bytes.len() as u64;
-        self.shared.lock().tail.finish_write(bytes);
+        let Some(batch) = batch else { return Ok(()) };
+        assert_eq!(batch.offset, self.written.offset, "a batch must start where the last one ends");
+
+        self.active
+            .file()?
+            .write_at(batch.offset, &batch.bytes)
+            .context("write", &self.active.path)?;
+        self.written.offset = batch.end();
+        self.unreported_bytes += batch.bytes.len() as u64;
+        self.shared.lock().tail.finish_write(batch);
         Ok(())
     }
 
     fn sync_written(&mut self) -> Result<(), StorageError> {
+        assert!(self.durable <= self.written, "the durable position must not move back");
         if self.durable < self.written {
             self.active.file()?.sync_data().context("fsync", &self.active.path)?;
             self.sync_count += 1;
@@ -392,16 +406,14 @@ impl Writer {
     /// Hands the segments before `first_kept` to the pool, unless recovery needs them. Returns
     /// whether there were any.
     fn release_segments_before(&mut self, first_kept: u64) -> Result<bool, StorageError> {
-        let listed = &self.listed_segments;
-        let is_needed = |segment: u64| listed.contains(&segment) || listed.contains(&(segment - 1));
         let unneeded: Vec<u64> = (self.shared.lock().segments.range(..first_kept))
             .map(|(&sequence, _)| sequence)
-            .filter(|&sequence| !is_needed(sequence))
+            .filter(|&sequence| !self.is_needed_for_recovery(sequence))
             .collect();
-        for sequence in &unneeded {
+        for &sequence in &unneeded {
             // The record that frees the segment must be durable before its file is reused.
             self.write_and_sync()?;
-            let segment = self.shared.lock().segments.remove(sequence).expect("it is in use");
+            let segment = self.remove_segment(sequence);
             self.used_bytes -= segment.header.file_size;
             debug!(self.log, "released log segment"; "segment" => sequence);
             self.pool.release(segment);
@@ -409,11 +421,30 @@ impl Writer {
         Ok(!unneeded.is_empty())
     }
 
+    /// Returns whether an earlier segment is listed, or holds the index of a listed one.
+    fn is_needed_for_recovery(&self, segment: u64) -> bool {
+        let listed = &self.listed_segments;
+        listed.contains(&segment) || listed.contains(&(segment - 1))
+    }
+
+    /// Removes a segment from those in use, so that its file can be recycled.
+    fn remove_segment(&self, sequence: u64) -> Arc<Segment> {
+        let mut state = self.shared.lock();
+        let live = &state.groups.live.by_segment;
+        assert!(!live.contains_key(&sequence), "a recycled segment must hold no live entry");
+        assert!(
+            !live.contains_key(&(sequence - 1)),
+            "a recycled segment must not hold the index of a live entry"
+        );
+        assert!(self.is_all_durable(&state), "the record that frees a segment must be durable");
+        state.segments.remove(&sequence).expect("the segment is in use")
+    }
+
     /// Takes one step towards room for a record of `record_bytes` bytes.
     fn make_room(&mut self, record_bytes: usize, priority: Priority) -> Result<(), StorageError> {
         let (pending_bytes, is_reserved) = {
             let tail = &self.shared.lock().tail;
-            (tail.pending_bytes(), tail.is_reserved)
+            (tail.pending_bytes(), tail.is_reserved())
         };
         if pending_bytes >= max_pending_bytes() {
             self.write_batch()
@@ -440,7 +471,7 @@ impl Writer {
             self.request_file(Pool::ensure_unused_file)?;
         }
         self.is_short_of_space = false;
-        self.shared.lock().tail.is_reserved = false;
+        self.shared.lock().tail.end_reservation();
         Ok(())
     }
 
@@ -463,26 +494,28 @@ impl Writer {
     fn start_segment(&mut self, record_bytes: usize) -> Result<(), StorageError> {
         // Recovery scans only the newest segment, so the previous one must be durable first.
         self.write_and_sync()?;
-        let (checkpoint, saved_groups, group_count) = {
-            let groups = &self.shared.lock().groups;
-            (
-                groups.checkpoint(self.written.segment),
-                groups.changed.clone(),
-                groups.by_number.len(),
-            )
-        };
+        let state = self.shared.lock();
+        assert!(self.is_all_durable(&state), "a segment must be durable before the next starts");
+        let checkpoint = state.groups.checkpoint(self.written.segment);
+        let saved_groups = state.groups.changed.clone();
+        let group_count = state.groups.by_number.len();
+        drop(state);
+
         let checkpoint_bytes = checkpoint.iter().map(|(_, body)| RECORD_HEADER_BYTES + body.len());
         let min_bytes = Segment::required_bytes(checkpoint_bytes.sum(), record_bytes, group_count)?;
         let next = self.request_file(|pool| pool.take_next_segment(min_bytes))?;
+        assert_eq!(next.sequence(), self.written.segment + 1, "segments must be consecutive");
         debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
         self.written = Position::new(next.sequence(), DATA_START);
         self.used_bytes += next.header.file_size;
         self.active = Arc::clone(&next);
+
         let mut state = self.shared.lock();
         state.segments.insert(next.sequence(), Arc::clone(&next));
         state.tail.switch_segment(next, DATA_START);
         for (header, body) in &checkpoint {
-            assert!(state.try_push(header, body, Priority::Copy), "the segment is too small");
+            let fits = state.try_push(header, body, Priority::Copy);
+            assert!(fits, "the state of all groups must fit in the first batch of a segment");
         }
         state.groups.changed.retain(|number| !saved_groups.contains(number));
         self.listed_segments = state.groups.live.by_segment.keys().copied().collect();
@@ -529,8 +562,10 @@ fn buffer_releases(state: &mut State, listed: &mut BTreeSet<u64>) -> bool {
 /// Checks that `entries` are consecutive, can be encoded, and continue the log.
 #[inline]
 fn check_entries(index: &GroupIndex, entries: &[LogEntry]) -> Result<(), StorageError> {
-    let first = entries.first().map(|entry| entry.id.index.0);
-    let first = first.filter(|&first| index.accepts(first)).unwrap_or_else(|| index.range().end);
+    let first = match entries.first() {
+        Some(entry) if index.accepts(entry.id.index.0) => entry.id.index.0,
+        _ => index.range().end,
+    };
     for (expected, entry) in (first..=u64::MAX).zip(entries) {
         let actual = entry.id.index.0;
         if actual != expected || actual == u64::MAX {
@@ -545,7 +580,10 @@ fn check_entries(index: &GroupIndex, entries: &[LogEntry]) -> Result<(), Storage
 
 /// Treats a full disk as success, for work that can wait.
 pub(super) fn ignore_full(result: Result<(), StorageError>) -> Result<(), StorageError> {
-    result.or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
+    match result {
+        Err(error) if error.is_full() => Ok(()),
+        result => result,
+    }
 }
 
 /// If `error` reports a full disk, stores in it the number of entries that were appended before the
@@ -555,6 +593,6 @@ fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
         StorageError::Full { dir, error: source, .. } => {
             StorageError::Full { dir, error: source, appended: entries }
         }
-        other => other,
+        error => error,
     }
 }
