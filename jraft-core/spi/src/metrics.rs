@@ -156,21 +156,21 @@ impl HistogramSnapshot {
         Duration::from_nanos(self.sum_ns)
     }
 
-    /// Returns the upper bound of the bucket that contains the quantile `q`, or `None` if there are
-    /// no samples.
+    /// Returns the upper bound of the bucket that contains `quantile`, or `None` if there are no
+    /// samples.
     ///
-    /// `q` is clamped to `0.0..=1.0`; 0.5 is the median and 0.99 is p99.
-    pub fn quantile(&self, q: f64) -> Option<Duration> {
-        let count = self.count();
-        let rank = (q.clamp(0.0, 1.0) * count as f64).ceil().max(1.0) as u64;
+    /// `quantile` is clamped to `0.0..=1.0`; 0.5 is the median and 0.99 is p99.
+    pub fn quantile(&self, quantile: f64) -> Option<Duration> {
+        // The rank is at least 1, so no bucket reaches it if there are no samples.
+        let rank = (quantile.clamp(0.0, 1.0) * self.count() as f64).ceil().max(1.0) as u64;
         let mut cumulative_count = 0_u64;
-        let index = self.counts.iter().position(|count| {
+        for (bucket, count) in self.counts.iter().enumerate() {
             cumulative_count = cumulative_count.saturating_add(*count);
-            cumulative_count >= rank
-        });
-        index
-            .filter(|_| count > 0)
-            .map(|bucket| Duration::from_nanos(upper_bound(bucket.min(BUCKETS - 1))))
+            if cumulative_count >= rank {
+                return Some(Duration::from_nanos(upper_bound(bucket.min(BUCKETS - 1))));
+            }
+        }
+        None
     }
 
     /// Returns the samples recorded since `earlier`, a snapshot of the same histogram.

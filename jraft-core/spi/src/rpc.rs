@@ -384,12 +384,9 @@ impl<T: Send + 'static> Replier<T> {
         let (sender, response) = oneshot::channel();
         // The receiver may have been dropped.
         let reply = Self::new(move |result| drop(sender.send(result)));
-        (
-            reply,
-            Box::pin(
-                async move { response.await.expect("a replier responds even when it is dropped") },
-            ),
-        )
+        let response =
+            async move { response.await.expect("a replier responds even when it is dropped") };
+        (reply, Box::pin(response))
     }
 }
 

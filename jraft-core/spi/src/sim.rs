@@ -75,7 +75,7 @@ mod hooks {
     /// `default`.
     pub fn threshold<T: TryFrom<u64>>(name: &'static str, default: T) -> T {
         let value = THRESHOLDS.with_borrow(|thresholds| {
-            thresholds.iter().find(|(other, _)| other == name).map(|(_, value)| *value)
+            thresholds.iter().find(|(set_name, _)| set_name == name).map(|(_, value)| *value)
         });
         value.and_then(|value| value.try_into().ok()).unwrap_or(default)
     }

@@ -122,8 +122,10 @@ impl ConfigurationChange {
 
     fn apply_edit(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
         if let Some(expected) = self.only_if.as_ref().filter(|expected| *expected != current) {
-            let (expected, actual) = (expected.to_string(), current.to_string());
-            return Err(ConfigurationError::Mismatch { expected, actual });
+            return Err(ConfigurationError::Mismatch {
+                expected: expected.to_string(),
+                actual: current.to_string(),
+            });
         }
         let mut peers = current.peers().to_vec();
         let mut learners = current.learners().to_vec();
@@ -158,7 +160,8 @@ impl ConfigurationChange {
 }
 
 fn validate(conf: Configuration) -> Result<Configuration, ConfigurationError> {
-    conf.check().map(|()| conf)
+    conf.check()?;
+    Ok(conf)
 }
 
 fn check_absent(peers: &[PeerId], members: &[PeerId]) -> Result<(), ConfigurationError> {

@@ -73,8 +73,9 @@ impl Configuration {
     ///
     /// Returns [`ParseError`] for the first member whose port is not between 1 and 65535.
     pub fn validate_ports(self) -> Result<Self, ParseError> {
-        let mut members = self.peers.iter().chain(&self.learners).cloned();
-        members.try_for_each(|member| member.validate_port().map(drop))?;
+        for member in self.peers.iter().chain(&self.learners) {
+            member.clone().validate_port()?;
+        }
         Ok(self)
     }
 
@@ -98,9 +99,10 @@ impl Configuration {
         if self.is_empty() {
             return Err(ConfigurationError::NoVoters);
         }
-        let is_duplicate = |(i, peer): &(usize, &PeerId)| self.peers[..*i].contains(peer);
-        if let Some((_, peer)) = self.peers.iter().enumerate().find(is_duplicate) {
-            return Err(ConfigurationError::DuplicateVoter(peer.clone()));
+        for (position, peer) in self.peers.iter().enumerate() {
+            if self.peers[..position].contains(peer) {
+                return Err(ConfigurationError::DuplicateVoter(peer.clone()));
+            }
         }
         match self.peers.iter().find(|peer| self.is_learner(peer)) {
             Some(peer) => Err(ConfigurationError::VoterIsLearner(peer.clone())),
@@ -156,7 +158,7 @@ impl FromStr for Configuration {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let invalid = |reason: String| Err(ParseError::new("configuration", text, reason));
         if matches!(text.trim(), "" | "-") {
-            return invalid("no members, expected host:port,host:port".into());
+            return Err(ParseError::empty_configuration(text));
         }
         if let Some(corrected) = correct_separators(text) {
             return invalid(format!("separate the members with commas: {corrected}"));

@@ -46,7 +46,8 @@ impl LogEntry {
             return Ok(());
         }
         let LogId { index, term } = self.id;
-        let (expected, actual) = (expected.cast_signed(), actual.cast_signed());
+        let expected = expected.cast_signed();
+        let actual = actual.cast_signed();
         Err(StorageError::Malformed(format!(
             "The log entry is corrupted, index={index}, term={term}, expectedChecksum={expected}, \
              realChecksum={actual}"

@@ -10,7 +10,16 @@ use std::convert::Infallible;
 pub struct ParseError {
     kind: &'static str,
     text: String,
-    reason: Cow<'static, str>,
+    reason: Reason,
+}
+
+/// The reason why the input is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum Reason {
+    #[error("no members, expected host:port,host:port")]
+    NoMembers,
+    #[error("{0}")]
+    Other(Cow<'static, str>),
 }
 
 impl ParseError {
@@ -19,11 +28,20 @@ impl ParseError {
 
     /// Creates an error stating that `text` is not a valid `kind`. Long input is truncated.
     pub fn new(kind: &'static str, text: &str, reason: impl Into<Cow<'static, str>>) -> Self {
+        Self::with_reason(kind, text, Reason::Other(reason.into()))
+    }
+
+    fn with_reason(kind: &'static str, text: &str, reason: Reason) -> Self {
         let text = match text.char_indices().nth(Self::MAX_TEXT_CHARS) {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
         };
-        Self { kind, text, reason: reason.into() }
+        Self { kind, text, reason }
+    }
+
+    /// Creates the error for a configuration without members.
+    pub(crate) fn empty_configuration(text: &str) -> Self {
+        Self::with_reason("configuration", text, Reason::NoMembers)
     }
 
     /// Returns the kind of value that was expected, for example `peer id`.
@@ -39,7 +57,7 @@ impl ParseError {
     /// Returns whether the input was a configuration without members: blank or `-`.
     #[doc(hidden)]
     pub fn is_empty_configuration(&self) -> bool {
-        self.kind == "configuration" && matches!(self.text.trim(), "" | "-")
+        self.reason == Reason::NoMembers
     }
 }
 

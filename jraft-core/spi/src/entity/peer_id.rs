@@ -61,7 +61,8 @@ impl PeerId {
     ///
     /// Returns [`ParseError`] if the port is not between 1 and 65535.
     pub fn validate_port(self) -> Result<Self, ParseError> {
-        self.endpoint.clone().validate_port().map(|_| self)
+        self.endpoint.clone().validate_port()?;
+        Ok(self)
     }
 
     /// Returns the member's network address.

@@ -75,7 +75,9 @@ impl<V> Index<&PeerId> for PeerMap<V> {
 impl<V> FromIterator<(PeerId, V)> for PeerMap<V> {
     fn from_iter<I: IntoIterator<Item = (PeerId, V)>>(entries: I) -> Self {
         let mut map = Self::new();
-        entries.into_iter().for_each(|(peer, value)| map.insert(peer, value));
+        for (peer, value) in entries {
+            map.insert(peer, value);
+        }
         map
     }
 }

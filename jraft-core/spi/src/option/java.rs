@@ -76,7 +76,7 @@ pub(super) fn snake_case(input: &str) -> Option<String> {
         return Some(input.to_owned());
     }
     let is_pure_camel_case =
-        !input.contains('_') && !input.starts_with(|c: char| c.is_ascii_uppercase());
+        !input.contains('_') && !input.starts_with(|letter: char| letter.is_ascii_uppercase());
     is_pure_camel_case.then(|| insert_underscores(input))
 }
 
@@ -103,17 +103,17 @@ pub(super) fn match_case_style(input: &str, name: &str) -> String {
 }
 
 fn is_camel_case(input: &str) -> bool {
-    input.contains(|c: char| c.is_ascii_uppercase())
+    input.contains(|letter: char| letter.is_ascii_uppercase())
 }
 
 /// Lowercases `input`, and puts an underscore before each word that began with a capital letter.
 fn insert_underscores(input: &str) -> String {
     let mut name = String::with_capacity(input.len() + 8);
-    for c in input.chars() {
-        if c.is_ascii_uppercase() && !name.is_empty() && !name.ends_with('_') {
+    for letter in input.chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() && !name.ends_with('_') {
             name.push('_');
         }
-        name.push(c.to_ascii_lowercase());
+        name.push(letter.to_ascii_lowercase());
     }
     name
 }

@@ -195,13 +195,13 @@ impl Section {
 
 /// Splits an optional `section.` prefix from a name.
 fn split_section(section: Section, key: &str) -> (Section, &str) {
-    let dotted = key.split_once('.').filter(|_| section == Section::Anywhere);
-    match dotted.and_then(|(subsection, unprefixed_key)| {
-        Some((Section::from_name(subsection)?, unprefixed_key))
-    }) {
-        Some(pair) => pair,
-        None => (section, key),
+    if section == Section::Anywhere
+        && let Some((prefix, unprefixed_key)) = key.split_once('.')
+        && let Some(subsection) = Section::from_name(prefix)
+    {
+        return (subsection, unprefixed_key);
     }
+    (section, key)
 }
 
 /// Creates the error for an unknown name. The error suggests the most similar known name. If

@@ -39,8 +39,8 @@ pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Stora
         }
     }
     for name in &unique_names {
-        let parents = name.match_indices('/').map(|(i, _)| &name[..i]);
-        if let Some(file) = parents.into_iter().find(|dir| unique_names.contains(dir)) {
+        let mut parents = name.match_indices('/').map(|(slash, _)| &name[..slash]);
+        if let Some(file) = parents.find(|dir| unique_names.contains(dir)) {
             return Err(invalid_name(file, "is both a file and a directory"));
         }
     }
@@ -54,7 +54,7 @@ fn check_name(name: &str) -> Result<(), &'static str> {
     if name == TABLE_NAME {
         return Err("reserved for the snapshot table");
     }
-    if name.contains(|c: char| c.is_control() || c == '\\') {
+    if name.contains(|character: char| character.is_control() || character == '\\') {
         return Err("contains a control character or a backslash");
     }
     for part in name.split('/') {

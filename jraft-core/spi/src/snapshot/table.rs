@@ -213,26 +213,22 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
     if lists.into_iter().map(Vec::len).sum::<usize>() > MAX_MEMBERS {
         return Err(StorageError::Malformed(format!("more than {MAX_MEMBERS} members")));
     }
-    let conf = |voters: &[String], learners: &[String]| {
-        let peers = |texts: &[String]| {
-            let peers = texts.iter().map(|text| text.parse::<PeerId>());
-            peers
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|error| StorageError::Malformed(format!("invalid member: {error}")))
-        };
-        Ok::<_, StorageError>(Configuration::new(peers(voters)?, peers(learners)?))
-    };
-    let mut last = ConfigurationEntry::new(
-        LogId::new(index, term),
-        conf(&meta.peers, &meta.learners)?,
-        conf(&meta.old_peers, &meta.old_learners)?,
-    );
+
+    let conf = Configuration::new(parse_members(&meta.peers)?, parse_members(&meta.learners)?);
+    let old_conf =
+        Configuration::new(parse_members(&meta.old_peers)?, parse_members(&meta.old_learners)?);
+    let mut last = ConfigurationEntry::new(LogId::new(index, term), conf, old_conf);
     last.decode_incarnations_and_cluster_id(&meta.incarnations);
     if last.is_valid() {
         Ok(last)
     } else {
         Err(StorageError::Malformed("invalid configuration".to_owned()))
     }
+}
+
+fn parse_members(texts: &[String]) -> Result<Vec<PeerId>, StorageError> {
+    let members: Result<Vec<PeerId>, _> = texts.iter().map(|text| text.parse()).collect();
+    members.map_err(|error| StorageError::Malformed(format!("invalid member: {error}")))
 }
 
 /// The protobuf keys of `LocalSnapshotPbMeta.meta` and `.files`, and the varint wire type.
@@ -247,24 +243,28 @@ const MAX_MEMBERS: usize = 4096;
 
 /// Incrementally computes the length and CRC-32 (IEEE) of a file.
 #[derive(Clone, Debug)]
-pub struct FileChecksum(crc_fast::Digest, /* length in bytes */ u64);
+pub struct FileChecksum {
+    digest: crc_fast::Digest,
+    /// The length of the input so far, in bytes.
+    size: u64,
+}
 
 impl Default for FileChecksum {
     fn default() -> Self {
-        Self(crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32IsoHdlc), 0)
+        Self { digest: crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32IsoHdlc), size: 0 }
     }
 }
 
 impl FileChecksum {
     /// Adds the next `bytes` of the file.
     pub fn update(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
-        self.1 += bytes.len() as u64;
+        self.digest.update(bytes);
+        self.size += bytes.len() as u64;
     }
 
     /// Returns the length in bytes and the CRC-32 of the input so far.
     pub fn size_and_crc(&self) -> (u64, u32) {
-        (self.1, self.0.finalize() as u32)
+        (self.size, self.digest.finalize() as u32)
     }
 
     /// Reads `file` to the end, and returns its length in bytes and its CRC-32.

@@ -466,7 +466,7 @@ impl Recovered {
             return true;
         }
         let term_count = self.terms.partition_point(|&(start, _)| start <= end.index);
-        let term = term_count.checked_sub(1).map(|i| self.terms[i].1);
+        let term = self.terms[..term_count].last().map(|&(_, term)| term);
         (self.first..=self.last).contains(&end.index) && term == Some(end.term)
     }
 
