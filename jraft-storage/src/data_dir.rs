@@ -68,8 +68,14 @@ impl std::fmt::Debug for DataDir {
 impl DataDirEngine {
     /// Creates an engine for the data directory at `path`. Performs no I/O.
     pub fn new(disk: Arc<dyn Disk>, path: &Path, options: WalOptions, logger: Logger) -> Self {
-        let (path, worker_env, dir) = (path.to_owned(), OnceLock::new(), Mutex::default());
-        Self(Arc::new(Engine { disk, path, options, logger, worker_env, dir }))
+        Self(Arc::new(Engine {
+            disk,
+            path: path.to_owned(),
+            options,
+            logger,
+            worker_env: OnceLock::new(),
+            dir: Mutex::default(),
+        }))
     }
 
     /// Returns the groups in the data directory at `path`, in ascending order, without requiring
@@ -121,7 +127,8 @@ impl DataDirEngine {
         let options = open::stored_options(&disk, path);
         let mut engine = Self::new(disk, path, options, logger);
         let value = call(&mut engine)?;
-        engine.close().map(|()| value)
+        engine.close()?;
+        Ok(value)
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
@@ -139,8 +146,12 @@ impl DataDirEngine {
 
     /// Returns a handle to the engine's directory.
     pub fn dir(&self) -> DataDir {
-        let (disk, path) = (Arc::clone(&self.0.disk), self.0.path.as_path().into());
-        DataDir { disk, path, engine: Arc::downgrade(&self.0) }
+        let engine = &self.0;
+        DataDir {
+            disk: Arc::clone(&engine.disk),
+            path: engine.path.as_path().into(),
+            engine: Arc::downgrade(engine),
+        }
     }
 }
 
@@ -179,7 +190,10 @@ impl LogEngine for DataDirEngine {
     }
 
     fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
-        self.0.dir_if_open().map_or_else(|| Ok(Vec::new()), |dir| dir.wal.maintain())
+        match self.0.dir_if_open() {
+            Some(dir) => dir.wal.maintain(),
+            None => Ok(Vec::new()),
+        }
     }
 
     fn usage(&self) -> LogUsage {
@@ -204,15 +218,18 @@ impl DataDir {
     ///
     /// Performs no I/O. Before using the store, open the group with the engine and sync it.
     pub fn snapshots(&self, group: &GroupId, logger: Logger) -> FileSnapshotStorage {
-        let (dir, name, group) = (self.clone(), group.clone(), group.clone());
-        let locate = Box::new(move || {
-            dir.snapshot_dir(&group).ok_or_else(|| {
-                let path = dir.path.display();
-                StorageError::Other(format!("the log of group {group} in {path} is not open"))
+        let locate = {
+            let dir = self.clone();
+            let group = group.clone();
+            Box::new(move || {
+                dir.snapshot_dir(&group).ok_or_else(|| {
+                    let path = dir.path.display();
+                    StorageError::Other(format!("the log of group {group} in {path} is not open"))
+                })
             })
-        });
+        };
         let disk = Arc::clone(&self.disk);
-        FileSnapshotStorage::in_data_dir(disk, &self.path, name, locate, logger)
+        FileSnapshotStorage::in_data_dir(disk, &self.path, group.clone(), locate, logger)
     }
 
     /// Returns the directory for the snapshots of `group`, which exists only after the first one.

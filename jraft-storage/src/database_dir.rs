@@ -69,9 +69,10 @@ impl DatabaseDir {
     }
 
     fn delete_files_of(&self, destroyed: &GroupId) -> io::Result<()> {
-        list(&self.0.join("destroyed").join(destroyed.as_str()))?
-            .iter()
-            .try_for_each(|it| remove(it))
+        for path in list(&self.0.join("destroyed").join(destroyed.as_str()))? {
+            remove(&path)?;
+        }
+        Ok(())
     }
 
     /// Returns the groups that are marked as destroyed.

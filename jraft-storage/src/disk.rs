@@ -213,7 +213,7 @@ impl Disk for RealDisk {
     fn unlink_and_open(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let is_file = std::fs::symlink_metadata(path)?.is_file();
         // A file that cannot be opened can still be removed.
-        let file = is_file.then(|| OpenOptions::new().write(true).open(path).ok()).flatten();
+        let file = if is_file { OpenOptions::new().write(true).open(path).ok() } else { None };
         std::fs::remove_file(path)?;
         // Check the link count only after unlinking: the path is gone by then, so no hard link can
         // be added after the check.
@@ -278,7 +278,7 @@ impl DiskFile for File {
         while total < buf.len() {
             match FileExt::read_at(self, &mut buf[total..], offset + total as u64) {
                 Ok(0) => break,
-                Ok(n) => total += n,
+                Ok(len) => total += len,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -411,7 +411,7 @@ impl<T> Context<T> for io::Result<T> {
                 let source = Arc::new(error);
                 Err(StorageError::Full { dir, error: source, appended: 0 })
             }
-            other => other.context(operation, path),
+            result => result.context(operation, path),
         }
     }
 }

@@ -108,14 +108,17 @@ impl OpenDir {
     ) -> Result<(), StorageError> {
         let dirs = std::mem::take(&mut *self.removed_snapshots.lock());
         persist(&self.wal)?;
-        let result = dirs.iter().try_for_each(|dir| self.snapshots.remove(dir));
-        if result.is_err() {
-            // The next call tries again.
-            self.removed_snapshots.lock().extend(dirs);
+        for dir in &dirs {
+            if let Err(error) = self.snapshots.remove(dir) {
+                // The next call tries again.
+                self.removed_snapshots.lock().extend_from_slice(&dirs);
+                return Err(error);
+            }
         }
-        result?;
-        let mut databases = self.databases.iter();
-        databases.try_for_each(|dir| dir.delete_destroyed().context("clean", &dir.0))
+        if let Some(databases) = &self.databases {
+            databases.delete_destroyed().context("clean", &databases.0)?;
+        }
+        Ok(())
     }
 }
 
@@ -140,7 +143,8 @@ pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
 /// `FORMAT` has a temporary name until the log is durable. A directory with `FORMAT` therefore must
 /// have a log, and a log without either name is not the remains of an interrupted call.
 fn create(Engine { disk, path, options, logger, .. }: &Engine) -> Result<(), StorageError> {
-    let (format, temporary) = (path.join(FORMAT), path.join(INCOMPLETE_FORMAT));
+    let format = path.join(FORMAT);
+    let temporary = path.join(INCOMPLETE_FORMAT);
     let file = if disk.exists(&temporary).context("stat", &temporary)? {
         disk.open(&temporary).context("open", &temporary)?
     } else if Wal::exists(&**disk, path)? {

@@ -46,7 +46,8 @@ impl DataDir {
         let Some(engine) = self.engine.upgrade() else {
             return Err(StorageError::Other(format!("{} is closed", self.path.display())));
         };
-        let (dir, logger) = (engine.open_dir()?, &engine.logger);
+        let dir = engine.open_dir()?;
+        let logger = &engine.logger;
         if dir.wal.group_number(group).is_some() && !self.needs_restore(&dir, group, logger)? {
             slog::warn!(
                 logger,
@@ -73,9 +74,12 @@ impl DataDir {
         };
         // This discards the remains of an earlier attempt.
         remove()?;
-        // If the removal fails too, the group is left as after a crash.
-        self.restore(&dir, group, members, &source, backup_dir, logger)
-            .inspect_err(|_| drop(remove()))
+        let result = self.restore(&dir, group, members, &source, backup_dir, logger);
+        if result.is_err() {
+            // If the removal fails too, the group is left as after a crash.
+            drop(remove());
+        }
+        result
     }
 
     /// Returns whether a stored group is empty or partly restored. Fails if it has entries but no
@@ -95,7 +99,8 @@ impl DataDir {
         if snapshots.open()?.newest.is_some() {
             return Ok(false);
         }
-        self.check_log_is_empty(group, &log.recovered).map(|()| true)
+        self.check_log_is_empty(group, &log.recovered)?;
+        Ok(true)
     }
 
     /// Creates `group` with a copy of `source`.
@@ -113,6 +118,7 @@ impl DataDir {
         dir.wal.sync_now()?;
         let mut snapshots = self.snapshots(group, logger.clone());
         snapshots.open()?;
+
         // `table()` is the snapshot's metadata: its last included entry and its list of files.
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
@@ -122,6 +128,7 @@ impl DataDir {
             ClusterId::UNKNOWN => cluster_id_from_content(last_id, &files),
             known_id => known_id,
         };
+
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
         // group may still have them. The two histories must not mix. The new group therefore gets a
@@ -130,6 +137,7 @@ impl DataDir {
         let cluster_id = last.cluster_id.child(last_id);
         // Sealing writes the metadata and makes the files durable.
         draft.seal(&SnapshotTable { last, files, group: None })?;
+
         // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
         // While it is in effect, the first leader needs the vote of every member. The restored
         // members therefore cannot elect a leader while a listed member has newer data or is

@@ -64,10 +64,12 @@ impl SimDisk {
     ///
     /// Panics if either sector does not exist.
     pub fn copy_sector(&self, from: (&Path, u64), to: (&Path, u64)) {
-        let mut source = self.bytes(from.0);
-        let source = sector_mut(&mut source, from.1);
-        self.edit(to.0, |bytes| {
-            let target = sector_mut(bytes, to.1);
+        let (source_path, source_sector) = from;
+        let (target_path, target_sector) = to;
+        let mut source = self.bytes(source_path);
+        let source = sector_mut(&mut source, source_sector);
+        self.edit(target_path, |bytes| {
+            let target = sector_mut(bytes, target_sector);
             let length = source.len().min(target.len());
             target[..length].copy_from_slice(&source[..length]);
         });
@@ -109,28 +111,31 @@ impl SimDisk {
     pub fn clear(&self) {
         let image = &mut self.state.lock().image;
         let old_image = std::mem::take(image);
-        (image.capacity, image.last_op_number) = (old_image.capacity, old_image.last_op_number);
+        image.capacity = old_image.capacity;
+        image.last_op_number = old_image.last_op_number;
     }
 
     /// Replaces all files and directories with those of `backup`.
     pub fn restore(&self, backup: &Self) {
         let backup_image = backup.state.lock().image.clone();
         let image = &mut self.state.lock().image;
-        let capacity = image.capacity;
-        let last_op_number = image.last_op_number;
-        *image = backup_image;
-        (image.capacity, image.last_op_number) = (capacity, last_op_number);
+        let old_image = std::mem::replace(image, backup_image);
+        image.capacity = old_image.capacity;
+        image.last_op_number = old_image.last_op_number;
     }
 
     /// Creates or overwrites a file durably.
     pub fn put_file(&self, path: &Path, bytes: &[u8]) {
         let image = &mut self.state.lock().image;
-        let id = image.file_id(path).unwrap_or_else(|_| {
-            let id = image.add_file(File::new(path));
-            image.file_ids.insert(path.to_path_buf(), id);
-            image.durable_file_ids.insert(path.to_path_buf(), id);
-            id
-        });
+        let id = match image.file_id(path) {
+            Ok(id) => id,
+            Err(_) => {
+                let id = image.add_file(File::new(path));
+                image.file_ids.insert(path.to_path_buf(), id);
+                image.durable_file_ids.insert(path.to_path_buf(), id);
+                id
+            }
+        };
         image.modify_file(id, |file| file.replace(bytes));
     }
 }

@@ -22,7 +22,9 @@ pub enum Crash {
 impl Image {
     /// Closes all files and drops unsynced changes according to `crash`.
     pub(super) fn crash(&mut self, crash: Crash) {
-        self.files.values_mut().for_each(|file| file.handles = 0);
+        for file in self.files.values_mut() {
+            file.handles = 0;
+        }
         self.collect_garbage();
         match crash {
             Crash::Kill => {}
@@ -52,7 +54,9 @@ impl Image {
                 file.name.clone_from(name);
             }
         }
-        self.files.values_mut().for_each(|file| file.power_loss(survives));
+        for file in self.files.values_mut() {
+            file.power_loss(survives);
+        }
         self.unsynced_ops.clear();
         self.collect_garbage();
     }

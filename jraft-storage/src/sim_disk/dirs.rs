@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use super::changes::DirChange;
+use super::changes::{DirChange, DirChangeKind};
 use super::image::Image;
 use crate::disk::parent_dir;
 
@@ -23,7 +23,7 @@ impl Image {
         missing.retain(|dir| !self.has_dir(dir));
         for dir in missing.into_iter().rev() {
             self.dirs.insert(dir.to_path_buf());
-            self.record_dir_change(None, dir);
+            self.record_dir_change(DirChangeKind::Create, dir);
         }
         Ok(())
     }
@@ -38,7 +38,7 @@ impl Image {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.move_dir(from, to);
-        self.record_dir_change(Some(from), to);
+        self.record_dir_change(DirChangeKind::Rename { old_path: from.to_path_buf() }, to);
         Ok(())
     }
 
@@ -60,41 +60,29 @@ impl Image {
         let op_number = self.unsynced_ops.oldest_under(dir).unwrap_or(self.last_op_number);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
-        let old_path = Some(dir.to_path_buf());
-        self.dir_changes.push(DirChange {
-            op_number,
-            old_path,
-            path: tombstone,
-            removed: true,
-            survives: false,
-        });
+        let kind = DirChangeKind::Remove { old_path: dir.to_path_buf() };
+        self.dir_changes.push(DirChange { op_number, kind, path: tombstone, survives: false });
         Ok(())
     }
 
-    /// Records the unsynced creation (`old_path` is `None`) or renaming of the directory `path`.
-    /// `survives` is a placeholder until `roll_back_dir_changes` sets it.
-    fn record_dir_change(&mut self, old_path: Option<&Path>, path: &Path) {
-        let old_path = old_path.map(Path::to_path_buf);
+    /// Records the unsynced creation or renaming of the directory `path`. `survives` is a
+    /// placeholder until `roll_back_dir_changes` sets it.
+    fn record_dir_change(&mut self, kind: DirChangeKind, path: &Path) {
         let path = path.to_path_buf();
         let op_number = self.last_op_number;
-        self.dir_changes.push(DirChange {
-            op_number,
-            old_path,
-            path,
-            removed: false,
-            survives: false,
-        });
+        self.dir_changes.push(DirChange { op_number, kind, path, survives: false });
     }
 
     /// Makes the creation, renaming and removal of the direct subdirectories of `dir` durable, as
     /// an fsync of `dir` does.
     pub(super) fn sync_subdir_changes(&mut self, dir: &Path) {
-        let changes = std::mem::take(&mut self.dir_changes);
-        let (durable, rest) =
-            changes.into_iter().partition(|change| parent_dir(&change.path) == dir);
-        self.dir_changes = rest;
-        let removals = Vec::into_iter(durable).filter(|change: &DirChange| change.removed);
-        removals.for_each(|change| self.drop_dir(&change.path));
+        let is_in_dir = |change: &mut DirChange| parent_dir(&change.path) == dir;
+        let durable: Vec<DirChange> = self.dir_changes.extract_if(.., is_in_dir).collect();
+        for change in durable {
+            if matches!(change.kind, DirChangeKind::Remove { .. }) {
+                self.drop_dir(&change.path);
+            }
+        }
     }
 
     /// Rolls back unsynced directory changes in a power loss. `survives` decides which are kept.
@@ -104,17 +92,19 @@ impl Image {
         }
         // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
-            match change.old_path {
+            match change.kind {
                 // If another directory now has the old name, this change is kept. The later change
                 // that created the other directory has survived, and it depends on this change
                 // having freed the name.
-                Some(old_path) if !change.survives && !self.dirs.contains(&old_path) => {
+                DirChangeKind::Rename { old_path } | DirChangeKind::Remove { old_path }
+                    if !change.survives && !self.dirs.contains(&old_path) =>
+                {
                     self.move_dir(&change.path, &old_path);
                     self.dirs.insert(old_path);
                 }
-                Some(_) if change.removed => self.drop_dir(&change.path),
-                None if !change.survives => self.drop_dir(&change.path),
-                _ => {}
+                DirChangeKind::Remove { .. } => self.drop_dir(&change.path),
+                DirChangeKind::Create if !change.survives => self.drop_dir(&change.path),
+                DirChangeKind::Create | DirChangeKind::Rename { .. } => {}
             }
         }
     }
@@ -125,12 +115,13 @@ impl Image {
         self.dir_changes.retain(|change| !change.path.starts_with(root));
         self.durable_file_ids.retain(|name, _| !name.starts_with(root));
         // `name_changes` holds the unsynced changes to file names.
-        let changes = std::mem::take(&mut self.name_changes);
-        let (lost_changes, rest) =
-            changes.into_iter().partition(|(_, change)| change.dir().starts_with(root));
-        self.name_changes = rest;
-        Vec::into_iter(lost_changes)
-            .for_each(|(op_number, change)| self.unsynced_ops.remove(change.dir(), op_number));
+        for (op_number, change) in std::mem::take(&mut self.name_changes) {
+            if change.dir().starts_with(root) {
+                self.unsynced_ops.remove(change.dir(), op_number);
+            } else {
+                self.name_changes.push((op_number, change));
+            }
+        }
     }
 
     /// Rewrites all paths under `from` to be under `to`.
@@ -152,17 +143,23 @@ impl Image {
             change.path = map_path(&change.path);
             // An old path equal to `from` is not rewritten, because it may refer to an earlier
             // directory that had the same name.
-            change.old_path = change
-                .old_path
-                .take()
-                .map(|dir| if is_inside(&dir) { map_path(&dir) } else { dir });
+            if let DirChangeKind::Rename { old_path } | DirChangeKind::Remove { old_path } =
+                &mut change.kind
+                && is_inside(old_path)
+            {
+                *old_path = map_path(old_path);
+            }
         }
-        let changes = self.name_changes.iter_mut().map(|(_, change)| change);
-        changes
-            .filter(|change| change.dir().starts_with(from))
-            .for_each(|change| change.move_paths(&map_path));
-        let files = self.files.values_mut().filter(|file| is_inside(&file.name));
-        files.for_each(|file| file.name = map_path(&file.name));
+        for (_, change) in &mut self.name_changes {
+            if change.dir().starts_with(from) {
+                change.move_paths(&map_path);
+            }
+        }
+        for file in self.files.values_mut() {
+            if is_inside(&file.name) {
+                file.name = map_path(&file.name);
+            }
+        }
         self.unsynced_ops.rename(&map_path);
     }
 }

@@ -55,22 +55,24 @@ pub(super) struct Faults {
     pub(super) drop_pages_on_next_sync: bool,
 }
 
-struct Failure {
-    filter: fn(&Op) -> bool,
-    /// How many more operations that match `filter` will succeed. The matching operation after
-    /// those fails, and so does every later operation, whether it matches or not.
-    remaining_ops: usize,
-    triggered: bool,
+#[derive(Clone, Copy)]
+enum Failure {
+    /// `remaining_ops` more operations that match `filter` succeed. The next matching one fails,
+    /// and triggers the failure.
+    Scheduled { filter: fn(&Op) -> bool, remaining_ops: usize },
+    /// Every operation fails.
+    Triggered,
 }
 
 impl Faults {
     /// Clears the faults that do not outlive the process.
     pub(super) fn clear_after_crash(&mut self) {
-        (self.failure, self.drop_pages_on_next_sync) = (None, false);
+        self.failure = None;
+        self.drop_pages_on_next_sync = false;
     }
 
     pub(super) fn fail_after(&mut self, remaining_ops: usize, filter: fn(&Op) -> bool) {
-        self.failure = Some(Failure { filter, remaining_ops, triggered: false });
+        self.failure = Some(Failure::Scheduled { filter, remaining_ops });
     }
 
     /// Returns the fault scheduled for `op`, which takes precedence over the hook.
@@ -88,11 +90,15 @@ impl Faults {
 
 impl Failure {
     fn should_fail(&mut self, op: &Op) -> bool {
-        if !self.triggered && (self.filter)(op) {
-            self.triggered = self.remaining_ops == 0;
-            self.remaining_ops = self.remaining_ops.saturating_sub(1);
+        if let Self::Scheduled { filter, remaining_ops } = *self
+            && filter(op)
+        {
+            *self = match remaining_ops.checked_sub(1) {
+                Some(remaining_ops) => Self::Scheduled { filter, remaining_ops },
+                None => Self::Triggered,
+            };
         }
-        self.triggered
+        matches!(self, Self::Triggered)
     }
 }
 

@@ -20,13 +20,20 @@ pub(super) struct File {
     /// Unsynced changes with their operation numbers, oldest first.
     unsynced: Vec<(u64, UnsyncedChange)>,
     /// Writes that no later sync will persist, because a failed sync marked their pages clean
-    /// without writing them. Each has an operation number, a start offset and an end offset. All
-    /// are older than the changes in `unsynced`.
-    lost_writes: Vec<(u64, u64, u64)>,
+    /// without writing them. All are older than the changes in `unsynced`.
+    lost_writes: Vec<LostWrite>,
     /// The number of open handles.
     pub(super) handles: usize,
     /// Whether the file is durably unlinked. Such a file exists only while it is open.
     is_durably_unlinked: bool,
+}
+
+/// The bytes `offset..end`, which operation `op_number` has changed only in the page cache.
+#[derive(Clone)]
+struct LostWrite {
+    op_number: u64,
+    offset: u64,
+    end: u64,
 }
 
 #[derive(Clone)]
@@ -65,7 +72,7 @@ impl File {
     /// Returns the number of the oldest operation that a power loss could undo.
     pub(super) fn oldest_unsynced_op(&self) -> Option<u64> {
         let unsynced = self.unsynced.first().map(|(op_number, _)| *op_number);
-        self.lost_writes.first().map(|(op_number, ..)| *op_number).or(unsynced)
+        self.lost_writes.first().map(|lost| lost.op_number).or(unsynced)
     }
 
     pub(super) fn write(&mut self, op_number: u64, offset: u64, bytes: &[u8]) {
@@ -93,14 +100,16 @@ impl File {
         }
         let written = &self.written;
         let durable = &self.durable;
-        self.lost_writes.retain(|&(_, offset, end)| !written.is_range_equal(durable, offset, end));
+        self.lost_writes.retain(|lost| !written.is_range_equal(durable, lost.offset, lost.end));
     }
 
     /// Simulates a failed sync, which marks dirty pages clean without writing them.
     pub(super) fn drop_dirty_pages(&mut self) {
         self.lost_writes.extend(self.unsynced.drain(..).map(|(op_number, change)| match change {
-            UnsyncedChange::Write(write) => (op_number, write.offset, write.end),
-            UnsyncedChange::SetLen(_) => (op_number, 0, u64::MAX),
+            UnsyncedChange::Write(write) => {
+                LostWrite { op_number, offset: write.offset, end: write.end }
+            }
+            UnsyncedChange::SetLen(_) => LostWrite { op_number, offset: 0, end: u64::MAX },
         }));
     }
 

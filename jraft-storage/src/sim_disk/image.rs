@@ -69,7 +69,7 @@ impl Image {
             self.remove(path)?;
         }
         let id = self.add_file(File::new(path));
-        self.change_names(NameChange::Link(path.to_path_buf(), id));
+        self.change_names(NameChange::Link { path: path.to_path_buf(), file: id });
         self.open(path)
     }
 
@@ -90,7 +90,9 @@ impl Image {
             return Err(io::ErrorKind::CrossesDevices.into());
         }
         if from != to {
-            self.change_names(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), id));
+            let change =
+                NameChange::Rename { from: from.to_path_buf(), to: to.to_path_buf(), file: id };
+            self.change_names(change);
             self.modify_file(id, |file| file.rename(to));
         }
         Ok(())
@@ -98,7 +100,7 @@ impl Image {
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let id = self.file_id(path)?;
-        self.change_names(NameChange::Unlink(path.to_path_buf(), id));
+        self.change_names(NameChange::Unlink { path: path.to_path_buf(), file: id });
         Ok(())
     }
 

@@ -10,6 +10,10 @@
 //! A write is readable immediately, and durable after `sync_data` on the file. A file's name is
 //! durable only after `sync_dir` on its directory. A power loss undoes any subset of the unsynced
 //! changes, in sectors of 512 bytes. Unsynced writes are not ordered, even within one file.
+//!
+//! The tests `unsynced_writes_survive_kill_but_not_power_loss`,
+//! `name_is_durable_after_directory_fsync` and `torn_write_keeps_any_subset_of_sectors` check this
+//! model.
 
 mod at_rest;
 mod changes;
@@ -189,10 +193,10 @@ impl SimDisk {
         self.state.lock().image.capacity = bytes;
     }
 
-    /// Lets `n` more operations that match `filter` succeed. Then fails the next matching
+    /// Lets `count` more operations that match `filter` succeed. Then fails the next matching
     /// operation, and every operation after it.
-    pub fn fail_after(&self, n: usize, filter: fn(&Op) -> bool) {
-        self.state.lock().faults.fail_after(n, filter);
+    pub fn fail_after(&self, count: usize, filter: fn(&Op) -> bool) {
+        self.state.lock().faults.fail_after(count, filter);
     }
 
     /// Makes the next file sync fail and lose the unsynced writes, as with

@@ -1,5 +1,6 @@
 //! File content stored as copy-on-write pages.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Page size in bytes.
@@ -29,9 +30,8 @@ impl Pages {
     /// Reads at `offset`. Returns fewer than `buf.len()` bytes only at the end of the file.
     pub(super) fn read(&self, offset: u64, buf: &mut [u8]) -> usize {
         let end = offset.saturating_add(buf.len() as u64).min(self.len);
-        for (index, page_offset, part) in split_into_pages(offset, end) {
-            buf[part.clone()]
-                .copy_from_slice(&self.page(index)[page_offset..page_offset + part.len()]);
+        for part in split_into_pages(offset, end) {
+            buf[part.in_buffer].copy_from_slice(&self.page(part.page)[part.in_page]);
         }
         end.saturating_sub(offset) as usize
     }
@@ -40,22 +40,21 @@ impl Pages {
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let end = offset + bytes.len() as u64;
         self.set_len(self.len.max(end));
-        for (index, page_offset, part) in split_into_pages(offset, end) {
-            let page = self.pages[index].get_or_insert_with(|| Arc::new([0; PAGE_SIZE]));
-            Arc::make_mut(page)[page_offset..page_offset + part.len()]
-                .copy_from_slice(&bytes[part]);
+        for part in split_into_pages(offset, end) {
+            let page = self.pages[part.page].get_or_insert_with(|| Arc::new([0; PAGE_SIZE]));
+            Arc::make_mut(page)[part.in_page].copy_from_slice(&bytes[part.in_buffer]);
         }
     }
 
     /// Writes zeros from `offset` to `end`.
     pub(super) fn zero(&mut self, offset: u64, end: u64) {
         self.set_len(self.len.max(end));
-        for (index, page_offset, part) in split_into_pages(offset, end) {
-            let page = &mut self.pages[index];
-            if part.len() == PAGE_SIZE {
+        for part in split_into_pages(offset, end) {
+            let page = &mut self.pages[part.page];
+            if part.in_page.len() == PAGE_SIZE {
                 *page = None;
             } else if let Some(page) = page {
-                Arc::make_mut(page)[page_offset..page_offset + part.len()].fill(0);
+                Arc::make_mut(page)[part.in_page].fill(0);
             }
         }
     }
@@ -85,9 +84,8 @@ impl Pages {
         let own_end = self.len.clamp(offset, end.max(offset));
         let other_end = other.len.clamp(offset, end.max(offset));
         own_end == other_end
-            && split_into_pages(offset, own_end).all(|(index, page_offset, part)| {
-                let range = page_offset..page_offset + part.len();
-                self.page(index)[range.clone()] == other.page(index)[range]
+            && split_into_pages(offset, own_end).all(|PagePart { page, in_page, .. }| {
+                self.page(page)[in_page.clone()] == other.page(page)[in_page]
             })
     }
 
@@ -102,21 +100,33 @@ impl Pages {
     }
 }
 
-/// Splits `offset..end` at page boundaries. For each part, yields its page number, its offset in
-/// that page, and its byte range relative to `offset`.
-fn split_into_pages(
-    offset: u64,
-    end: u64,
-) -> impl Iterator<Item = (usize, usize, std::ops::Range<usize>)> {
+/// The part of a byte range that lies in one page.
+struct PagePart {
+    /// The number of the page.
+    page: usize,
+    /// The bytes, relative to the start of the page.
+    in_page: Range<usize>,
+    /// The same bytes, relative to the start of the whole range.
+    in_buffer: Range<usize>,
+}
+
+/// Splits `offset..end` at page boundaries.
+fn split_into_pages(offset: u64, end: u64) -> impl Iterator<Item = PagePart> {
     let mut from = offset;
     std::iter::from_fn(move || {
-        let to = (from / PAGE_SIZE_U64 * PAGE_SIZE_U64 + PAGE_SIZE_U64).min(end);
-        let part = (from < end).then(|| {
-            let range = (from - offset) as usize..(to - offset) as usize;
-            ((from / PAGE_SIZE_U64) as usize, (from % PAGE_SIZE_U64) as usize, range)
-        });
+        if from >= end {
+            return None;
+        }
+        let page = from / PAGE_SIZE_U64;
+        let page_start = page * PAGE_SIZE_U64;
+        let to = (page_start + PAGE_SIZE_U64).min(end);
+        let part = PagePart {
+            page: page as usize,
+            in_page: (from - page_start) as usize..(to - page_start) as usize,
+            in_buffer: (from - offset) as usize..(to - offset) as usize,
+        };
         from = to;
-        part
+        Some(part)
     })
 }
 

@@ -18,9 +18,10 @@ pub(super) struct UnsyncedOps {
 
 impl UnsyncedOps {
     pub(super) fn insert(&mut self, dir: &Path, number: u64) {
-        match self.by_dir.get_mut(dir) {
-            Some(numbers) => drop(numbers.insert(number)),
-            None => drop(self.by_dir.insert(dir.to_path_buf(), BTreeSet::from([number]))),
+        if let Some(numbers) = self.by_dir.get_mut(dir) {
+            numbers.insert(number);
+        } else {
+            self.by_dir.insert(dir.to_path_buf(), BTreeSet::from([number]));
         }
     }
 

@@ -1,7 +1,8 @@
 //! The snapshot directories of the groups in a data directory: `snapshot/<number>-<group>/`.
 //!
 //! The group's number is part of the name, so that a group that is removed and created again never
-//! sees the snapshots of its predecessor.
+//! sees the snapshots of its predecessor. The test
+//! `removed_group_stays_removed_and_its_number_is_not_reused` checks that it gets another number.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,7 +57,8 @@ impl SnapshotDirs {
         removed_below: u32,
         log: &Logger,
     ) -> Result<(), StorageError> {
-        let (root, disk) = (&self.0, &self.0.disk);
+        let root = &self.0;
+        let disk = &root.disk;
         if !root.exists()? {
             return Ok(());
         }

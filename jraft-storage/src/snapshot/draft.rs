@@ -92,18 +92,10 @@ impl FileDraft {
                 continue;
             }
             let expected = path.strip_prefix(&self.dir).ok().and_then(|name| files.get(name));
-            let is_intact = |file: Arc<dyn DiskFile>| {
-                expected.is_some_and(|expected| {
-                    let stream = || FileStream::new(file.clone());
-                    let sum = || sha256(|writer| io::copy(&mut stream(), writer).map(drop));
-                    // After a failed fsync, the content may exist only in clean pages of the cache,
-                    // which the next fsync skips unless they are rewritten.
-                    verify_file(file.clone(), expected).is_ok()
-                        && io::copy(&mut stream(), &mut stream()).is_ok()
-                        && sum().ok() == expected.sha256
-                })
-            };
-            if disk.open(&path).is_ok_and(is_intact) {
+            if let Ok(file) = disk.open(&path)
+                && let Some(expected) = expected
+                && verify_and_rewrite(&file, expected)
+            {
                 any_retained = true;
             } else {
                 disk.remove(&path).context("remove", &path)?;
@@ -162,10 +154,23 @@ impl FileDraft {
         let names = files.iter().map(|file| Path::new(&file.name));
         let dirs: BTreeSet<&Path> = names.flat_map(|name| name.ancestors().skip(1)).collect();
         let subdirs = dirs.into_iter().rev().filter(|dir| !dir.as_os_str().is_empty());
-        let dirs = subdirs.map(|dir| self.dir.join(dir)).chain([self.dir.clone()]);
-        dirs.into_iter()
-            .try_for_each(|dir| self.root.disk.sync_dir(&dir).context_or_disk_full("fsync", &dir))
+        for dir in subdirs.map(|dir| self.dir.join(dir)).chain([self.dir.clone()]) {
+            self.root.disk.sync_dir(&dir).context_or_disk_full("fsync", &dir)?;
+        }
+        Ok(())
     }
+}
+
+/// Returns whether a downloaded file matches `expected`, and could be written again.
+///
+/// After a failed fsync, the content may exist only in clean pages of the cache, which the next
+/// fsync skips unless they are rewritten.
+fn verify_and_rewrite(file: &Arc<dyn DiskFile>, expected: &SnapshotFile) -> bool {
+    let stream = || FileStream::new(Arc::clone(file));
+    let sum = || sha256(|writer| io::copy(&mut stream(), writer).map(drop));
+    verify_file(Arc::clone(file), expected).is_ok()
+        && io::copy(&mut stream(), &mut stream()).is_ok()
+        && sum().ok() == expected.sha256
 }
 
 impl SnapshotDraft for FileDraft {
@@ -189,18 +194,22 @@ impl SnapshotDraft for FileDraft {
     }
 
     fn seal(&mut self, table: &SnapshotTable) -> Result<(), StorageError> {
-        if std::mem::replace(&mut self.seal_attempted, true) {
+        if self.seal_attempted {
             return Err(StorageError::Other(
                 "a snapshot draft can be sealed only once; create a new draft".into(),
             ));
         }
+        self.seal_attempted = true;
+
         let mut table = table.clone();
         table.group = self.group.take().or(table.group);
         // Encoding also validates the file names before they are used as paths.
         let bytes = table::encode(&table)
             .map_err(|reason| StorageError::Other(format!("invalid snapshot table: {reason}")))?;
         self.check_utf8_names(&self.dir)?;
-        table.files.iter().try_for_each(|file| self.sync_file(file))?;
+        for file in &table.files {
+            self.sync_file(file)?;
+        }
         self.write_table(&bytes)?;
         self.sync_dirs(&table.files)?;
         self.sealed_table.set(table).expect("a draft is sealed at most once");

@@ -12,7 +12,8 @@
 //!
 //! A draft is a snapshot that is not published yet. Once complete, it is *sealed* (fsynced with its
 //! file list) and then published by an atomic rename, so a crash never leaves a partial
-//! `snapshot_<index>`.
+//! `snapshot_<index>`. The tests `snapshot_is_durable_before_rename` and
+//! `crash_during_save_leaves_old_or_new_snapshot` check this.
 
 mod dirs;
 mod draft;
@@ -126,7 +127,8 @@ impl FileSnapshotStorage {
             return Ok(false);
         }
         root.create_dir()?;
-        (self.root, self.locate) = (root, None);
+        self.root = root;
+        self.locate = None;
         Ok(true)
     }
 
@@ -185,17 +187,20 @@ impl SnapshotStorage for FileSnapshotStorage {
         if !is_install_pending {
             self.root.clear_install_marker()?;
         }
-        let opened = OpenedSnapshot::new(newest.map(|newest| self.add(newest)), is_install_pending);
+
+        let Some(newest) = newest else { return Ok(OpenedSnapshot::new(None, is_install_pending)) };
+        let newest = self.add(newest);
         // If the database is lost, an older full snapshot may be the last copy of the state.
-        if opened.newest.is_some() && !self.newest.is_checkpoint {
+        if !self.newest.is_checkpoint {
             self.prune_or_warn();
         }
-        Ok(opened)
+        Ok(OpenedSnapshot::new(Some(newest), is_install_pending))
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.prepare_root(/* create */ true)?;
-        (self.draft_dir, self.sealed_table) = (self.root.draft_dir(), Arc::default());
+        self.draft_dir = self.root.draft_dir();
+        self.sealed_table = Arc::default();
         let draft = FileDraft::new(
             self.root.clone(),
             self.root.draft_dir(),
@@ -207,13 +212,15 @@ impl SnapshotStorage for FileSnapshotStorage {
     fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.prepare_root(/* create */ true)?;
         self.concurrent_table = Arc::default();
-        let (dir, table) = (self.root.concurrent_draft_dir(), Arc::clone(&self.concurrent_table));
-        Ok(Box::new(FileDraft::new(self.root.clone(), dir, table)?.of_group(self.group.clone())))
+        let dir = self.root.concurrent_draft_dir();
+        let draft = FileDraft::new(self.root.clone(), dir, Arc::clone(&self.concurrent_table))?;
+        Ok(Box::new(draft.of_group(self.group.clone())))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.prepare_root(/* create */ true)?;
-        (self.draft_dir, self.sealed_table) = (self.root.download_dir(), Arc::default());
+        self.draft_dir = self.root.download_dir();
+        self.sealed_table = Arc::default();
         let draft = FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed_table), files)?;
         Ok(Box::new(draft.of_group(self.group.clone())))
     }
@@ -223,21 +230,25 @@ impl SnapshotStorage for FileSnapshotStorage {
         draft: Box<dyn SnapshotDraft>,
         is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        let (from, table) = match Arc::strong_count(&self.concurrent_table) {
-            1 => (self.draft_dir.clone(), &self.sealed_table),
-            _ => (self.root.concurrent_draft_dir(), &self.concurrent_table),
+        let has_concurrent_draft = Arc::strong_count(&self.concurrent_table) > 1;
+        let (from, table) = if has_concurrent_draft {
+            (self.root.concurrent_draft_dir(), &self.concurrent_table)
+        } else {
+            (self.draft_dir.clone(), &self.sealed_table)
         };
         let Some(table) = table.get().cloned() else {
             return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
         };
         let key = SnapshotKey::of(&table);
-        let (index, newest) = (key.index, self.newest.index);
+        let index = key.index;
+        let newest = self.newest.index;
         let follows_checkpoint = self.newest.is_checkpoint && !key.is_checkpoint;
         if index < newest && !follows_checkpoint || key == self.newest {
             return Err(StorageError::Other(format!(
                 "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));
         }
+
         // At the index of the newest snapshot, a marker belongs to that snapshot.
         if index > newest {
             self.update_install_marker(index, is_from_leader)?;

@@ -43,7 +43,8 @@ impl FileSnapshot {
         key: SnapshotKey,
     ) -> Result<Self, LoadError> {
         let table = read_table(disk, &dir)?;
-        let (index, actual) = (key.index, table.last.id.index);
+        let index = key.index;
+        let actual = table.last.id.index;
         if actual != index {
             let reason = format!("expected snapshot index {index}, found {actual}");
             return Err(corruption_error(&dir.join(TABLE_NAME), &reason));
@@ -158,10 +159,10 @@ pub(super) fn verify_file(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> R
     if actual != size {
         return Err(format!("size mismatch: expected {size} bytes, found {actual}"));
     }
-    let actual =
+    let (actual_size, actual_crc) =
         FileChecksum::from_reader(FileStream::new(file)).map_err(|error| error.to_string())?;
-    if actual != (size, crc) {
-        return Err(format!("checksum mismatch: expected {crc:08x}, found {:08x}", actual.1));
+    if actual_size != size || actual_crc != crc {
+        return Err(format!("checksum mismatch: expected {crc:08x}, found {actual_crc:08x}"));
     }
     Ok(())
 }

@@ -1,8 +1,11 @@
 //! The directory that holds a node's snapshots: naming, listing, removal and the install marker.
 //!
 //! The *install marker* is a file with the index of a snapshot received from the leader. It exists
-//! until the log is consistent with that snapshot.
+//! until the log is consistent with that snapshot. The tests
+//! `install_marker_is_durable_before_publish` and `install_marker_applies_only_to_its_index` check
+//! this.
 
+use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,7 +57,7 @@ impl SnapshotRoot {
             let indexes = self.indexes_newest_first(prefix)?.into_iter();
             keys.extend(indexes.map(|index| SnapshotKey { index, is_checkpoint }));
         }
-        keys.sort_by(|a, b| b.cmp(a));
+        keys.sort_by_key(|key| Reverse(*key));
         Ok(keys)
     }
 
@@ -102,7 +105,7 @@ impl SnapshotRoot {
             (name == format!("{prefix}{index}")).then_some(index)
         };
         let mut indexes: Vec<_> = names.iter().filter_map(index).collect();
-        indexes.sort_by(|a, b| b.cmp(a));
+        indexes.sort_by_key(|index| Reverse(*index));
         Ok(indexes)
     }
 
