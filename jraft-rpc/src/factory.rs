@@ -73,7 +73,8 @@ impl RaftRpcFactory for BoltRpcFactory {
         raft: Arc<dyn RaftServerService>,
         processors: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let (env, loops) = (self.env.clone(), self.loops.clone());
+        let env = self.env.clone();
+        let loops = self.loops.clone();
         let options = self.options.clone();
         let endpoint = endpoint.clone();
         let observed_addrs = self.observed_addrs.clone();
@@ -106,7 +107,8 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
     let address_list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let address_list = address_list.join(", ");
     if let Some(tls_acceptor) = socket.acceptor() {
-        return info!(log, "listening"; "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
+        info!(log, "listening"; "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
+        return;
     }
     let Some(first_address) = addresses.first() else { return };
     let has_host_name =

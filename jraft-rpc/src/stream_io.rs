@@ -64,9 +64,13 @@ pub(crate) async fn read_some(
 
 /// Resolves the next time the task is woken, for example by incoming data.
 pub(crate) async fn next_wakeup() {
-    let mut is_woken = false;
-    poll_fn(
-        |_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending },
-    )
+    let mut is_first_poll = true;
+    poll_fn(|_| {
+        if is_first_poll {
+            is_first_poll = false;
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    })
     .await;
 }

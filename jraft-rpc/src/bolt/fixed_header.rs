@@ -119,7 +119,8 @@ impl FixedHeader {
 
     /// Returns the length of the entire frame.
     pub(crate) const fn frame_len(&self) -> usize {
-        self.len() + self.lens[0] + self.lens[1] + self.lens[2]
+        let [class_len, header_len, content_len] = self.lens;
+        self.len() + class_len + header_len + content_len
     }
 }
 

@@ -10,6 +10,9 @@
 //! immediately, as in SOFAJRaft, until a background attempt succeeds.
 //!
 //! The queue is bounded: a server that stops reading causes calls to fail (backpressure).
+//!
+//! The tests `first_calls_wait_for_connection`, `calls_fail_fast_while_reconnecting_in_background`
+//! and `stalled_server_causes_backpressure` check these rules.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -124,7 +127,8 @@ impl Connection {
         shared: Arc<Shared>,
         to: Endpoint,
         traffic_class: TrafficClass,
-        [signals, sibling_signals @ ..]: [&Arc<LivenessSignals>; 3],
+        signals: &Arc<LivenessSignals>,
+        sibling_signals: [&Arc<LivenessSignals>; 2],
         resolver: Resolver,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -173,8 +177,10 @@ impl Connection {
             }
             drop(state);
             let maybe_sent = false;
-            return self.fail(waiter, reason.into_rpc_error(self.to.clone(), maybe_sent));
+            self.fail(waiter, reason.into_rpc_error(self.to.clone(), maybe_sent));
+            return;
         }
+
         let id = self.unused_id(&state.calls);
         let timeout_ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
         request.put(&mut state.out_queue, id, timeout_ms);
@@ -297,7 +303,7 @@ impl Connection {
                 let had_calls = self.fail_all(Phase::Connecting, session.reason);
                 if had_calls { RETRY_WINDOW } else { RECONNECT_WINDOW }
             } else {
-                self.fail_all(Phase::Down(session.reason), /* unused */ "");
+                self.fail_all(Phase::Down(session.reason.clone()), session.reason);
                 tokio::select! {
                     biased;
                     () = self.close_signal.notified() => return,
@@ -333,19 +339,14 @@ impl Connection {
         }
     }
 
-    /// Enters `next_phase`, discards unsent data and fails all pending calls.
-    ///
-    /// The calls fail with `reason`, unless `next_phase` is `Down`, which has its own reason.
-    /// Returns whether any call was pending.
+    /// Enters `next_phase`, discards unsent data and fails all pending calls with `reason`. Returns
+    /// whether any call was pending.
     fn fail_all(&self, next_phase: Phase, reason: impl Into<Failure>) -> bool {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
             return false;
         }
-        let reason = match &next_phase {
-            Phase::Down(reason) => reason.clone(),
-            _ => reason.into(),
-        };
+        let reason: Failure = reason.into();
         // Client shutdown is not logged, because the logger may already have stopped.
         let should_log = matches!(next_phase, Phase::Connecting | Phase::Down(_));
         let previous_phase = std::mem::replace(&mut state.phase, next_phase);
@@ -353,6 +354,7 @@ impl Connection {
         state.out_queue = OutQueue::default();
         let waiters = state.calls.drain();
         drop(state);
+
         let to = &self.to;
         let log = &self.shared.env.log;
         match previous_phase {

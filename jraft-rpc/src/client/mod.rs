@@ -132,7 +132,10 @@ impl RaftClientService for BoltClient {
 
 impl Drop for BoltClient {
     fn drop(&mut self) {
-        self.peers.lock().values().for_each(|peer| peer.close());
+        let peers = self.peers.lock();
+        for peer in peers.values() {
+            peer.close();
+        }
     }
 }
 

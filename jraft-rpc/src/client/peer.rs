@@ -13,6 +13,9 @@
 //! the bulk connection, two processes that each lead some groups could block the entries that the
 //! other one waits for. Snapshot files use it too, so that they do not delay the entries of other
 //! groups.
+//!
+//! The tests `heartbeats_votes_and_user_requests_bypass_entries` and
+//! `preserves_call_order_from_any_thread` check the separation and the order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,17 +77,19 @@ impl TrafficClass {
 
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
-        // The connections notify each other when the endpoint seems to fail or recover. Each gets
-        // its own signals first, followed by those of its siblings.
-        let [bulk, urgent, requests] = &<[Arc<LivenessSignals>; 3]>::default();
+        // The connections notify each other when the endpoint seems to fail or recover.
+        let bulk = Arc::new(LivenessSignals::default());
+        let urgent = Arc::new(LivenessSignals::default());
+        let requests = Arc::new(LivenessSignals::default());
         let resolver = Resolver::default();
-        let connection = |class, signals| {
-            Connection::new(Arc::clone(shared), to.clone(), class, signals, resolver.sibling())
+        let connection = |class, signals, sibling_signals| {
+            let shared = Arc::clone(shared);
+            Connection::new(shared, to.clone(), class, signals, sibling_signals, resolver.sibling())
         };
         Self {
-            bulk: connection(TrafficClass::Bulk, [bulk, urgent, requests]),
-            urgent: connection(TrafficClass::Urgent, [urgent, bulk, requests]),
-            requests: connection(TrafficClass::Requests, [requests, bulk, urgent]),
+            bulk: connection(TrafficClass::Bulk, &bulk, [&urgent, &requests]),
+            urgent: connection(TrafficClass::Urgent, &urgent, [&bulk, &requests]),
+            requests: connection(TrafficClass::Requests, &requests, [&bulk, &urgent]),
         }
     }
 
@@ -110,7 +115,9 @@ impl Peer {
 
     /// Closes all connections permanently.
     pub(super) fn close(&self) {
-        self.connections().for_each(|connection| connection.close());
+        for connection in self.connections() {
+            connection.close();
+        }
     }
 
     /// Returns the combined statistics of all connections.

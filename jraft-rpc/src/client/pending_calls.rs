@@ -51,7 +51,10 @@ impl Waiter {
         };
         match self {
             Self::Raft(expected, on_response) => {
-                let result = decode_response(expected, frame).inspect(inspect);
+                let result = decode_response(expected, frame);
+                if let Ok(response) = &result {
+                    inspect(response);
+                }
                 deliver(on_response, result.map_err(to_rpc_error))
             }
             Self::User(on_response) => {

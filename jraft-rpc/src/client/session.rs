@@ -7,6 +7,9 @@
 //! suspected when calls get no response for [`SUSPECT_TIMEOUT`]. In this module, heartbeats are
 //! bolt heartbeats, not Raft heartbeats.
 //!
+//! The tests `closes_idle_connection_after_missed_heartbeats`, `replaces_unresponsive_connection`
+//! and `slow_peer_keeps_its_connection` check when a session ends.
+//!
 //! The other connections of the client to the same endpoint are a connection's *siblings*.
 
 use std::future::Future;
@@ -139,7 +142,11 @@ impl Connection {
         let mut error_by_name = String::new();
         let attempt_by_name = async {
             self.shared.env.sleep(OBSERVED_ADDR_HEAD_START).await;
-            self.connect_by_name().await.map_err(|reason| error_by_name = reason.to_string())
+            let result = self.connect_by_name().await;
+            if let Err(reason) = &result {
+                error_by_name = reason.to_string();
+            }
+            result
         };
         tokio::select! {
             biased;
@@ -237,14 +244,14 @@ impl Connection {
     fn handle_frame(&self, frame: &Frame) {
         // A heartbeat ack needs no handling, because the liveness checks only look at the time of
         // the last read. A response to a call that has timed out is dropped.
-        if let Frame::Response(response) = frame {
-            let waiter = self.state.lock().calls.remove(response.id);
-            let inspect = |response: &RaftResponse| self.detect_sofajraft_follower(response);
-            // `complete` delivers the response, and returns `true` if the server does not host the
-            // requested node or has no processor for the request.
-            if waiter.is_some_and(|waiter| waiter.complete(&self.to, response, inspect)) {
-                self.node_not_found.notify_one();
-            }
+        let Frame::Response(response) = frame else { return };
+        let waiter = self.state.lock().calls.remove(response.id);
+        let Some(waiter) = waiter else { return };
+
+        let inspect = |response: &RaftResponse| self.detect_sofajraft_follower(response);
+        let is_not_found = waiter.complete(&self.to, response, inspect);
+        if is_not_found {
+            self.node_not_found.notify_one();
         }
     }
 

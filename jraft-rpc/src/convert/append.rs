@@ -57,10 +57,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         put_extension(&mut fields, LEASE_NUMBER_KEY, lease.number);
         put_extension(&mut fields, LEASE_MS_KEY, lease.ms);
     }
-    request
-        .cluster_id
-        .to_wire()
-        .for_each(|number| put_extension(&mut fields, CLUSTER_ID_KEY, number));
+    for number in request.cluster_id.to_wire() {
+        put_extension(&mut fields, CLUSTER_ID_KEY, number);
+    }
     if let Some(time) = request.group_time_us {
         put_extension(&mut fields, GROUP_TIME_KEY, time);
     }
@@ -180,10 +179,9 @@ fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
 /// Decodes a request and checks it against its bolt header. Large payloads are slices of `content`.
 pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, DecodeError> {
     let raw_request = RawRequest::read(content)?;
-    let [group_id, server_id, peer_id] = raw_request.ids;
-    let group = parse_group(group_id)?;
-    let server = parse_peer("server_id", server_id)?;
-    let peer = parse_peer("peer_id", peer_id)?;
+    let group = parse_group(raw_request.group_id)?;
+    let server = parse_peer("server_id", raw_request.server_id)?;
+    let peer = parse_peer("peer_id", raw_request.peer_id)?;
     let message_term = parse_term("term", raw_request.term)?;
     let prev_term = parse_term("prev_log_term", raw_request.prev_term)?;
     let prev = LogId::new(parse_index("prev_log_index", raw_request.prev_index)?, prev_term);
@@ -255,8 +253,11 @@ fn assign_indexes_and_data(
 /// The fields of a request, before validation.
 #[derive(Default)]
 struct RawRequest<'a> {
-    /// The IDs of the group, the sender and the receiver.
-    ids: [Option<&'a str>; 3],
+    group_id: Option<&'a str>,
+    /// The sender.
+    server_id: Option<&'a str>,
+    /// The receiver.
+    peer_id: Option<&'a str>,
     term: Option<i64>,
     prev_term: Option<i64>,
     prev_index: Option<i64>,
@@ -285,9 +286,9 @@ impl<'a> RawRequest<'a> {
         let mut reader = Reader::new(content);
         while let Some(key) = reader.key()? {
             match key.field {
-                1 => raw_request.ids[0] = Some(reader.string(key)?),
-                2 => raw_request.ids[1] = Some(reader.string(key)?),
-                3 => raw_request.ids[2] = Some(reader.string(key)?),
+                1 => raw_request.group_id = Some(reader.string(key)?),
+                2 => raw_request.server_id = Some(reader.string(key)?),
+                3 => raw_request.peer_id = Some(reader.string(key)?),
                 4 => raw_request.term = Some(reader.int64(key)?),
                 5 => raw_request.prev_term = Some(reader.int64(key)?),
                 6 => raw_request.prev_index = Some(reader.int64(key)?),
@@ -351,7 +352,8 @@ impl<'a> RawRequest<'a> {
                 _ => reader.skip(key)?,
             }
         }
-        if ids == self.ids.map(|id| id.map(str::as_bytes)) {
+        let body_ids = [self.group_id, self.server_id, self.peer_id];
+        if ids == body_ids.map(|id| id.map(str::as_bytes)) {
             return Ok(());
         }
         Err(DecodeError::invalid(

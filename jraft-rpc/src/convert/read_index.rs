@@ -36,8 +36,12 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
 /// Decodes by hand, because generated code would allocate for each element of `entries`. That field
 /// is unused, and may fill the whole frame.
 pub(super) fn decode(content: &[u8]) -> Result<ReadIndexRequest, DecodeError> {
-    let (mut group, mut server, mut peer) = (None, None, None);
-    let (mut is_lease_based, mut incarnation, mut term) = (false, 0, 0);
+    let mut group = None;
+    let mut server = None;
+    let mut peer = None;
+    let mut is_lease_based = false;
+    let mut incarnation = 0;
+    let mut term = 0;
     let mut cluster_id = ClusterIdField::default();
     let mut reader = Reader::new(content);
     while let Some(key) = reader.key()? {

@@ -82,7 +82,7 @@ pub(super) fn decode_get_file(content: &Bytes) -> Result<GetFileRequest, DecodeE
         offset: u64::try_from(offset).map_err(|_| invalid_request("negative offset"))?,
         count: u64::try_from(count)
             .ok()
-            .filter(|n| *n > 0)
+            .filter(|count| *count > 0)
             .ok_or_else(|| invalid_request("count is not positive"))?,
     })
 }

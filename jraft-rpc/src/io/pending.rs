@@ -3,6 +3,9 @@
 //! A port never stops accepting connections. If it stopped while the pool is full, legitimate
 //! clients would queue behind an attacker in the kernel's backlog. Instead, when the pool is full,
 //! each new connection evicts an old one.
+//!
+//! The tests `full_pool_waits_for_evicted_connection_to_close` and
+//! `silent_connection_flood_does_not_affect_clients` check the bound and the eviction.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -148,14 +151,15 @@ impl Table {
     }
 
     fn remove(&mut self, entry: &Entry) -> Option<Arc<Entry>> {
-        self.stages.iter_mut().find_map(|hosts| {
-            let connections = hosts.get_mut(&entry.host)?;
-            let removed_entry = connections.remove(&entry.id);
+        for hosts in &mut self.stages {
+            let Some(connections) = hosts.get_mut(&entry.host) else { continue };
+            let Some(removed_entry) = connections.remove(&entry.id) else { continue };
             if connections.is_empty() {
                 hosts.remove(&entry.host);
             }
-            removed_entry
-        })
+            return Some(removed_entry);
+        }
+        None
     }
 
     fn victim(&self) -> Option<Arc<Entry>> {

@@ -91,7 +91,10 @@ pub(crate) async fn connect_any<F: Future<Output = io::Result<Box<dyn Stream>>>>
                     // Keep the previous error if this attempt was refused, so that any other kind
                     // of error takes precedence.
                     let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
-                    let error = previous_error.take().filter(|_| is_refused).unwrap_or(error);
+                    let error = match previous_error.take() {
+                        Some(previous) if is_refused => previous,
+                        _ => error,
+                    };
                     if attempts.is_empty() {
                         return Poll::Ready(Err(error));
                     }

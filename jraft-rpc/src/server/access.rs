@@ -2,6 +2,9 @@
 //!
 //! Every request type declares its required [`Access`], here or in `UserProcessor::access`. Access
 //! is checked before the body is buffered. SECURITY.md lists who may send each request.
+//!
+//! The tests `certificate_names_determine_access` and `request_is_rejected_before_its_body_arrives`
+//! check this.
 
 use jraft_spi::PeerId;
 use jraft_spi::identity::Access;

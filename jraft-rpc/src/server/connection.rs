@@ -213,7 +213,8 @@ impl Connection {
         let held_bytes =
             if state.is_member() { 0 } else { request_bytes + state.peak_unsent_bytes };
         if held_bytes != state.held_bytes {
-            self.memory().update(std::mem::replace(&mut state.held_bytes, held_bytes), held_bytes);
+            self.memory().update(state.held_bytes, held_bytes);
+            state.held_bytes = held_bytes;
         }
     }
 
@@ -262,7 +263,8 @@ impl Connection {
             }
             // For an ordered request, reserve the position of its response in the send order.
             let is_ordered = handler == Handler::NodeInOrder;
-            let position = is_ordered.then(|| state.order.reserve(&request.header));
+            let position =
+                if is_ordered { Some(state.order.reserve(&request.header)) } else { None };
             Ok(state.in_flight.add(Request { reply_to, position, bytes, name, deadline }))
         })
     }
@@ -291,8 +293,12 @@ impl Connection {
         if request.name.is_some() && self.may_become_busy(state) {
             limits.remove_busy_connection();
         }
-        if matches!(&content, Content::User(it) if it.body.len() > request.bytes + REQUEST_OVERHEAD)
-        {
+
+        let needs_more_memory = match &content {
+            Content::User(message) => message.body.len() > request.bytes + REQUEST_OVERHEAD,
+            _ => false,
+        };
+        if needs_more_memory {
             self.charge_memory(state);
             if !self.has_memory(state) {
                 // Not `EBUSY`, which means that the request had no effect.
@@ -305,11 +311,15 @@ impl Connection {
         // A response can reveal that the client is a group member. The kind is only ever upgraded:
         // from unidentified to client to member.
         state.kind = state.kind.max(content.connection_kind());
+
         let mut put = |response: Response| {
             response.write_to(&mut state.out_queue, options.max_frame_bytes as usize)
         };
         let response = Response { reply_to: request.reply_to, content };
-        let Some(position) = request.position else { return put(response) };
+        let Some(position) = request.position else {
+            put(response);
+            return;
+        };
         state.order.fill(&position, response, put);
         // The budget would not see the key, which can be as long as a bolt header.
         if !state.is_member() {

@@ -31,10 +31,19 @@ pub(super) enum Route {
     User(Arc<dyn UserProcessor>),
 }
 
+/// The handler of a request class, and the conditions under which it accepts a request.
+struct Registration {
+    route: Route,
+    access: Access,
+    /// The limit for [`RequestHead::body_len`].
+    max_bytes: usize,
+}
+
 /// Returns the handler of a request, or rejects the request if it has no handler, its sender lacks
 /// access, it is too large, or there is no memory for it.
 pub(super) fn route(connection: &Connection, head: &RequestHead<'_>) -> Option<Route> {
-    let Some((route, access, max_bytes)) = find_route(connection, head.class) else {
+    let Some(Registration { route, access, max_bytes }) = find_registration(connection, head.class)
+    else {
         let class = printable(head.class);
         connection.report_bad_request(
             BadRequest::NoProcessor,
@@ -63,23 +72,28 @@ pub(super) fn route(connection: &Connection, head: &RequestHead<'_>) -> Option<R
     None
 }
 
-/// Returns the handler of a request class, the access that it requires, and its size limit.
-fn find_route(connection: &Connection, class: &[u8]) -> Option<(Route, Access, usize)> {
+/// Returns `None` if the request class has no handler.
+fn find_registration(connection: &Connection, class: &[u8]) -> Option<Registration> {
     // A class of SOFAJRaft without a required access level is not a request that nodes handle.
     if let Some(class) = Class::find(class) {
-        return Some((Route::Raft(class), required_access(class)?, max_body_bytes(class)));
+        let access = required_access(class)?;
+        let max_bytes = max_body_bytes(class);
+        return Some(Registration { route: Route::Raft(class), access, max_bytes });
     }
     let name = std::str::from_utf8(class).ok().filter(|name| !name.is_empty())?;
     let processor = connection.context.processors.find(name)?;
-    let (access, max_bytes) = (processor.access(), processor.max_body_bytes());
-    Some((Route::User(processor), access, max_bytes))
+    let access = processor.access();
+    let max_bytes = processor.max_body_bytes();
+    Some(Registration { route: Route::User(processor), access, max_bytes })
 }
 
 fn authorize(connection: &Connection, route: &Route, access: Access) -> Result<(), Status> {
     let client = connection.client_identity.get();
     match (denial_reason(client, access), route) {
         (Some(reason), _) => Err(Status::new(RaftError::EACCES, reason)),
-        (None, Route::User(processor)) => processor.authorize(client.map(|it| &*it.identity)),
+        (None, Route::User(processor)) => {
+            processor.authorize(client.map(|client| &*client.identity))
+        }
         (None, Route::Raft(_)) => Ok(()),
     }
 }
@@ -169,11 +183,15 @@ fn track_request<T: 'static>(
     handler: Handler,
     to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
-    let reject = |reason: &&str| {
-        let status = Status::new(RaftError::EBUSY, *reason);
-        reject(connection, ReplyTo::for_request(request), &request.class, BadRequest::Busy, status);
+    let sequence = match connection.track_request(request, handler) {
+        Ok(sequence) => sequence,
+        Err(reason) => {
+            let reply_to = ReplyTo::for_request(request);
+            let status = Status::new(RaftError::EBUSY, reason);
+            reject(connection, reply_to, &request.class, BadRequest::Busy, status);
+            return None;
+        }
     };
-    let sequence = connection.track_request(request, handler).inspect_err(reject).ok()?;
     // A strong reference would form a cycle: the node holds the replier, and the connection holds
     // the node.
     let connection = Arc::downgrade(connection);

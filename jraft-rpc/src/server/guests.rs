@@ -1,6 +1,9 @@
 //! Divides the memory and the event loop time of a port between its *guests*: the clients whose
 //! certificate is valid but not a member's. Connections with the same certificate names belong to
 //! one guest, so opening more of them gains nothing.
+//!
+//! The tests `incomplete_requests_of_one_guest_take_half_of_the_budget` and
+//! `flood_of_small_requests_delays_others_by_a_bounded_number` check the division.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};

@@ -4,6 +4,9 @@
 //! that uses the connection. Application requests can wait for a group that cannot commit, so they
 //! are rejected before that point. They are counted per request name, which includes the group for
 //! forwarded commands and for remote clients.
+//!
+//! The tests `expired_raft_request_frees_capacity`, `stops_reading_at_in_flight_limit` and
+//! `stalled_processors_do_not_block_other_requests_of_connection` check these rules.
 
 use std::collections::BTreeMap;
 

@@ -4,6 +4,10 @@
 //! Once it has authenticated, it is *admitted*: it takes one of the port's limited *slots*. If no
 //! slot is free, it takes that of an idle client or of the guest with the most connections, or it
 //! waits. A `PendingSlot` is not one of these slots, but a connection's place in the pending pool.
+//!
+//! The tests `evicts_longest_idle_client_and_ignores_silent_connections`,
+//! `guest_with_all_connections_does_not_lock_out_others` and
+//! `new_client_waits_while_all_slots_are_busy` check these three cases.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,6 +46,13 @@ struct Shared {
     task_ended: Notify,
 }
 
+/// What the accept loop owns, and passes from one event loop to the next.
+struct OpenPort {
+    socket: Box<dyn Accept>,
+    /// Reports the end of the accept loop when it is dropped, after `socket` has been closed.
+    _guard: Box<dyn Send>,
+}
+
 #[derive(Default)]
 struct State {
     is_closing: bool,
@@ -60,14 +71,22 @@ impl State {
     /// has at least two more than the client of `newcomer`.
     fn excess_connection(&self, newcomer: &Connection) -> Option<&Arc<Connection>> {
         let mut by_guest = BTreeMap::<_, Vec<_>>::new();
-        for (connection, slot) in self.slots().filter(|(_, it)| it.kind == ConnectionKind::Client) {
-            if let Some(names) = connection.guest_names() {
+        for (connection, slot) in self.slots() {
+            if slot.kind == ConnectionKind::Client
+                && let Some(names) = connection.guest_names()
+            {
                 by_guest.entry(names).or_default().push((connection, slot));
             }
         }
-        let own = newcomer.guest_names().and_then(|names| by_guest.get(names)).map_or(0, Vec::len);
-        let most = by_guest.into_values().max_by_key(Vec::len).filter(|it| it.len() >= own + 2)?;
-        let least_active = most.into_iter().min_by_key(|(_, it)| (it.is_busy, it.last_active_at));
+
+        let own_count =
+            newcomer.guest_names().and_then(|names| by_guest.get(names)).map_or(0, Vec::len);
+        let most = by_guest.into_values().max_by_key(Vec::len)?;
+        if most.len() < own_count + 2 {
+            return None;
+        }
+        let least_active =
+            most.into_iter().min_by_key(|(_, slot)| (slot.is_busy, slot.last_active_at));
         least_active.map(|(connection, _)| connection)
     }
 }
@@ -87,7 +106,7 @@ impl Listener {
         let shared_for_guard = Arc::clone(&shared);
         // The guard reports the end of the loop even if its task is dropped before it finishes.
         let guard = OnDrop(move || shared_for_guard.on_accept_ended());
-        Arc::clone(&shared).accept_on_loop(0, (socket, Box::new(guard)));
+        Arc::clone(&shared).accept_on_loop(0, OpenPort { socket, _guard: Box::new(guard) });
         Self { endpoint, shared }
     }
 }
@@ -137,14 +156,16 @@ impl fmt::Debug for Listener {
 impl Shared {
     /// Accepts connections on the event loops in turn, starting with loop `number`. A socket
     /// belongs to the loop that accepted it, so it is served there.
-    fn accept_on_loop(self: Arc<Self>, number: usize, mut port: (Box<dyn Accept>, Box<dyn Send>)) {
+    fn accept_on_loop(self: Arc<Self>, number: usize, mut port: OpenPort) {
         let env = self.context.loops[number].clone();
         env.spawn_on_loop("rpc-accept", async move {
             let next = (number + 1) % self.context.loops.len();
-            while let Some((accepted, pending_slot)) = self.next_connection(&mut *port.0).await {
+            while let Some((accepted, pending_slot)) = self.next_connection(&mut *port.socket).await
+            {
                 self.spawn_connection(&self.context.loops[number], accepted, pending_slot);
                 if next != number {
-                    return self.accept_on_loop(next, port);
+                    self.accept_on_loop(next, port);
+                    return;
                 }
             }
         });
@@ -225,7 +246,8 @@ impl Shared {
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
         // The queue may be full of connections of a guest that already has too many.
         if connection.guest.get().is_some() && self.try_admit(connection, kind) {
-            return pending_slot.release();
+            pending_slot.release();
+            return;
         }
         let _queue_permit = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
@@ -267,7 +289,9 @@ impl Shared {
         let mut state = self.state.lock();
         state.is_closing = true;
         self.stop_signal.notify_one();
-        state.connections.values().for_each(|connection| connection.stop());
+        for connection in state.connections.values() {
+            connection.stop();
+        }
     }
 
     fn is_closed(&self) -> bool {

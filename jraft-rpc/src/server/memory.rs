@@ -3,6 +3,9 @@
 //! A client may buffer more only while it holds less than is still free (the dynamic threshold of
 //! Choudhury and Hahne). One client therefore gets half of a budget, two get a third each, and
 //! there is room left for the next. The last message of a client may exceed its share.
+//!
+//! The tests `limits_memory_across_connections` and
+//! `unread_responses_of_one_guest_take_half_of_the_budget` check this.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

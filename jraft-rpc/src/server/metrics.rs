@@ -75,11 +75,11 @@ impl PortMetrics {
 fn count_by_kind(connection_kinds: impl Iterator<Item = ConnectionKind>) -> Connections {
     let mut connections = Connections::default();
     for kind in connection_kinds {
-        *match kind {
-            ConnectionKind::Member => &mut connections.members,
-            ConnectionKind::Client => &mut connections.clients,
-            ConnectionKind::Unidentified => &mut connections.unidentified,
-        } += 1;
+        match kind {
+            ConnectionKind::Member => connections.members += 1,
+            ConnectionKind::Client => connections.clients += 1,
+            ConnectionKind::Unidentified => connections.unidentified += 1,
+        }
     }
     connections
 }

@@ -1,5 +1,6 @@
 //! Sends AppendEntries responses in request order, separately for each pair of leader and follower
-//! (SOFAJRaft's `AppendEntriesRequestProcessor`).
+//! (SOFAJRaft's `AppendEntriesRequestProcessor`). The test `sends_responses_in_request_order`
+//! checks the order.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -9,15 +9,17 @@ use jraft_spi::env::MonoTime;
 pub(super) struct FrameProgress {
     /// The number of bytes received of the current frame, or 0 between frames.
     received_bytes: usize,
-    /// The start time of the current window, and the value of `received_bytes` at that time.
-    window_start: (MonoTime, usize),
+    window_started_at: MonoTime,
+    /// The value of `received_bytes` when the current window started.
+    received_before_window: usize,
 }
 
 impl FrameProgress {
     /// Records that `received_bytes` of the frame have arrived in total.
     pub(super) const fn record(&mut self, now: MonoTime, received_bytes: usize) {
         if self.received_bytes == 0 {
-            self.window_start = (now, 0);
+            self.window_started_at = now;
+            self.received_before_window = 0;
         }
         self.received_bytes = received_bytes;
     }
@@ -25,12 +27,13 @@ impl FrameProgress {
     /// Returns whether the frame grew too little in a full [`PROGRESS_WINDOW`]. Starts the next
     /// window if one has elapsed.
     pub(super) fn is_stalled(&mut self, now: MonoTime) -> bool {
-        let (window_started_at, received_before) = self.window_start;
-        if self.received_bytes == 0 || now.since(window_started_at) < PROGRESS_WINDOW {
+        if self.received_bytes == 0 || now.since(self.window_started_at) < PROGRESS_WINDOW {
             return false;
         }
-        self.window_start = (now, self.received_bytes);
-        self.received_bytes - received_before < MIN_BYTES_PER_WINDOW
+        let received_in_window = self.received_bytes - self.received_before_window;
+        self.window_started_at = now;
+        self.received_before_window = self.received_bytes;
+        received_in_window < MIN_BYTES_PER_WINDOW
     }
 }
 

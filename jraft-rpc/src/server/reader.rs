@@ -91,7 +91,8 @@ impl FrameReader {
     /// Returns the accepted request if it is complete.
     fn take_request(&mut self, connection: &Connection) -> Option<Input> {
         let buffered = self.buffer.len();
-        let (header, route) = self.accepted.take_if(|(it, _)| it.frame_len() <= buffered)?;
+        let (header, route) =
+            self.accepted.take_if(|(header, _)| header.frame_len() <= buffered)?;
         let Frame::Request(mut request) = split_frame(&mut self.buffer, header) else {
             unreachable!("only requests are accepted");
         };

@@ -37,7 +37,10 @@ impl Connection {
         };
         let io = match result {
             Ok(stream) => self.serve_frames(stream, admission),
-            Err(error) => return self.log_close(&error.to_string()),
+            Err(error) => {
+                self.log_close(&error.to_string());
+                return;
+            }
         };
         match self.guest.get() {
             Some(guest) => self.context.limits.guests.run(guest, io).await,
@@ -74,7 +77,10 @@ impl Connection {
             biased;
             () = self.stop_signal.notified() => self.stop_reason().to_owned(),
             error = self.read_requests(read_half, admission) => error,
-            error = &mut writer => return self.log_close(&error.to_string()),
+            error = &mut writer => {
+                self.log_close(&error.to_string());
+                return;
+            }
             reason = self.enforce_timeouts() => reason,
         };
         // Flush the queued responses if that does not block.
@@ -92,10 +98,12 @@ impl Connection {
 
     fn stop_reason(&self) -> &'static str {
         let state = self.state.lock();
-        match (state.is_evicted, state.out_queue.unsent_bytes() > MAX_UNSENT_BYTES) {
-            (true, _) => "evicted for a new connection",
-            (false, true) => "client is not reading its responses",
-            (false, false) => "the port is closed",
+        if state.is_evicted {
+            "evicted for a new connection"
+        } else if state.out_queue.unsent_bytes() > MAX_UNSENT_BYTES {
+            "client is not reading its responses"
+        } else {
+            "the port is closed"
         }
     }
 
@@ -107,10 +115,14 @@ impl Connection {
     ) -> String {
         let mut admission = Some(admission);
         // Only a TLS connection has a client identity. Other connections wait for admission below.
-        if let Some(admission) = admission.take_if(|_| self.client_identity.get().is_some()) {
+        if self.client_identity.get().is_some()
+            && let Some(admission) = admission.take()
+        {
             admission.await;
         }
-        let (mut frames, mut step_bytes) = (FrameReader::default(), 0);
+
+        let mut frames = FrameReader::default();
+        let mut step_bytes = 0;
         loop {
             let mut has_completed_frame = false;
             loop {

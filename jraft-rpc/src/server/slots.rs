@@ -1,6 +1,7 @@
 //! Selects the connection to evict when a port has reached its connection limit. Each admitted
 //! connection occupies one *slot*, but only the slots of clients count towards `max_connections`.
-//! Group members are exempt from that limit.
+//! Group members are exempt from that limit. The tests `longest_idle_client_is_evicted_first` and
+//! `members_do_not_count_towards_max_connections` check this.
 
 use jraft_spi::env::MonoTime;
 use std::time::Duration;
@@ -40,7 +41,8 @@ pub(super) struct SlotUsage<T> {
 
 /// Counts the connections and selects the eviction candidate, in one pass.
 pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) -> SlotUsage<T> {
-    let (mut clients, mut members) = (0, 0);
+    let mut clients = 0;
+    let mut members = 0;
     let mut longest_idle_client: Option<(T, MonoTime)> = None;
     for (connection, Slot { kind, is_busy, last_active_at }) in slots {
         match kind {
@@ -49,11 +51,10 @@ pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)
             ConnectionKind::Client => {
                 clients += 1;
                 let is_idle = !is_busy && now.since(last_active_at) >= MIN_IDLE_TIME;
-                if is_idle
-                    && longest_idle_client
-                        .as_ref()
-                        .is_none_or(|(_, idle_since)| last_active_at < *idle_since)
-                {
+                let is_idle_longest = longest_idle_client
+                    .as_ref()
+                    .is_none_or(|(_, idle_since)| last_active_at < *idle_since);
+                if is_idle && is_idle_longest {
                     longest_idle_client = Some((connection, last_active_at));
                 }
             }

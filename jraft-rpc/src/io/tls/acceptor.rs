@@ -65,8 +65,7 @@ impl TlsAcceptor {
                 let (rest, write_half) = tokio::io::split(stream);
                 let reader = io::Cursor::new(first_bytes.to_vec()).chain(rest);
                 let stream = Box::new(tokio::io::join(reader, write_half));
-                // A plaintext client has no certificates and no identity, and never expires.
-                let credentials = PeerCredentials::new(Vec::new(), Side::Client, None, u64::MAX);
+                let credentials = PeerCredentials::plaintext(Side::Client);
                 Ok(Authenticated {
                     stream: self.shared.register_revocable(&active_config, credentials, stream),
                     peer: None,
@@ -99,7 +98,8 @@ impl TlsAcceptor {
         };
         let stream = self.accept_tls(stream, first_bytes, client_addr, Arc::clone(config)).await;
         let mut stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
-        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let (_, session) = stream.get_ref();
+        let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let Some(leaf) = certificates.first().cloned() else {
             if !self.allows_anonymous {
                 return Err(io::Error::other("peer presented no certificate"));
@@ -112,12 +112,14 @@ impl TlsAcceptor {
             };
             return Ok(Authenticated { stream: Box::new(stream), peer: Some(peer) });
         };
+
         let identity = Arc::new(identify(&leaf, &active_config.files));
         if identity.is_member {
             // Give later handshakes from this host priority over those from unknown hosts.
             self.limiter.record_member_host(client_addr);
         } else {
-            stream.get_mut().1.set_buffer_limit(Some(GUEST_SEND_BUFFER_BYTES));
+            let (_, session) = stream.get_mut();
+            session.set_buffer_limit(Some(GUEST_SEND_BUFFER_BYTES));
         }
         self.successful_handshakes.add(1);
         let expiry_secs = active_config.configs.trust_store.earliest_expiry_secs(&certificates);
@@ -128,6 +130,7 @@ impl TlsAcceptor {
             expiry_secs,
         );
         let stream = self.shared.register_revocable(active_config, credentials, Box::new(stream));
+
         // If `bind_names` is set, the host in a member's peer ID must appear in its certificate.
         let hosts = active_config.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =

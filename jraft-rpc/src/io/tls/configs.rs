@@ -49,34 +49,23 @@ impl TlsConfigs {
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
         // Verify this process's own certificate in the same way that a server verifies a client's.
         trust_store.check_chain(&chain, Side::Client, &*env.clock).map_err(|reason| {
-            let (path, ca_path) = (files.certificate.clone(), files.ca_certs.clone());
+            let path = files.certificate.clone();
+            let ca_path = files.ca_certs.clone();
             TlsError::InvalidCertificate { path, ca_path, reason }
         })?;
         let key = parse_private_key(&pem.key).map_err(|error| TlsError::file(&files.key, error))?;
-        let time_provider: Arc<dyn TimeProvider> =
-            Arc::new(WallClockProvider(Arc::clone(&env.clock)));
-        let providers = (provider, time_provider);
-        let configs =
-            client_config(&chain, &key, &trust_store, providers.clone()).and_then(|client| {
-                let server =
-                    server_config(&chain, &key, &trust_store.client_verifier, providers.clone())?;
-                Ok((
-                    client,
-                    server,
-                    server_config(&chain, &key, &trust_store.optional_client_verifier, providers)?,
-                ))
-            });
-        let (client, server, optional_client_auth_server) =
-            configs.map_err(|error| match error {
-                Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
-                    &files.key,
-                    format!(
-                        "key does not match the certificate in {}",
-                        files.certificate.display()
-                    ),
-                ),
-                error => TlsError::file(&files.key, error),
-            })?;
+
+        let providers = Providers {
+            crypto: provider,
+            time: Arc::new(WallClockProvider(Arc::clone(&env.clock))),
+        };
+        let to_error = |error| key_error(files, error);
+        let client = client_config(&chain, &key, &trust_store, &providers).map_err(to_error)?;
+        let server = server_config(&chain, &key, &trust_store.client_verifier, &providers)
+            .map_err(to_error)?;
+        let optional_client_auth_server =
+            server_config(&chain, &key, &trust_store.optional_client_verifier, &providers)
+                .map_err(to_error)?;
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),
@@ -128,15 +117,31 @@ fn parse_private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 
 const PKCS12_HINT: &str = "to convert PKCS#12, run `openssl pkcs12 -in FILE -nodes`";
 
-type Providers = (Arc<CryptoProvider>, Arc<dyn TimeProvider>);
+/// Converts an error from building a configuration, which is where rustls checks the private key.
+fn key_error(files: &TlsFiles, error: Error) -> TlsError {
+    match error {
+        Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
+            let certificate = files.certificate.display();
+            let reason = format!("key does not match the certificate in {certificate}");
+            TlsError::file(&files.key, reason)
+        }
+        error => TlsError::file(&files.key, error),
+    }
+}
+
+/// The cryptography and the clock that rustls uses.
+struct Providers {
+    crypto: Arc<CryptoProvider>,
+    time: Arc<dyn TimeProvider>,
+}
 
 fn client_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
     trust_store: &TrustStore,
-    (provider, time_provider): Providers,
+    Providers { crypto, time }: &Providers,
 ) -> Result<ClientConfig, Error> {
-    let mut client = ClientConfig::builder_with_details(provider, time_provider)
+    let mut client = ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(time))
         .with_safe_default_protocol_versions()?
         .with_webpki_verifier(Arc::clone(&trust_store.server_verifier))
         .with_client_auth_cert(chain.to_vec(), key.clone_key())?;
@@ -150,9 +155,9 @@ fn server_config(
     chain: &[CertificateDer<'static>],
     key: &PrivateKeyDer<'static>,
     client_verifier: &Arc<dyn ClientCertVerifier>,
-    (provider, time_provider): Providers,
+    Providers { crypto, time }: &Providers,
 ) -> Result<ServerConfig, Error> {
-    let mut server = ServerConfig::builder_with_details(provider, time_provider)
+    let mut server = ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(time))
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::clone(client_verifier))
         .with_single_cert(chain.to_vec(), key.clone_key())?;

@@ -2,7 +2,8 @@
 //!
 //! A handshake occupies the event loop for up to a millisecond. The limiter runs one step of one
 //! handshake at a time, where a step is one poll of the future. Each step is followed by a pause
-//! four times as long, so all handshakes together use at most 20% of the event loop's time.
+//! four times as long, so all handshakes together use at most 20% of the event loop's time. The
+//! test `handshakes_use_20_percent_of_time` checks this.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};

@@ -110,9 +110,7 @@ impl Net for TlsNet {
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let current = self.shared.active_config();
         if current.files.connect_plain {
-            // A plaintext connection has no certificates and no identity, and never expires.
-            let peer =
-                PeerCredentials::new(Vec::new(), Side::Server, /* identity */ None, u64::MAX);
+            let peer = PeerCredentials::plaintext(Side::Server);
             // Register the connection, so that a later configuration change can close it.
             return ready(Ok(self.shared.register_revocable(&current, peer, stream)));
         }
@@ -126,7 +124,9 @@ impl Net for TlsNet {
             let connector = TlsConnector::from(Arc::clone(&current.configs.client));
             let stream = connector.connect(name.to_owned(), stream).await;
             let stream = stream.map_err(|error| translate_error(io::ErrorKind::Other, &error))?;
-            let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+
+            let (_, session) = stream.get_ref();
+            let certificates = session.peer_certificates().unwrap_or_default().to_vec();
             let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
             check_server_is_member(leaf, &current.files).map_err(certificate_error)?;
             // The option `bind_names` requires the certificate to name the host. The handshake does

@@ -44,6 +44,12 @@ impl PeerCredentials {
         Self { certificates, side, identity, expiry_secs, close_state: Mutex::default() }
     }
 
+    /// Returns the credentials of a peer without TLS, which has no certificates and no identity,
+    /// and never expires.
+    pub(super) fn plaintext(side: Side) -> Self {
+        Self::new(Vec::new(), side, /* identity */ None, /* expiry_secs */ u64::MAX)
+    }
+
     /// Makes all further reads fail, which closes the connection.
     pub(super) fn revoke(&self, reason: String) {
         let reader = {

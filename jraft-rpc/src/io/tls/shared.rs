@@ -131,12 +131,14 @@ impl Shared {
     /// certificate. A problem that the current certificate also has is tolerated, because it must
     /// not block a renewal.
     fn load_replacement(&self, files: TlsFiles) -> Result<Arc<ActiveConfig>, TlsError> {
-        let (old, new) = (self.active_config(), ActiveConfig::load(files, &self.env)?);
+        let old = self.active_config();
+        let new = ActiveConfig::load(files, &self.env)?;
         let hosts = self.hosts.lock().clone();
         for host in &hosts {
-            let [old_problems, new_problems] = [&old, &new]
-                .map(|config| config.configs.serving_problems(&new.files, host, &self.env));
-            if let Some(problem) = new_problems.iter().find(|new| !old_problems.contains(new)) {
+            let old_problems = old.configs.serving_problems(&new.files, host, &self.env);
+            let new_problems = new.configs.serving_problems(&new.files, host, &self.env);
+            let added_problem = new_problems.iter().find(|problem| !old_problems.contains(problem));
+            if let Some(problem) = added_problem {
                 let reason = format!("peers would reject this certificate: it {problem}");
                 return Err(TlsError::file(&new.files.certificate, reason));
             }
