@@ -1,7 +1,8 @@
 //! Creates, locks and opens a data directory.
 //!
 //! `FORMAT` holds a random directory ID. The ID also appears in `END` and in every segment header,
-//! so that a file from another directory is detected.
+//! so that a file from another directory is detected. The test
+//! `rejects_invalid_format_file_without_changing_anything` checks this.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
