@@ -50,7 +50,8 @@ pub(crate) fn app_spec<A: App>(
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     typed_spec(clients, move |_, client_fn| {
-        let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
+        let app = StandaloneApp::new(init());
+        let invariants = Arc::clone(&invariants);
         Box::new(AppAdapter { app, invariants, client_fn, found_hash_set: false })
     })
 }

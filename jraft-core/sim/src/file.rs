@@ -18,7 +18,8 @@ pub struct SimFile(Arc<dyn DiskFile>);
 impl SimFile {
     /// Opens the only file of `disk`, and creates it if necessary.
     pub(crate) fn open(disk: &SimDisk) -> Self {
-        let (dir, path) = (Path::new("/"), Path::new("/database"));
+        let dir = Path::new("/");
+        let path = Path::new("/database");
         let create = |_| disk.create(path).and_then(|file| disk.sync_dir(dir).map(|()| file));
         Self(disk.open(path).or_else(create).expect("a disk without faults must have room"))
     }

@@ -49,8 +49,8 @@ pub struct SimGroup {
     pub request_tracker: Option<RequestTracker>,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
-    /// The last node whose data was erased, and the incarnation of that data.
-    pub(crate) last_wiped: Mutex<Option<(usize, u64)>>,
+    /// The last member whose data was erased.
+    pub(crate) last_wiped: Mutex<Option<WipedMember>>,
     /// Each membership request holds a clone while it is in flight.
     pub(crate) membership_requests: Arc<()>,
     /// The stalls that have blocked a callback.
@@ -75,6 +75,14 @@ pub struct Member {
     pub(crate) stalls: Mutex<Vec<Stall>>,
     /// The latest state machine that has been opened, and its process.
     writer: Mutex<Option<(ProcessId, Weak<()>)>>,
+}
+
+/// A member whose data was erased.
+#[derive(Clone, Copy)]
+pub(crate) struct WipedMember {
+    pub(crate) node: usize,
+    /// The incarnation of the erased data.
+    pub(crate) old_incarnation: u64,
 }
 
 /// The progress of the removal of a member's data.
@@ -179,7 +187,8 @@ impl SimGroup {
                 self.fail(format!("destroyed_member: node {node} stores a removed group again"));
             } else {
                 // The removal had no effect.
-                (*member.removal.lock(), *self.last_wiped.lock()) = (None, None);
+                *member.removal.lock() = None;
+                *self.last_wiped.lock() = None;
             }
         }
         self.observe(&Observation::Started { node });
@@ -284,13 +293,14 @@ impl SimGroup {
 
     /// Returns the running members that consider themselves leader.
     pub(crate) fn leaders(&self) -> impl Iterator<Item = usize> {
-        (0..self.members.len()).filter(|&node| self.node(node).is_some_and(|it| it.is_leader()))
+        (0..self.members.len())
+            .filter(|&node| self.node(node).is_some_and(|handle| handle.is_leader()))
     }
 
     /// Returns whether a running member has a forwarded request in flight.
     pub(crate) fn has_requests_in_flight(&self) -> bool {
-        let requests = self.request_tracker.as_ref();
-        requests.and_then(|it| it.first_in_flight(|pid| self.executor.is_alive(pid))).is_some()
+        let Some(requests) = &self.request_tracker else { return false };
+        requests.first_in_flight(|pid| self.executor.is_alive(pid)).is_some()
     }
 
     /// Describes the state of the members and clients, for a violation message.
@@ -308,13 +318,16 @@ impl SimGroup {
             )
         };
         let mut parts: Vec<_> = (0..self.members.len()).map(describe_member).collect();
-        let has_alarm = self.members.iter().any(|it| it.machine_state.lock().alarm.is_set());
-        let pending = [
-            (!self.history.all_clients_finished(), "clients are running"),
-            (self.has_requests_in_flight(), "forwarded requests are in flight"),
-            (has_alarm, "a state machine has a pending wakeup"),
-        ];
-        parts.extend(pending.iter().filter(|(is_true, _)| *is_true).map(|it| it.1.to_owned()));
+
+        if !self.history.all_clients_finished() {
+            parts.push("clients are running".to_owned());
+        }
+        if self.has_requests_in_flight() {
+            parts.push("forwarded requests are in flight".to_owned());
+        }
+        if self.members.iter().any(|member| member.machine_state.lock().alarm.is_set()) {
+            parts.push("a state machine has a pending wakeup".to_owned());
+        }
         parts.join("; ")
     }
 
@@ -325,7 +338,11 @@ impl SimGroup {
         let mut nodes = self.nodes.lock();
         let entry = nodes[node].as_mut().filter(|entry| self.executor.is_alive(entry.pid))?;
         let iterations = entry.node.iterations();
-        (entry.iterations.replace(iterations) != Some(iterations)).then(|| entry.node.clone())
+        if entry.iterations == Some(iterations) {
+            return None;
+        }
+        entry.iterations = Some(iterations);
+        Some(entry.node.clone())
     }
 
     /// Checks the state of a node if it may have changed. Must not be called from the node's event

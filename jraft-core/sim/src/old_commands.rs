@@ -110,8 +110,10 @@ fn record_or_compare<A: App>(
         return check_recording(&decode(&bytes)?, init);
     }
     let recording = encode(&record(init(), generate));
-    let created_dir = file.parent().map_or(Ok(()), fs::create_dir_all);
-    created_dir.and_then(|()| fs::write(file, recording)).map_err(|error| error.to_string())?;
+    if let Some(dir) = file.parent() {
+        fs::create_dir_all(dir).map_err(|error| error.to_string())?;
+    }
+    fs::write(file, recording).map_err(|error| error.to_string())?;
     Err("created a new recording; commit this file and run the test again".to_owned())
 }
 
@@ -135,7 +137,8 @@ fn apply_context(step_index: usize, time: GroupTime, version: u32) -> ApplyConte
 /// Applies generated commands and records the results.
 fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Command) -> Recording {
     let mut rng = SimRng::new(/* seed */ 1, "old commands");
-    let (mut steps, mut time) = (Vec::new(), START_TIME);
+    let mut steps = Vec::new();
+    let mut time = START_TIME;
     for number in 1..=COMMAND_COUNT {
         time = time + Duration::from_millis(rng.within(1, 1000));
         // If the application asked to be woken before `time`, record that wakeup as a separate
@@ -144,10 +147,11 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Comman
             app.on_time(&apply_context(steps.len(), wakeup, A::VERSION));
             steps.push(Step { time: wakeup, command: None, state: None });
         }
-        let cmd = generate(&mut rng);
-        let bytes = encode(&cmd);
+
+        let command = generate(&mut rng);
+        let bytes = encode(&command);
         app.on_time(&apply_context(steps.len(), time, A::VERSION));
-        let reply = encode(&app.apply(cmd));
+        let reply = encode(&app.apply(command));
         let state =
             (number % SNAPSHOT_INTERVAL == 0 && number < COMMAND_COUNT).then(|| encode(&app));
         steps.push(Step { time, command: Some((bytes, reply)), state });
@@ -185,15 +189,17 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         app.on_time(&apply_context(step_index, step.time, recording.version));
         let Some((command, reply)) = &step.command else { continue };
         let command_text = Value::decode(command)?;
-        let cmd = decode_replicated(command).map_err(|error| {
+        let decoded_command = decode_replicated(command).map_err(|error| {
             format!("cannot decode the recorded command {command_text}: {error}")
         })?;
         let decoded_reply: A::Reply = decode(reply).map_err(|error| {
             format!("cannot decode the recorded reply to {command_text}: {error}")
         })?;
-        let (recorded, expected) = (Value::decode(reply)?, Value::decode(&encode(&decoded_reply))?);
-        let actual =
-            mask_new_fields(&recorded, &expected, Value::decode(&encode(&app.apply(cmd)))?);
+
+        let recorded = Value::decode(reply)?;
+        let expected = Value::decode(&encode(&decoded_reply))?;
+        let new_reply = Value::decode(&encode(&app.apply(decoded_command)))?;
+        let actual = mask_new_fields(&recorded, &expected, new_reply);
         if let Some(difference) = expected.difference(&actual) {
             // `difference` has the form "path: 1, not 2". The path is empty if the reply is a
             // scalar.
@@ -213,19 +219,16 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
 fn mask_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Value {
     match (recorded, expected, actual) {
         (Value::Map(recorded), Value::Map(expected), Value::Map(actual)) => {
-            let find = |map: &[(Value, Value)], key: &Value| {
-                map.iter().find(|(other, _)| other == key).map(|(_, value)| value.clone())
-            };
-            let field =
-                |(key, value): (Value, Value)| match (find(recorded, &key), find(expected, &key)) {
-                    (Some(recorded), Some(expected)) => {
-                        let value = mask_new_fields(&recorded, &expected, value);
-                        (key, value)
-                    }
-                    (None, Some(expected)) => (key, expected),
-                    _ => (key, value),
+            let mut fields = Vec::new();
+            for (key, value) in actual {
+                let value = match (find_field(recorded, &key), find_field(expected, &key)) {
+                    (Some(recorded), Some(expected)) => mask_new_fields(recorded, expected, value),
+                    (None, Some(expected)) => expected.clone(),
+                    _ => value,
                 };
-            Value::Map(actual.into_iter().map(field).collect())
+                fields.push((key, value));
+            }
+            Value::Map(fields)
         }
         (Value::List(recorded), Value::List(expected), Value::List(actual))
             if actual.len() == recorded.len() =>
@@ -241,6 +244,10 @@ fn mask_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Value {
         }
         (_, _, actual) => actual,
     }
+}
+
+fn find_field<'a>(fields: &'a [(Value, Value)], key: &Value) -> Option<&'a Value> {
+    fields.iter().find(|(name, _)| name == key).map(|(_, value)| value)
 }
 
 #[cfg(test)]

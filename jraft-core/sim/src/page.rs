@@ -24,8 +24,10 @@ pub(crate) struct Page<'a> {
 
 impl Page<'_> {
     pub(crate) fn render(&self) -> String {
-        let [test, violation] = [self.test, self.violation].map(escape_html);
-        let (seed, plan) = (self.plan.seed, escape_html(&self.plan.to_string()));
+        let test = escape_html(self.test);
+        let violation = escape_html(self.violation);
+        let seed = self.plan.seed;
+        let plan = escape_html(&self.plan.to_string());
         let mut page = format!(
             "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
              <meta name=\"viewport\" content=\"width=device-width\">\n<title>{test}</title>\n\
@@ -48,7 +50,8 @@ impl Page<'_> {
     fn append_headlines(&self, page: &mut String) {
         page.push_str("<h2>Summary</h2>\n<ul class=\"short\">\n");
         for (row_index, row) in headlines(self.rows) {
-            let (time, text) = (format_millis(row.at), escape_html(&row.headline()));
+            let time = format_millis(row.at);
+            let text = escape_html(&row.headline());
             append(page, format_args!("<li><a href=\"#{row_index}\">{time} ms</a> {text}</li>\n"));
         }
         page.push_str("</ul>\n");
@@ -58,16 +61,19 @@ impl Page<'_> {
     }
 
     fn append_table(&self, page: &mut String) {
-        let (mut detail_count, mut other_count) = (0, 0);
-        let mut is_shown = |row: &Row| {
+        let mut detail_count = 0;
+        let mut other_count = 0;
+        let mut visible_rows = Vec::new();
+        for (row_index, row) in self.rows.iter().enumerate().rev() {
             let count =
                 if row.kind == RowKind::Detail { &mut detail_count } else { &mut other_count };
             *count += 1;
-            *count <= MAX_ROWS
-        };
-        let mut visible_rows: Vec<_> =
-            self.rows.iter().enumerate().rev().filter(|(_, row)| is_shown(row)).collect();
+            if *count <= MAX_ROWS {
+                visible_rows.push((row_index, row));
+            }
+        }
         visible_rows.reverse();
+
         if other_count > MAX_ROWS {
             append(
                 page,
@@ -80,7 +86,9 @@ impl Page<'_> {
             append(page, format_args!("<th>node {node} ({name})</th>"));
         }
         page.push_str("</tr></thead>\n");
-        visible_rows.into_iter().for_each(|(row_index, row)| append_row(page, row_index, row));
+        for (row_index, row) in visible_rows {
+            append_row(page, row_index, row);
+        }
         page.push_str("</table>\n");
     }
 }
@@ -128,11 +136,13 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
     );
     // An event that concerns the whole group spans all columns.
     if let Some(text) = &row.global_text {
-        let (columns, text) = (row.cells.len(), escape_html(text));
-        return append(
+        let columns = row.cells.len();
+        let text = escape_html(text);
+        append(
             page,
             format_args!("<td class=\"{class}\" colspan=\"{columns}\">{text}</td></tr>\n"),
         );
+        return;
     }
     for (node, (state, cell)) in row.states.iter().zip(&row.cells).enumerate() {
         let role = state_class(*state);

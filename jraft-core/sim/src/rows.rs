@@ -61,9 +61,8 @@ impl Row {
             return if is_violation { "invariant violated".to_owned() } else { global.clone() };
         }
         let nodes = || {
-            (0..)
-                .zip(&self.cells)
-                .filter_map(|(node, cell): (usize, _)| cell.as_ref().map(|text| (node, text)))
+            let cells = self.cells.iter().enumerate();
+            cells.filter_map(|(node, cell)| Some((node, cell.as_deref()?)))
         };
         let numbers: Vec<String> = nodes().map(|(node, _)| node.to_string()).collect();
         let text = nodes().next().map_or("", |(_, text)| text);
@@ -84,7 +83,9 @@ pub(crate) fn build_rows(lines: &[Line], member_count: usize) -> Vec<Row> {
         applied: BTreeSet::new(),
         catch_up_row: None,
     };
-    lines.iter().for_each(|line| builder.add_line(line));
+    for line in lines {
+        builder.add_line(line);
+    }
     builder.rows
 }
 
@@ -129,15 +130,19 @@ impl<'a> RowBuilder<'a> {
             {
                 kind = RowKind::Detail;
             }
-            return self.push(line.at, kind, None, text);
+            self.push(line.at, kind, None, text);
+            return;
         };
+
         let (kind, text) = describe_node(line, self.states[node]);
         if let Some(state) = state_after(&line.kind) {
             self.states[node] = state;
         }
         if kind == RowKind::Detail {
-            return self.push(line.at, kind, Some(node), text);
+            self.push(line.at, kind, Some(node), text);
+            return;
         }
+
         if let Some(row) = self.mergeable_rows.get(&line.text[..]).map(|&row| &mut self.rows[row])
             && row.cells[node].is_none()
         {
@@ -148,11 +153,13 @@ impl<'a> RowBuilder<'a> {
             row.states[node] = self.states[node];
             return;
         }
+
         if let LineKind::Applied(index) = line.kind {
             // If earlier rows already show this entry, the member is catching up or replaying its
             // log after a restart.
             if !self.applied.insert(&line.text) {
-                return self.add_reapplied_entry(line.at, node, index);
+                self.add_reapplied_entry(line.at, node, index);
+                return;
             }
         } else {
             self.mergeable_rows.clear();
@@ -176,7 +183,8 @@ impl<'a> RowBuilder<'a> {
 
     /// Appends a row for an event of `node`, or a global event for `None`.
     fn push(&mut self, at: u64, kind: RowKind, node: Option<usize>, text: String) {
-        let (mut cells, mut global) = (vec![None; self.states.len()], None);
+        let mut cells = vec![None; self.states.len()];
+        let mut global = None;
         match node {
             Some(node) => cells[node] = Some(text),
             None => global = Some(text),

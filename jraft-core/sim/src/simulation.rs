@@ -238,7 +238,9 @@ impl<V: 'static> Sim<V> {
     pub fn stored<A: StoredApp<Store: Store<View = V>>>(
         generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
     ) -> Self {
-        Self::with_spec_builder(|it| stored_spec::<A>(Clients::Generate(Box::new(generate)), it))
+        Self::with_spec_builder(|invariants| {
+            stored_spec::<A>(Clients::Generate(Box::new(generate)), invariants)
+        })
     }
 
     /// Like [`Sim::client`], for a [`StoredApp`].
@@ -385,16 +387,20 @@ impl<S> Sim<S> {
             plan
         };
         let mut plans = plan.into_iter().chain(seeds.map(new_plan));
+
         let parallelism =
             thread::available_parallelism().map_or(1, usize::from).min(MAX_PARALLEL_RUNS);
         let mut stats = AppStats::default();
         loop {
             let batch: Vec<plan::Plan> = plans.by_ref().take(parallelism).collect();
             if batch.is_empty() {
-                return print_stats(&stats);
+                print_stats(&stats);
+                return;
             }
             let reports = run_plans(&spec, &batch, /* with_timeline */ false);
-            reports.iter().for_each(|report| stats.add(&report.stats));
+            for report in &reports {
+                stats.add(&report.stats);
+            }
             let violation = batch
                 .iter()
                 .zip(reports)

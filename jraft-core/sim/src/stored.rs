@@ -24,11 +24,14 @@ pub(crate) fn stored_spec<A: StoredApp>(
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     let spec = typed_spec(clients, move |open_file, client| {
-        let (dir, file) = (temp_dir(), open_file());
+        let dir = temp_dir();
+        let file = open_file();
         let location = Location::new(dir.path(), "sim".parse().expect("the name is valid"));
         let app = StandaloneApp::<Stored<A>>::stored(
             location,
-            Box::new(move |it| Ok(Arc::new(exempt(|| SimStore::<A::Store>::restore(it, &file))?))),
+            Box::new(move |location| {
+                Ok(Arc::new(exempt(|| SimStore::<A::Store>::restore(location, &file))?))
+            }),
         );
         Box::new(StoredAdapter { app, invariants: Arc::clone(&invariants), client, _dir: dir })
     });
@@ -90,7 +93,8 @@ struct SimStore<S> {
 
 impl<S: Store> SimStore<S> {
     fn restore(location: &Location, file: &SimFile) -> io::Result<Self> {
-        let (store, mut bytes) = (S::open(location)?, vec![0; file.size()? as usize]);
+        let store = S::open(location)?;
+        let mut bytes = vec![0; file.size()? as usize];
         file.read(0, &mut bytes)?;
         let mut rest = &bytes[..];
         if let Some(mut image) = std::iter::from_fn(|| take_image(&mut rest)).last() {
@@ -129,7 +133,11 @@ fn take_image<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (len, rest) = bytes.split_first_chunk()?;
     let (hash, rest) = rest.split_first_chunk()?;
     let (image, rest) = rest.split_at_checked(u64::from_be_bytes(*len) as usize)?;
-    (hash_bytes(image) == u64::from_be_bytes(*hash)).then_some(image).inspect(|_| *bytes = rest)
+    if hash_bytes(image) != u64::from_be_bytes(*hash) {
+        return None;
+    }
+    *bytes = rest;
+    Some(image)
 }
 
 impl<S: Store> Store for SimStore<S> {
@@ -145,7 +153,8 @@ impl<S: Store> Store for SimStore<S> {
     }
 
     fn commit(&self, transaction: S::Transaction, metadata: &MetadataChange) -> io::Result<()> {
-        self.call(|store| store.commit(transaction, metadata)).and_then(|()| self.append_image())
+        self.call(|store| store.commit(transaction, metadata))?;
+        self.append_image()
     }
 
     fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
@@ -165,11 +174,13 @@ impl<S: Store> Store for SimStore<S> {
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
-        self.call(|store| store.import(input)).and_then(|()| self.append_image())
+        self.call(|store| store.import(input))?;
+        self.append_image()
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.call(S::clear).and_then(|()| self.append_image())
+        self.call(S::clear)?;
+        self.append_image()
     }
 
     fn before_entry(&self, transaction: &S::Transaction) -> io::Result<()> {

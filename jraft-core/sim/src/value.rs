@@ -71,29 +71,26 @@ impl Value {
     /// description consists of the path to the differing field, its value in `self` and its value
     /// in `other`, as in `locks.printer.token: 7, not 9`.
     pub fn difference(&self, other: &Self) -> Option<String> {
-        let nested_difference = |key: String, a: &Self, b: &Self| {
-            let inner = a.difference(b)?;
-            let dot = if inner.starts_with(": ") { "" } else { "." };
-            Some(format!("{key}{dot}{inner}"))
-        };
-        let inner = match (self, other) {
-            (Self::Map(a), Self::Map(b)) if a.len() == b.len() => {
-                let has_same_keys = a.iter().zip(b).all(|(a, b)| a.0 == b.0);
-                has_same_keys.then(|| {
-                    a.iter()
-                        .zip(b)
-                        .find_map(|(a, b)| nested_difference(a.0.to_unquoted_string(), &a.1, &b.1))
+        match (self, other) {
+            (Self::Map(ours), Self::Map(theirs)) if has_same_keys(ours, theirs) => {
+                ours.iter().zip(theirs).find_map(|((key, our_value), (_, their_value))| {
+                    our_value.nested_difference(their_value, &key.to_unquoted_string())
                 })
             }
-            (Self::List(a), Self::List(b)) if a.len() == b.len() => {
-                let items = (0..).zip(a.iter().zip(b));
-                Some(items.into_iter().find_map(|(index, (a, b)): (usize, _)| {
-                    nested_difference(index.to_string(), a, b)
-                }))
+            (Self::List(ours), Self::List(theirs)) if ours.len() == theirs.len() => {
+                ours.iter().zip(theirs).enumerate().find_map(|(index, (our_item, their_item))| {
+                    our_item.nested_difference(their_item, &index.to_string())
+                })
             }
-            _ => None,
-        };
-        inner.unwrap_or_else(|| (self != other).then(|| format!(": {self}, not {other}")))
+            _ => (self != other).then(|| format!(": {self}, not {other}")),
+        }
+    }
+
+    /// Like [`Self::difference`], for values that their parents hold under `key`.
+    fn nested_difference(&self, other: &Self, key: &str) -> Option<String> {
+        let inner = self.difference(other)?;
+        let dot = if inner.starts_with(": ") { "" } else { "." };
+        Some(format!("{key}{dot}{inner}"))
     }
 
     /// Formats the value, without quotes if it is an identifier.
@@ -103,6 +100,10 @@ impl Value {
             other => other.to_string(),
         }
     }
+}
+
+fn has_same_keys(left: &[(Value, Value)], right: &[(Value, Value)]) -> bool {
+    left.iter().map(|(key, _)| key).eq(right.iter().map(|(key, _)| key))
 }
 
 fn is_identifier(text: &str) -> bool {

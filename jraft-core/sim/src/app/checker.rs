@@ -122,9 +122,12 @@ impl AppSpec {
     }
 }
 
-/// The order of a step: its log index, and whether it is a batch. One entry can produce two steps:
-/// a time update, followed by a batch.
-type StepKey = (LogIndex, bool);
+/// The order of a step. One entry can produce two steps: a time update, followed by a batch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct StepKey {
+    index: LogIndex,
+    is_batch: bool,
+}
 
 /// One input to the state machine.
 #[derive(Clone, Debug)]
@@ -147,7 +150,7 @@ impl Step {
     }
 
     const fn key(&self) -> StepKey {
-        (self.context().id.index, !matches!(self, Self::Time(_)))
+        StepKey { index: self.context().id.index, is_batch: !matches!(self, Self::Time(_)) }
     }
 }
 
@@ -219,7 +222,10 @@ impl AppChecker {
     /// Returns the description of the version that `node` runs.
     pub fn spec_of(&self, node: usize) -> &AppSpec {
         let is_upgraded = self.upgrades.lock().get(&node) == Some(&true);
-        self.spec.previous.as_deref().filter(|_| !is_upgraded).unwrap_or(&self.spec)
+        match &self.spec.previous {
+            Some(previous) if !is_upgraded => previous,
+            _ => &self.spec,
+        }
     }
 
     /// Selects the version for the next start of `node`.
@@ -253,8 +259,9 @@ impl AppChecker {
         let mut stats =
             AppStats { groups: 1, wakeups: reference.wakeups, sessions, ..AppStats::default() };
         let commands = reference.steps.iter().filter(|step| matches!(step, Step::Command(..)));
-        let outcomes = commands.filter_map(|command| reference.outcomes.get(&command.key()));
-        outcomes.for_each(|outcome| stats.record_reply(&(self.spec.display)(&outcome.reply)));
+        for outcome in commands.filter_map(|command| reference.outcomes.get(&command.key())) {
+            stats.record_reply(&(self.spec.display)(&outcome.reply));
+        }
         stats
     }
 
@@ -276,19 +283,20 @@ impl AppChecker {
             Step::Command(..) => app.convert_reply(&expected.reply).map_err(add_context)?,
             Step::Time(_) | Step::EmptyBatch(..) => Bytes::new(),
         };
+
         // Replies that differ in their bytes still count as equal if they are displayed the same,
         // because the entries of equal maps may be encoded in different orders.
-        let [actual_reply, expected_reply] = [&outcome.reply, &expected_reply];
         let display = self.spec.display;
-        if actual_reply != expected_reply && display(actual_reply) != display(expected_reply) {
-            let [actual_reply, expected_reply] =
-                [actual_reply, expected_reply].map(|reply| display(reply));
+        if outcome.reply != expected_reply && display(&outcome.reply) != display(&expected_reply) {
+            let actual_reply = display(&outcome.reply);
+            let expected_reply = display(&expected_reply);
             return Err(add_context(format!(
                 "reply divergence: members replied {actual_reply} and {expected_reply} to the same \
                  command; check for `HashMap` iteration order, for fields missing from snapshots, \
                  and for differences between versions"
             )));
         }
+
         self.compare_state(app, outcome.state, step.key()).map_err(add_context)?;
         let app_state =
             AppState { last_index: step.context().id.index.0, hash: expected.state.exact };
@@ -323,9 +331,10 @@ impl AppChecker {
 
     fn check_state_at(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
         let state = check_state(app)?;
-        // `(last, true)` is the key of a batch, which is the final step at its index.
+        // A batch is the final step at its index.
+        let last_step = StepKey { index: last, is_batch: true };
         let expected =
-            self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|entry| *entry.0);
+            self.reference.lock().outcomes.range(..=last_step).next_back().map(|(key, _)| *key);
         expected.map_or(Ok(()), |key| self.compare_state(app, state, key))
     }
 
@@ -346,8 +355,10 @@ impl AppChecker {
             reference.steps.push(step.clone());
             reference.app.take().ok_or("a state machine was called from within another")?
         };
+
         let is_wakeup_due = app.wake_at().is_some_and(|wakeup| wakeup <= step.context().time);
         let outcome = execute(&mut *app, step, &self.spec)?;
+
         let mut reference = self.reference.lock();
         reference.wakeups += u64::from(is_wakeup_due);
         reference.app = Some(app);
@@ -368,6 +379,7 @@ impl AppChecker {
         if is_same {
             return Ok(());
         }
+
         // Only the hash of the reference state was kept, so replay the log to get a state to
         // compare with. If the application is nondeterministic, a replay may happen to match `app`,
         // so try several times.
@@ -436,6 +448,7 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step, spec: &AppSpec) -> Result<Ou
             Ok(Bytes::new())
         }
     }));
+
     // `jraft_tripwire` detects whether this thread used a nondeterministic resource, such as the
     // system clock.
     if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
@@ -451,6 +464,7 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step, spec: &AppSpec) -> Result<Ou
             return Err(format!("state machine panic: {message}"));
         }
     };
+
     if spec.is_on_disk && matches!(step, Step::Time(_)) {
         // The changes are not complete until the next batch has stored them.
         return Ok(Outcome { reply, state: AppHash::default() });

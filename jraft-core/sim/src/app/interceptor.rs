@@ -26,9 +26,15 @@ pub(crate) struct Interceptor {
     pub(crate) client: u32,
     /// The member to which the client submits its proposals.
     pub(crate) member: RawHandle,
-    /// The number of the executor poll during which the client last proposed or read, and how many
-    /// such calls it made during that poll.
-    pub(crate) calls_in_poll: Arc<Mutex<(u64, u32)>>,
+    pub(crate) calls_in_poll: Arc<Mutex<CallsInPoll>>,
+}
+
+/// Counts the proposals and reads that a client makes without yielding.
+#[derive(Default)]
+pub(crate) struct CallsInPoll {
+    /// The number of the executor poll during which the client last proposed or read.
+    poll: u64,
+    count: u32,
 }
 
 /// A client that makes this many calls in one poll is assumed to be in a busy loop.
@@ -41,13 +47,13 @@ impl Interceptor {
     /// Counts a proposal or read. Panics if the client is in a busy loop, which would otherwise
     /// hang the simulation.
     fn count_call(&self) {
-        let (poll, mut calls_in_poll) = (self.group.executor.polls(), self.calls_in_poll.lock());
-        *calls_in_poll =
-            if calls_in_poll.0 == poll { (poll, calls_in_poll.1 + 1) } else { (poll, 1) };
-        assert!(
-            calls_in_poll.1 < MAX_CALLS_PER_POLL,
-            "{MAX_CALLS_PER_POLL} calls without yielding"
-        );
+        let poll = self.group.executor.polls();
+        let mut calls = self.calls_in_poll.lock();
+        if calls.poll != poll {
+            *calls = CallsInPoll { poll, count: 0 };
+        }
+        calls.count += 1;
+        assert!(calls.count < MAX_CALLS_PER_POLL, "{MAX_CALLS_PER_POLL} calls without yielding");
     }
 
     fn begin_operation(&self, call: Call) -> u64 {
@@ -70,15 +76,19 @@ impl Interceptor {
                 format!("client {client} receives an error: {error}")
             });
         }
+
         let outcome = result.clone().map(|(reply, index)| (Output::app_reply(&reply), index));
-        group
-            .executor
-            .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
+        let reply_hash = outcome.as_ref().map_or(0, |(reply, _)| hash_bytes(reply));
+        group.executor.add_to_digest(reply_hash);
         callback(outcome);
+
         // The checks do not apply to an error that the client caused, so only record that the
-        // attempt has ended. `request_tracker` is an `Option`, so the closure runs at most once.
+        // attempt has ended.
         if has_request_id && result.as_ref().is_err_and(is_client_error) {
-            return group.request_tracker.iter().for_each(|requests| requests.end_attempt(attempt));
+            if let Some(requests) = &group.request_tracker {
+                requests.end_attempt(attempt);
+            }
+            return;
         }
         let checker = AttemptChecker { group: Arc::clone(&group), attempt, pid, number, member };
         match checker.check(result).await {
@@ -112,19 +122,20 @@ impl ClientInterceptor for Interceptor {
         version: u32,
         callback: ProposalCallback,
     ) {
-        let (executor, Some(requests)) = (&self.group.executor, &self.group.request_tracker) else {
-            return;
-        };
+        let Some(requests) = &self.group.request_tracker else { return };
+        let executor = &self.group.executor;
         self.count_call();
         // Include the command in the run's digest. If the client is nondeterministic, two runs with
         // the same seed then have different digests.
         executor.add_to_digest(hash_bytes(command));
+
         let begin_operation = || self.begin_operation(Call::App);
         // A retry with the same request ID reuses the operation number of the first attempt.
         let number =
             id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
         let command =
             Command { number, key: UNUSED_KEY, call: Call::App }.encode_with_app_command(command);
+
         let attempt = requests.begin(number, id, self.pid, executor.now());
         let proposal = self.member.propose_requiring_version(id, &command, version);
         let pending = PendingProposal { number, attempt, has_request_id: id.is_some() };
@@ -142,15 +153,13 @@ impl ClientInterceptor for Interceptor {
     /// observes the state, and records that state as the read's result.
     fn read(&self) -> Box<dyn FnOnce() + Send> {
         self.count_call();
-        let (number, Self { group, pid, .. }) = (self.begin_operation(Call::AppRead), self.clone());
+        let number = self.begin_operation(Call::AppRead);
+        let Self { group, pid, .. } = self.clone();
         Box::new(move || {
-            if let Some(response) = group
-                .machine_state(pid)
-                .and_then(|machine_state| machine_state.read(UNUSED_KEY, Call::AppRead))
-            {
-                group
-                    .history
-                    .end(number, Completion::Returned { at: group.executor.now(), response });
+            let Some(state) = group.machine_state(pid) else { return };
+            if let Some(response) = state.read(UNUSED_KEY, Call::AppRead) {
+                let at = group.executor.now();
+                group.history.end(number, Completion::Returned { at, response });
             }
         })
     }

@@ -35,7 +35,8 @@ impl<A: App> AppService<A> {
             app.on_restored(initial);
         }
         let app = StandaloneApp::new(app);
-        let (new_handle, machine) = (app.handle_factory(), OnDiskApp { app, database, opened_at });
+        let new_handle = app.handle_factory();
+        let machine = OnDiskApp { app, database, opened_at };
         let service =
             builder.start_with_version(machine, A::VERSION, required_version::<A>).await?;
         let handle = new_handle(service.handle().clone());

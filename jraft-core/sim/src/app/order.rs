@@ -35,7 +35,9 @@ pub(crate) fn check_order(mut ops: Vec<LoggedOperation>) -> Result<(), String> {
         while let Some(next) =
             completed_before.next_if(|other| other.completed_at < Some(op.invoked_at))
         {
-            latest = latest.filter(|latest| latest.index > next.index).or(Some(next));
+            if latest.is_none_or(|latest| latest.index <= next.index) {
+                latest = Some(next);
+            }
         }
         if let Some(latest) = latest.filter(|latest| op.index < latest.index) {
             let verb = if op.is_read { "reads the state at" } else { "is applied at" };

@@ -68,6 +68,7 @@ impl Client {
         let member = member.with_interceptor(Arc::<Interceptor>::clone(&self.interceptor));
         let mut think_rng = SimRng::new(executor.seed, &name);
         let runtime = Arc::new(paused_runtime());
+
         for session in 0.. {
             let pause =
                 Duration::from_micros(think_rng.within(self.think_time.0, self.think_time.1));
@@ -80,9 +81,13 @@ impl Client {
             if history.are_clients_paused() {
                 continue;
             }
+
             let rng = SimRng::new(executor.seed, &format!("session {session} of {name}"));
-            let (run, member) = (Arc::clone(&self.session), member.clone());
-            let session = Box::pin(async move { run(member, rng).await });
+            let session = {
+                let run = Arc::clone(&self.session);
+                let member = member.clone();
+                Box::pin(async move { run(member, rng).await })
+            };
             let running_session = run_guarded(session, &runtime);
             let result = tokio::select! {
                 biased;
@@ -90,9 +95,11 @@ impl Client {
                 () = history.stopped() => return,
                 () = self.advance_time(&runtime) => return,
             };
+
             if let Err(error) = result {
                 let node = pid.node;
-                return executor.fail(format!("client: {error} (client {number} on node {node})"));
+                executor.fail(format!("client: {error} (client {number} on node {node})"));
+                return;
             }
             if let Some(app_checker) = group.app_checker.get() {
                 app_checker.count_session();

@@ -40,11 +40,11 @@ impl AppStats {
     /// Counts a reply. Replies that differ only in numbers count as the same.
     pub fn record_reply(&mut self, reply: &str) {
         let mut kind = String::new();
-        for c in reply.chars() {
-            match c {
+        for character in reply.chars() {
+            match character {
                 '0'..='9' if kind.ends_with('#') => {}
                 '0'..='9' => kind.push('#'),
-                _ => kind.push(c),
+                _ => kind.push(character),
             }
         }
         *self.replies.entry(kind).or_default() += 1;
@@ -60,6 +60,7 @@ impl fmt::Display for AppStats {
         if let Some(sessions) = sessions {
             write!(f, " {sessions} client sessions completed.")?;
         }
+
         let mut by_frequency: Vec<_> = replies.iter().collect();
         by_frequency.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
         for (rank, (reply, count)) in by_frequency.iter().take(MAX_REPLIES).enumerate() {

@@ -26,18 +26,21 @@ struct TermChange {
     durable_term: Term,
 }
 
-/// Checks that acknowledged entries are durable (`durable_ack`). Holds the recent term changes of
-/// each node.
-pub struct Acceptance(Vec<VecDeque<TermChange>>);
+/// Checks that acknowledged entries are durable (`durable_ack`).
+pub struct Acceptance {
+    /// The recent term changes of each node.
+    term_changes: Vec<VecDeque<TermChange>>,
+}
 
 impl Acceptance {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self((0..nodes).map(|_| VecDeque::new()).collect())
+        Self { term_changes: (0..nodes).map(|_| VecDeque::new()).collect() }
     }
 
     fn record_term_change(&mut self, node: usize, new_term: Term, facts: &Facts) {
-        let (changes, mut durability) = (&mut self.0[node], facts.nodes[node].durability.lock());
+        let changes = &mut self.term_changes[node];
+        let mut durability = facts.nodes[node].durability.lock();
         if changes.len() == MAX_TERM_CHANGES {
             changes.pop_front();
         }
@@ -59,9 +62,11 @@ impl Acceptance {
         received_at: u64,
         facts: &Facts,
     ) -> Verdict {
-        let first_newer_change = self.0[node].iter().find(|change| change.new_term > request.term);
+        let first_newer_change =
+            self.term_changes[node].iter().find(|change| change.new_term > request.term);
         let Some(change) = first_newer_change else { return Ok(()) };
-        let (request_term, new_term) = (request.term, change.new_term);
+        let request_term = request.term;
+        let new_term = change.new_term;
         if received_at > change.at {
             return Err(format!(
                 "durable_ack: node {node} accepted a request of term {request_term} that arrived \
@@ -86,7 +91,7 @@ impl Acceptance {
 impl Check for Acceptance {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node } => self.0[*node].clear(),
+            Observation::Started { node } => self.term_changes[*node].clear(),
             // `view` is the node's current state; `facts` still holds its previously observed term.
             Observation::Inspected { node, view } if view.term() > facts.nodes[*node].term => {
                 self.record_term_change(*node, view.term(), facts);
@@ -121,12 +126,14 @@ fn check_append(
     facts: &Facts,
 ) -> Verdict {
     if response.term != request.term {
-        let (request_term, response_term) = (request.term, response.term);
+        let request_term = request.term;
+        let response_term = response.term;
         return Err(format!(
             "durable_ack: node {node} accepted a request of term {request_term} in term \
              {response_term}"
         ));
     }
+
     let mut durability = facts.nodes[node].durability.lock();
     let durable_term = durability.durable_meta_term();
     if durable_term < response.term {
@@ -136,6 +143,7 @@ fn check_append(
              {durable_term}"
         ));
     }
+
     // If the node has since moved to a newer term, a new leader may legally have truncated these
     // entries, so skip the check.
     if request.entries.is_empty() || durable_term > request.term || !facts.guarantees_durability() {

@@ -23,7 +23,9 @@ impl Check for AppendOnly {
         {
             return Ok(());
         }
-        let (term, previous_last, last) = (view.term(), previous.last, view.last_log());
+        let term = view.term();
+        let previous_last = previous.last;
+        let last = view.last_log();
         Err(format!(
             "append_only: leader {node} of term {term} removed {previous_last}; its log now ends \
              at {last}"

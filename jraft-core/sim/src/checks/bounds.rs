@@ -42,7 +42,8 @@ impl Check for Bounds {
 }
 
 fn check_limits(view: &dyn NodeView, options: &NodeOptions, max_payload: usize) -> Verdict {
-    let (deferred, bytes) = (view.deferred_message_count(), view.bytes_in_memory());
+    let deferred = view.deferred_message_count();
+    let bytes = view.bytes_in_memory();
     if deferred > MAX_DEFERRED {
         return Err(format!("{deferred} messages are waiting for fsync"));
     }

@@ -6,6 +6,7 @@
 //! before the leader starts a change. [`super::election_safety`] and [`super::commit_rule`] check
 //! that a joint configuration needs a majority of both the old and the new voters.
 
+use jraft_core::Configuration;
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::sim::NodeView;
 
@@ -29,8 +30,10 @@ pub(super) fn appended_conf<'a>(
     // leadership).
     let is_from_current_term = view.role().is_leader_like() && new.id.term == view.term();
     // `facts.confs` holds the configurations seen in earlier inspections, by log ID.
-    (is_from_current_term && facts.confs.get(new.id).is_none())
-        .then(|| (new, facts.newest_conf_up_to(view, new.id.index.prev())))
+    if !is_from_current_term || facts.confs.get(new.id).is_some() {
+        return None;
+    }
+    Some((new, facts.newest_conf_up_to(view, new.id.index.prev())))
 }
 
 /// Returns whether `conf` is the first entry of its term.
@@ -42,10 +45,11 @@ impl Check for Changes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
         // The rule is not checked once a configuration has been forced, as by `reset_peers`.
-        let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.was_conf_forced)
-        else {
+        if facts.was_conf_forced {
             return Ok(());
-        };
+        }
+        let Some((new, old)) = appended_conf(*view, facts) else { return Ok(()) };
+
         let violation = |reason: &str| {
             Err(format!(
                 "single_change: leader {node} appended {} after {}: {reason}",
@@ -96,11 +100,9 @@ fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
         && new.incarnation(readmitted) != old.incarnation(readmitted)
 }
 
-fn has_same_voters(a: &jraft_core::Configuration, b: &jraft_core::Configuration) -> bool {
-    let voters = |conf: &jraft_core::Configuration| {
-        jraft_core::Configuration::new(conf.peers().to_vec(), Vec::new())
-    };
-    has_same_members(&voters(a), &voters(b))
+fn has_same_voters(left: &Configuration, right: &Configuration) -> bool {
+    let voters = |conf: &Configuration| Configuration::new(conf.peers().to_vec(), Vec::new());
+    has_same_members(&voters(left), &voters(right))
 }
 
 #[cfg(test)]
@@ -130,7 +132,7 @@ mod tests {
         world.inspect(0, &leader(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
         world.inspect(0, &leader(conf(4, 3, &[0, 1], &[]), &[1, 3, 3, 3], 3)).unwrap();
         let mut with_learner = conf(5, 3, &[0, 1], &[]);
-        with_learner.conf = jraft_core::Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
+        with_learner.conf = Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
         world.inspect(0, &leader(with_learner, &[1, 3, 3, 3, 3], 4)).unwrap();
     }
 

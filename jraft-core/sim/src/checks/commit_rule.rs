@@ -17,7 +17,8 @@ pub struct CommitRule;
 impl Check for CommitRule {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        let (previous, committed) = (&facts.nodes[*node], view.committed());
+        let previous = &facts.nodes[*node];
+        let committed = view.committed();
         if committed <= previous.committed {
             return Ok(());
         }
@@ -28,6 +29,7 @@ impl Check for CommitRule {
         };
         let id = LogId::new(committed, term);
         check_committed_prefix(*node, *view, facts)?;
+
         // The leader-like roles are `Leader` and `Transferring` (a leader that is transferring
         // leadership).
         let leader_term = if view.role().is_leader_like() {
@@ -42,12 +44,15 @@ impl Check for CommitRule {
                 "commit_rule: node {node} committed {id}, which no leader has committed"
             ));
         };
+
         // If the state is on disk, the commit index also waits for the leader's own disk. It can
         // then stop short of the entry that the quorum has persisted.
-        let own_entries = (committed.0..=view.last_log().index.0).map(LogIndex);
-        let first_own = own_entries
-            .take_while(|_| facts.is_on_disk)
-            .find(|index| view.term_at(*index) == Some(leader_term));
+        let first_own = if facts.is_on_disk {
+            let mut indexes = (committed.0..=view.last_log().index.0).map(LogIndex);
+            indexes.find(|index| view.term_at(*index) == Some(leader_term))
+        } else {
+            None
+        };
         let id = first_own.map_or(id, |index| LogId::new(index, leader_term));
         check_quorum(*node, id, leader_term, *view, facts)
     }

@@ -5,17 +5,26 @@
 
 use jraft_core::Term;
 
-use super::facts::Facts;
+use super::facts::{CommittedEntry, Facts};
 use super::{Check, Observation, Verdict};
 
-/// Checks leader completeness (`leader_completeness`). Stores, for each node, the last term in
-/// which it was leader and the number of committed entries checked in that term.
-pub struct Completeness(Vec<(Term, usize)>);
+/// Checks leader completeness (`leader_completeness`).
+pub struct Completeness {
+    /// The last leadership of each node.
+    leaderships: Vec<Leadership>,
+}
+
+#[derive(Clone)]
+struct Leadership {
+    term: Term,
+    /// The number of committed entries that have been checked in this term.
+    checked_count: usize,
+}
 
 impl Completeness {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![(Term::ZERO, 0); nodes])
+        Self { leaderships: vec![Leadership { term: Term::ZERO, checked_count: 0 }; nodes] }
     }
 }
 
@@ -26,12 +35,13 @@ impl Check for Completeness {
         if !view.role().is_leader_like() {
             return Ok(());
         }
-        let (term, checked_count) = &mut self.0[*node];
+        let Leadership { term, checked_count } = &mut self.leaderships[*node];
         if *term != view.term() {
-            (*term, *checked_count) = (view.term(), 0);
+            *term = view.term();
+            *checked_count = 0;
         }
         for entry in &facts.committed[*checked_count..] {
-            let (id, commit_term) = (entry.id, entry.commit_term);
+            let CommittedEntry { id, commit_term, .. } = *entry;
             // Compacted entries are in a snapshot, which the `snapshots` module checks
             // (`snapshot_content`).
             let is_compacted = id.index < view.first_log_index().prev();

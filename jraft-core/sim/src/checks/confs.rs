@@ -39,19 +39,18 @@ impl Confs {
         is_in_log: impl Fn(LogId) -> bool,
     ) -> &ConfigurationEntry {
         let key_range = ..=(max_index, Term(u64::MAX));
-        let candidates = self.logged.range(key_range).rev().map(|(_, conf)| conf);
-        candidates.into_iter().find(|conf| is_in_log(conf.id)).unwrap_or(&self.initial)
+        let mut candidates = self.logged.range(key_range).rev().map(|(_, conf)| conf);
+        candidates.find(|conf| is_in_log(conf.id)).unwrap_or(&self.initial)
     }
 }
 
 /// Returns whether two configurations have the same members, in any order.
-pub fn has_same_members(a: &Configuration, b: &Configuration) -> bool {
-    has_same_peers(a.peers(), b.peers()) && has_same_peers(a.learners(), b.learners())
+pub fn has_same_members(left: &Configuration, right: &Configuration) -> bool {
+    has_same_peers(left.peers(), right.peers()) && has_same_peers(left.learners(), right.learners())
 }
 
-fn has_same_peers(a: &[PeerId], b: &[PeerId]) -> bool {
-    let is_permuted = || b.iter().all(|peer| a.contains(peer));
-    a == b || a.len() == b.len() && is_permuted()
+fn has_same_peers(left: &[PeerId], right: &[PeerId]) -> bool {
+    left == right || (left.len() == right.len() && right.iter().all(|peer| left.contains(peer)))
 }
 
 /// Returns whether the voters selected by `includes` form a quorum, which in a joint configuration
@@ -67,10 +66,13 @@ pub fn find_voter_set_without_quorum(
     conf: &ConfigurationEntry,
     includes: impl Fn(&PeerId) -> bool,
 ) -> Option<(usize, &Configuration)> {
-    let voter_sets = [&conf.conf, &conf.old_conf].into_iter().filter(|voters| !voters.is_empty());
-    let mut counts = voter_sets
-        .map(|voters| (voters.peers().iter().filter(|peer| includes(peer)).count(), voters));
-    counts.find(|(count, voters)| 2 * count <= voters.peers().len())
+    for voters in [&conf.conf, &conf.old_conf] {
+        let count = voters.peers().iter().filter(|peer| includes(peer)).count();
+        if !voters.is_empty() && 2 * count <= voters.peers().len() {
+            return Some((count, voters));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -10,13 +10,21 @@ use super::{Check, Observation, Verdict};
 
 /// Checks that corruption is never silent (`detected_corruption`), and that a node that has lost
 /// data does not vote (`readmission`).
-pub struct Corruption(Vec<NodeHistory>);
+pub struct Corruption {
+    nodes: Vec<NodeHistory>,
+}
+
+/// What was durable on a disk when it was corrupted.
+#[derive(Clone, Copy)]
+struct DurableState {
+    last: LogId,
+    incarnation: u64,
+}
 
 #[derive(Clone, Default)]
 struct NodeHistory {
-    /// The last durable entry and the persisted incarnation when the disk was corrupted. Set until
-    /// the node has started again.
-    before_corruption: Option<(LogId, u64)>,
+    /// Set from the corruption until the node has started again.
+    before_corruption: Option<DurableState>,
     /// Whether the node has generated an incarnation after a loss, which its configuration does not
     /// contain yet.
     is_incarnation_unrecorded: bool,
@@ -27,24 +35,27 @@ struct NodeHistory {
 impl Corruption {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![NodeHistory::default(); nodes])
+        Self { nodes: vec![NodeHistory::default(); nodes] }
     }
 
     fn on_corrupted(&mut self, node: usize, facts: &Facts) {
         let mut disk = facts.nodes[node].durability.lock();
         let index = disk.durable_last_index();
         let last = LogId::new(index, disk.durable_term_at(index).unwrap_or_default());
-        self.0[node].before_corruption = Some((last, disk.durable_meta().incarnation));
+        let incarnation = disk.durable_meta().incarnation;
+        self.nodes[node].before_corruption = Some(DurableState { last, incarnation });
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let history = &mut self.0[node];
-        if !std::mem::replace(&mut history.was_inspected, true) {
+        let history = &mut self.nodes[node];
+        if !history.was_inspected {
+            history.was_inspected = true;
             let meta = facts.durable_meta(node);
             history.is_incarnation_unrecorded |= meta.lost_data;
             // A node with nothing left starts as on a new disk.
             let is_empty = meta.term == Term::ZERO && view.last_log() == LogId::NONE;
-            if let Some((last, old_incarnation)) = history.before_corruption.take()
+            if let Some(DurableState { last, incarnation: old_incarnation }) =
+                history.before_corruption.take()
                 && view.last_log() < last
                 && facts.guarantees_durability()
                 && !((meta.lost_data || is_empty) && meta.incarnation != old_incarnation)
@@ -55,6 +66,7 @@ impl Corruption {
                 ));
             }
         }
+
         // A second loss generates yet another incarnation, so use the latest.
         if history.is_incarnation_unrecorded {
             let recorded = view.conf().incarnation(&facts.peers[node]);
@@ -66,7 +78,7 @@ impl Corruption {
 
     /// Checks a vote request that `node` has sent or granted.
     fn check_vote(&self, node: usize, request: &RequestVoteRequest) -> Verdict {
-        if request.needs_all_votes || !self.0[node].is_incarnation_unrecorded {
+        if request.needs_all_votes || !self.nodes[node].is_incarnation_unrecorded {
             return Ok(());
         }
         Err(format!("readmission: node {node} has lost data, but supports {}", request.server))
@@ -77,8 +89,8 @@ impl Check for Corruption {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Corrupted { node } => self.on_corrupted(*node, facts),
-            Observation::Wiped { node } => self.0[*node] = NodeHistory::default(),
-            Observation::Started { node } => self.0[*node].was_inspected = false,
+            Observation::Wiped { node } => self.nodes[*node] = NodeHistory::default(),
+            Observation::Started { node } => self.nodes[*node].was_inspected = false,
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
             | Observation::Responds {

@@ -208,8 +208,8 @@ impl CoverageTracker {
             // `is_from_leader` means that the snapshot came from a leader.
             Observation::Publishes { node, is_from_leader: true, .. } => {
                 let node_state = &mut self.nodes[*node];
-                (node_state.is_installing, node_state.committed_before_install) =
-                    (false, facts.nodes[*node].committed);
+                node_state.is_installing = false;
+                node_state.committed_before_install = facts.nodes[*node].committed;
                 self.coverage.snapshots_installed += 1;
             }
             Observation::Publishes { .. } => self.coverage.snapshots_saved += 1,
@@ -219,9 +219,11 @@ impl CoverageTracker {
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
-        let (previous, node_state) = (&facts.nodes[node], &mut self.nodes[node]);
+        let previous = &facts.nodes[node];
+        let node_state = &mut self.nodes[node];
         if !node_state.is_inspected {
-            (node_state.is_inspected, node_state.last_written) = (true, view.last_log().index);
+            node_state.is_inspected = true;
+            node_state.last_written = view.last_log().index;
             self.coverage.torn_starts +=
                 u64::from(previous.durability.lock().lost_writes_on_restart());
         }
@@ -231,12 +233,14 @@ impl CoverageTracker {
             let waits_for_meta = previous.durability.lock().durable_meta_term() < view.term();
             self.coverage.meta_waits += u64::from(waits_for_meta);
         }
+
         if previous.term < view.term() && previous.term > Term::ZERO {
             self.count_interrupted_install(node);
         }
         if (previous.role, previous.term) != (view.role(), view.term()) {
             self.count_role_change(node, view, facts);
         }
+
         let newly_committed = view.committed().0.saturating_sub(previous.committed.0);
         // "Leader-like" means `Leader` or `Transferring`.
         if newly_committed > 0 && view.role().is_leader_like() {
@@ -250,20 +254,21 @@ impl CoverageTracker {
     }
 
     fn count_membership_changes(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
-        let (conf, coverage) = (view.conf(), &mut self.coverage);
+        let conf = view.conf();
+        let coverage = &mut self.coverage;
         let joint = (!conf.is_stable()).then_some(conf.id);
         let previous_joint = std::mem::replace(&mut self.nodes[node].joint, joint);
-        let is_removed = |id: &LogId| view.term_at(id.index).is_none_or(|term| term != id.term);
-        let truncated_joint =
-            previous_joint.filter(|id| id.index >= view.first_log_index() && is_removed(id));
-        coverage.joint_changes_truncated += u64::from(truncated_joint.is_some());
+        let is_truncated = previous_joint.is_some_and(|id| {
+            id.index >= view.first_log_index() && view.term_at(id.index) != Some(id.term)
+        });
+        coverage.joint_changes_truncated += u64::from(is_truncated);
+
         // If the node has just appended a configuration as leader, `new` is that configuration and
         // `old` is the preceding one in its log.
-        let Some((new, old)) =
-            appended_conf(view, facts).filter(|(new, _)| !is_first_in_term(new, view))
-        else {
+        let Some((new, old)) = appended_conf(view, facts) else { return };
+        if is_first_in_term(new, view) {
             return;
-        };
+        }
         coverage.joint_changes += u64::from(!new.is_stable());
         // A new leader repeats the current configuration in the first entry of its term. A joint
         // configuration in that position was therefore inherited from an earlier leader.
@@ -287,17 +292,19 @@ impl CoverageTracker {
         // Count the entries that the node had committed but not yet applied when it installed the
         // snapshot. `facts.committed` lists the group's committed entries, with index 1 at
         // position 0.
-        let skipped =
-            node_facts.applied.0 as usize..self.nodes[node].committed_before_install.0 as usize;
-        let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
+        let applied = node_facts.applied.0 as usize;
+        let committed = self.nodes[node].committed_before_install.0 as usize;
+        let skipped = facts.committed.get(applied..committed).unwrap_or_default();
         // An entry has a fingerprint only if some state machine has applied it.
-        let skipped = skipped.filter(|entry| entry.fingerprint.is_some()).count();
-        self.coverage.superseded_entries += skipped as u64;
+        let count = skipped.iter().filter(|entry| entry.fingerprint.is_some()).count();
+        self.coverage.superseded_entries += count as u64;
     }
 
     /// Counts a change of role or term.
     fn count_role_change(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
-        let (previous, role, term) = (&facts.nodes[node], view.role(), view.term());
+        let previous = &facts.nodes[node];
+        let role = view.role();
+        let term = view.term();
         let was_leader = previous.role.is_leader_like();
         match role {
             Role::Candidate => {
@@ -333,6 +340,7 @@ impl CoverageTracker {
         let has_uncommitted = facts.committed.len() as u64 + 1 < view.last_log().index.0;
         self.coverage.leaders_with_uncommitted_entries += u64::from(has_uncommitted);
         self.newest_leader_term = self.newest_leader_term.max(term);
+
         self.open_elections.remove(&term);
         let later_elections = self.open_elections.split_off(&term);
         let past_elections = std::mem::replace(&mut self.open_elections, later_elections);
@@ -345,20 +353,18 @@ impl CoverageTracker {
         let coverage = &mut self.coverage;
         match request {
             RaftRequest::RequestVote(request) if request.term < node.term => {
-                let pre_vote = request.pre_vote;
-                *(if pre_vote {
-                    &mut coverage.stale_pre_votes
+                if request.pre_vote {
+                    coverage.stale_pre_votes += 1;
                 } else {
-                    &mut coverage.stale_votes
-                }) += 1;
+                    coverage.stale_votes += 1;
+                }
             }
             RaftRequest::AppendEntries(request) if request.term < node.term => {
-                let has_entries = request.kind == AppendKind::Entries;
-                *(if has_entries {
-                    &mut coverage.stale_appends
+                if request.kind == AppendKind::Entries {
+                    coverage.stale_appends += 1;
                 } else {
-                    &mut coverage.stale_heartbeats
-                }) += 1;
+                    coverage.stale_heartbeats += 1;
+                }
             }
             RaftRequest::AppendEntries(request) if request.term == node.term => {
                 let last = request.entries.entries().last();

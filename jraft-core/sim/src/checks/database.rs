@@ -11,9 +11,11 @@ use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a database is never ahead of the log (`database_behind_log`), that only full
-/// snapshots are sent (`full_snapshot`), and the repair of a lost database (`lost_database`). Holds
-/// the current process of each node.
-pub struct Databases(Vec<Process>);
+/// snapshots are sent (`full_snapshot`), and the repair of a lost database (`lost_database`).
+pub struct Databases {
+    /// The current process of each node.
+    processes: Vec<Process>,
+}
 
 #[derive(Clone, Default)]
 struct Process {
@@ -28,13 +30,15 @@ struct Process {
 impl Databases {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Process::default(); nodes])
+        Self { processes: vec![Process::default(); nodes] }
     }
 
     fn check_start(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let (process, meta) = (&mut self.0[node], facts.durable_meta(node));
+        let process = &mut self.processes[node];
+        let meta = facts.durable_meta(node);
         process.was_inspected = true;
-        let (database, last) = (facts.nodes[node].database_index, view.last_log());
+        let database = facts.nodes[node].database_index;
+        let last = view.last_log();
         process.awaits_snapshot = view.has_lost_database();
         if process.awaits_snapshot && !facts.nodes[node].lost_database {
             return Err(format!("lost_database: node {node} treats its intact database as lost"));
@@ -50,7 +54,7 @@ impl Databases {
 
     /// Fails if `node` has a lost database, and no snapshot has arrived to replace it.
     fn check_repaired(&self, node: usize, action: &str) -> Verdict {
-        if self.0[node].awaits_snapshot {
+        if self.processes[node].awaits_snapshot {
             return Err(format!(
                 "lost_database: node {node} has lost its database, and {action} before a snapshot \
                  arrived"
@@ -76,15 +80,15 @@ fn check_transaction(node: usize, last: LogId, facts: &Facts) -> Verdict {
 impl Check for Databases {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match *observation {
-            Observation::Started { node } => self.0[node] = Process::default(),
+            Observation::Started { node } => self.processes[node] = Process::default(),
             Observation::HasSnapshot { node, last, is_checkpoint: true } => {
-                self.0[node].checkpoint = last;
+                self.processes[node].checkpoint = last;
             }
             Observation::HasSnapshot { node, last, .. } => {
-                self.0[node].full_snapshots.insert(last);
-                self.0[node].awaits_snapshot = false;
+                self.processes[node].full_snapshots.insert(last);
+                self.processes[node].awaits_snapshot = false;
             }
-            Observation::Inspected { node, view } if !self.0[node].was_inspected => {
+            Observation::Inspected { node, view } if !self.processes[node].was_inspected => {
                 return self.check_start(node, view, facts);
             }
             Observation::Stores { node, last } => {
@@ -100,7 +104,7 @@ impl Check for Databases {
             }
             Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
                 if !install.is_reservation
-                    && !self.0[node].full_snapshots.contains(&install.last.id.index) =>
+                    && !self.processes[node].full_snapshots.contains(&install.last.id.index) =>
             {
                 let last = install.last.id;
                 return Err(format!(
@@ -111,7 +115,7 @@ impl Check for Databases {
                 return self.check_repaired(node, "campaigned");
             }
             // A log that does not follow the checkpoint is reset to the index after it.
-            Observation::Resets { node, next } if next <= self.0[node].checkpoint => {
+            Observation::Resets { node, next } if next <= self.processes[node].checkpoint => {
                 return self.check_repaired(node, "discarded its log");
             }
             _ => {}

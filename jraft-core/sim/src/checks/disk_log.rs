@@ -75,7 +75,8 @@ impl<'a> LogSlice<'a> {
     pub fn range(self, first: LogIndex, last: LogIndex) -> Self {
         let first = first.max(self.first);
         let position = |index: u64| ((index - self.first.0) as usize).min(self.fingerprints.len());
-        let (from, to) = (position(first.0), position(last.next().0.max(first.0)));
+        let from = position(first.0);
+        let to = position(last.next().0.max(first.0));
         Self { first, fingerprints: &self.fingerprints[from..to] }
     }
 
@@ -89,9 +90,11 @@ impl<'a> LogSlice<'a> {
     /// Returns the last index up to which both ranges have the same entries.
     fn last_common_index(self, other: LogSlice<'_>) -> LogIndex {
         let first = self.first.max(other.first);
-        let pairs = self.range(first, self.last()).fingerprints.iter();
-        let pairs = pairs.zip(other.range(first, other.last()).fingerprints);
-        LogIndex(first.0 - 1 + pairs.take_while(|(a, b)| a == b).count() as u64)
+        let ours = self.range(first, self.last()).fingerprints;
+        let theirs = other.range(first, other.last()).fingerprints;
+        let equal_count =
+            ours.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count();
+        LogIndex(first.0 - 1 + equal_count as u64)
     }
 }
 

@@ -111,7 +111,7 @@ impl Facts {
         peers: Vec<PeerId>,
         trackers: Vec<Arc<Mutex<DurabilityTracker>>>,
     ) -> Self {
-        let node = |durability| NodeFacts {
+        let new_node = |durability| NodeFacts {
             up: false,
 
             role: Role::Uninitialized,
@@ -132,13 +132,12 @@ impl Facts {
             clock_jumped_at: None,
             max_wall_skew_ms: 0,
         };
-        let nodes = trackers.into_iter().map(node).collect();
+        let nodes = trackers.into_iter().map(new_node).collect();
         let confs = Confs::new(Configuration::new(peers.clone(), Vec::new()));
-        let assumes_no_power_loss = false;
         Self {
             now: 0,
             options,
-            assumes_no_power_loss,
+            assumes_no_power_loss: false,
             is_on_disk: false,
             is_quiet: false,
             peers,
@@ -196,7 +195,9 @@ impl Facts {
     /// Resets a node whose disk was wiped. Its next process reuses the peer ID without any state.
     fn wipe(&mut self, node: usize) {
         let facts = &mut self.nodes[node];
-        (facts.term, facts.voted_for, facts.lost_data) = (Term::ZERO, None, true);
+        facts.term = Term::ZERO;
+        facts.voted_for = None;
+        facts.lost_data = true;
         facts.durability.lock().replace_contents(DiskContents::default());
     }
 
@@ -205,7 +206,9 @@ impl Facts {
     pub fn assume_no_power_loss(&mut self) {
         if !self.options.raft.sync {
             self.assumes_no_power_loss = true;
-            self.nodes.iter().for_each(|node| node.durability.lock().assume_no_power_loss());
+            for node in &self.nodes {
+                node.durability.lock().assume_no_power_loss();
+            }
         }
     }
 
@@ -257,10 +260,15 @@ impl Facts {
         match observation {
             Observation::Started { node } => {
                 let node = &mut self.nodes[*node];
-                (node.up, node.log_changed_at) = (true, self.now);
-                (node.role, node.leader) = (Role::Uninitialized, None);
-                (node.committed, node.applied) = (LogIndex::ZERO, LogIndex::ZERO);
-                (node.last, node.voted_for, node.leader_since) = (LogId::NONE, None, None);
+                node.up = true;
+                node.log_changed_at = self.now;
+                node.role = Role::Uninitialized;
+                node.leader = None;
+                node.committed = LogIndex::ZERO;
+                node.applied = LogIndex::ZERO;
+                node.last = LogId::NONE;
+                node.voted_for = None;
+                node.leader_since = None;
                 node.durability.lock().clear_failures();
             }
             Observation::Exited { node } => {
@@ -270,7 +278,8 @@ impl Facts {
             }
             Observation::Corrupted { node } => {
                 let node = &mut self.nodes[*node];
-                (node.lost_data, node.was_corrupted) = (true, true);
+                node.lost_data = true;
+                node.was_corrupted = true;
             }
             Observation::DatabaseReplaced { node } => self.nodes[*node].lost_database = true,
             Observation::OpensDatabase { node, last } => {
@@ -283,13 +292,15 @@ impl Facts {
                 self.nodes[*node].applied = fingerprint.id.index;
                 let entry = self.committed.get_mut(fingerprint.id.index.0 as usize - 1);
                 if let Some(entry) = entry.filter(|entry| entry.fingerprint.is_none()) {
-                    (entry.fingerprint, entry.state_hash) = (Some(*fingerprint), *state_hash);
+                    entry.fingerprint = Some(*fingerprint);
+                    entry.state_hash = *state_hash;
                 }
             }
             // The state machine has loaded a snapshot, whose last included entry is `last`.
             Observation::LoadsSnapshot { node, last, .. } => {
                 let node = &mut self.nodes[*node];
-                (node.applied, node.database_index) = (last.index, LogIndex::ZERO);
+                node.applied = last.index;
+                node.database_index = LogIndex::ZERO;
             }
             Observation::ClockJumps { node } => {
                 self.nodes[*node].clock_jumped_at = Some(self.now);
@@ -301,8 +312,9 @@ impl Facts {
             | Observation::Truncates { node, .. } => self.nodes[*node].log_changed_at = self.now,
             Observation::Appends { node, entries, .. } => {
                 self.nodes[*node].log_changed_at = self.now;
-                let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
-                confs.for_each(|conf| self.confs.record(&conf));
+                for conf in entries.iter().filter_map(ConfigurationEntry::from_entry) {
+                    self.confs.record(&conf);
+                }
             }
             _ => {}
         }
@@ -316,10 +328,12 @@ impl Facts {
         if conf.id.index > view.snapshot().index && self.confs.get(conf.id).is_none() {
             self.confs.record(conf);
         }
+
         let previous_commit = self.nodes[node].committed;
         for index in previous_commit.next().0..=view.committed().0 {
             let Some(term) = view.term_at(LogIndex(index)) else { continue };
-            let (id, commit_term) = (LogId::new(LogIndex(index), term), view.term());
+            let id = LogId::new(LogIndex(index), term);
+            let commit_term = view.term();
             let committed_len = self.committed.len() as u64;
             match self.committed.get_mut(index as usize - 1) {
                 Some(entry) => entry.commit_term = entry.commit_term.min(commit_term),
@@ -334,11 +348,15 @@ impl Facts {
                 None => {}
             }
         }
+
         let facts = &mut self.nodes[node];
         // `is_leader_like` also covers a leader that is transferring its leadership.
         let is_still_leader = facts.role.is_leader_like() && facts.term == view.term();
-        let since = facts.leader_since.filter(|_| is_still_leader).unwrap_or(self.now);
-        facts.leader_since = view.role().is_leader_like().then_some(since);
+        if !view.role().is_leader_like() {
+            facts.leader_since = None;
+        } else if !is_still_leader || facts.leader_since.is_none() {
+            facts.leader_since = Some(self.now);
+        }
         facts.role = view.role();
         facts.term = view.term();
         if facts.voted_for.as_ref() != view.voted_for() {

@@ -29,16 +29,19 @@ struct Process {
 }
 
 /// Checks that a node stops acknowledging and committing after a disk failure (`fail_stop`).
-pub struct StopOnDiskFailure(Vec<Process>);
+pub struct StopOnDiskFailure {
+    /// The current process of each node.
+    processes: Vec<Process>,
+}
 
 impl StopOnDiskFailure {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Process::default(); nodes])
+        Self { processes: vec![Process::default(); nodes] }
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let process = &mut self.0[node];
+        let process = &mut self.processes[node];
         if view.role() == Role::Error {
             let previous_commit = facts.nodes[node].committed;
             if process.error_state_since.is_some() && view.committed() > previous_commit {
@@ -57,8 +60,8 @@ impl StopOnDiskFailure {
                     "fail_stop: node {node} left the error state without a restart"
                 ));
             }
-            process.time_since_disk_error +=
-                (facts.now - process.inspected_at.min(facts.now)).min(MAX_COUNTED_GAP);
+            let gap = facts.now.saturating_sub(process.inspected_at);
+            process.time_since_disk_error += gap.min(MAX_COUNTED_GAP);
             if process.time_since_disk_error > MAX_DETECTION_DELAY {
                 return Err(format!("fail_stop: node {node} kept running after a disk failure"));
             }
@@ -71,7 +74,7 @@ impl StopOnDiskFailure {
     /// describes the message that the node is sending. For a response, `received_at` is the time at
     /// which its request arrived. For other messages, it is the current time.
     fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
-        match self.0[node].error_state_since {
+        match self.processes[node].error_state_since {
             Some(error_state_since) if received_at > error_state_since => {
                 Err(format!("fail_stop: failed node {node} sent {kind}"))
             }
@@ -84,7 +87,7 @@ impl Check for StopOnDiskFailure {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Started { node } => {
-                self.0[*node] = Process { inspected_at: facts.now, ..Process::default() };
+                self.processes[*node] = Process { inspected_at: facts.now, ..Process::default() };
                 Ok(())
             }
             Observation::Inspected { node, view } => self.inspect(*node, *view, facts),

@@ -19,39 +19,49 @@ use super::{Check, Observation, Verdict};
 struct ContactHistory {
     /// When the latest accepted request from a leader arrived.
     contact: Option<u64>,
-    /// When the node last voted for another node, and in which term.
-    vote: Option<(u64, Term)>,
+    /// The node's last vote for another node.
+    vote: Option<Vote>,
     /// When a TimeoutNow or a refused connection last allowed the node to campaign early.
     early_campaign_allowed_at: Option<u64>,
 }
 
+#[derive(Clone, Copy)]
+struct Vote {
+    at: u64,
+    term: Term,
+}
+
 /// Checks that a node with recent leader contact does not campaign (`leader_stickiness`).
-pub struct FreshLeader(Vec<ContactHistory>);
+pub struct FreshLeader {
+    nodes: Vec<ContactHistory>,
+}
 
 impl FreshLeader {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![ContactHistory::default(); nodes])
+        Self { nodes: vec![ContactHistory::default(); nodes] }
     }
 
     fn check_campaign(&self, node: usize, kind: &str, term: Term, facts: &Facts) -> Verdict {
-        let ContactHistory { contact, vote, early_campaign_allowed_at } = self.0[node];
+        let ContactHistory { contact, vote, early_campaign_allowed_at } = self.nodes[node];
         // A request may be older than the vote if it is for its term, or is sent in the same step.
-        let is_earlier = |(at, vote_term): &(u64, Term)| term > *vote_term && *at < facts.now;
-        let voted_at = vote.filter(is_earlier).map(|(at, _)| at);
-        if let Some(voted_at) = voted_at.filter(|_| voted_at > early_campaign_allowed_at)
-            && has_recent_contact(node, voted_at, facts)
+        if let Some(vote) = vote
+            && term > vote.term
+            && vote.at < facts.now
+            && early_campaign_allowed_at.is_none_or(|allowed_at| allowed_at < vote.at)
+            && has_recent_contact(node, vote.at, facts)
         {
-            let micros = (facts.now - voted_at) / 1000;
+            let micros = (facts.now - vote.at) / 1000;
             return Err(format!(
                 "leader_stickiness: node {node} sent a {kind} only {micros} us after its vote"
             ));
         }
+
         let timeout = facts.options.election_timeout_ms * 1_000_000;
         let may_campaign_early =
             early_campaign_allowed_at.is_some_and(|at| facts.now - at < 2 * timeout);
-        let Some(contact) = contact.filter(|_| !may_campaign_early) else { return Ok(()) };
-        if !has_recent_contact(node, contact, facts) {
+        let Some(contact) = contact else { return Ok(()) };
+        if may_campaign_early || !has_recent_contact(node, contact, facts) {
             return Ok(());
         }
         let micros = (facts.now - contact) / 1000;
@@ -71,9 +81,9 @@ pub fn has_recent_contact(node: usize, contact: u64, facts: &Facts) -> bool {
 impl Check for FreshLeader {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node } => self.0[*node] = ContactHistory::default(),
+            Observation::Started { node } => self.nodes[*node] = ContactHistory::default(),
             Observation::Receives { node, request: RaftRequest::TimeoutNow(_) } => {
-                self.0[*node].early_campaign_allowed_at = Some(facts.now);
+                self.nodes[*node].early_campaign_allowed_at = Some(facts.now);
             }
             Observation::Inspected { node, view } => {
                 let before = &facts.nodes[*node];
@@ -81,11 +91,11 @@ impl Check for FreshLeader {
                     (before.term, before.voted_for.as_ref()) != (view.term(), view.voted_for());
                 let is_for_other = view.voted_for().is_some_and(|peer| *peer != facts.peers[*node]);
                 if is_new && is_for_other && before.role != Role::Uninitialized {
-                    self.0[*node].vote = Some((facts.now, view.term()));
+                    self.nodes[*node].vote = Some(Vote { at: facts.now, term: view.term() });
                 }
             }
             Observation::ConnectionRefused { node } => {
-                self.0[*node].early_campaign_allowed_at = Some(facts.now)
+                self.nodes[*node].early_campaign_allowed_at = Some(facts.now)
             }
             Observation::Responds {
                 node,
@@ -93,7 +103,7 @@ impl Check for FreshLeader {
                 response: RaftResponse::AppendEntries(response),
                 ..
             } if response.success => {
-                let contact = &mut self.0[*node].contact;
+                let contact = &mut self.nodes[*node].contact;
                 *contact = Some(*received_at).max(*contact);
             }
             Observation::Sends { node, request: request @ RaftRequest::RequestVote(vote) } => {

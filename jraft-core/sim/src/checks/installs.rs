@@ -29,10 +29,12 @@ struct Install {
     was_unresponsive: bool,
 }
 
-/// Checks that a responsive node is not sent a second snapshot (`single_install`). Holds the latest
-/// snapshot sent to each responsive node, keyed by leader and follower.
+/// Checks that a responsive node is not sent a second snapshot (`single_install`).
 #[derive(Default)]
-pub struct Installs(BTreeMap<(usize, usize), Install>);
+pub struct Installs {
+    /// The latest snapshot sent to each responsive node, keyed by leader and follower.
+    latest: BTreeMap<(usize, usize), Install>,
+}
 
 /// An upper bound on the bytes that the library counts for an entry, besides its payload.
 const ENTRY_OVERHEAD: u64 = 256;
@@ -57,7 +59,8 @@ impl Installs {
         };
         let Some(peer) = facts.node_index(peer) else { return };
         self.mark_if_unresponsive(node, peer, facts);
-        if let Some(tracked) = self.0.get_mut(&(node, peer)).filter(|tracked| tracked.term == term)
+        if let Some(tracked) =
+            self.latest.get_mut(&(node, peer)).filter(|tracked| tracked.term == term)
         {
             tracked.last_contact = facts.now;
             let succeeded =
@@ -72,7 +75,7 @@ impl Installs {
     fn mark_if_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
         let timeout_ns = facts.options.election_timeout_ms * 1_000_000;
         let clock_jumped_at = facts.nodes[node].clock_jumped_at.unwrap_or_default();
-        if let Some(tracked) = self.0.get_mut(&(node, peer)) {
+        if let Some(tracked) = self.latest.get_mut(&(node, peer)) {
             tracked.was_unresponsive |= facts.now - tracked.last_contact > timeout_ns
                 || clock_jumped_at > tracked.last_contact;
         }
@@ -82,7 +85,7 @@ impl Installs {
     fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
         view.for_each_peer(&mut |progress| members.extend(facts.node_index(progress.peer)));
-        self.0.retain(|(leader, peer), _| *leader != node || members.contains(peer));
+        self.latest.retain(|(leader, peer), _| *leader != node || members.contains(peer));
     }
 
     /// Records that leader `node` sends a snapshot, and fails if the peer should not need one.
@@ -92,19 +95,25 @@ impl Installs {
         install: &InstallSnapshotRequest,
         facts: &Facts,
     ) -> Verdict {
-        let (term, last) = (install.term, install.last.id);
+        let term = install.term;
+        let last = install.last.id;
         let Some(peer) = facts.node_index(&install.peer) else { return Ok(()) };
         self.mark_if_unresponsive(node, peer, facts);
+
         // The leader repeats its request during a long transfer, which does not renew the
         // retention.
         // It must not repeat it for a snapshot that became obsolete while the peer was
         // unresponsive.
-        if let Some(old) = self.0.get_mut(&(node, peer))
-            && (old.term, old.last, old.is_complete) == (term, last, false)
+        if let Some(old) = self.latest.get_mut(&(node, peer))
+            && old.term == term
+            && old.last == last
+            && !old.is_complete
         {
-            (old.last_contact, old.was_unresponsive) = (facts.now, false);
+            old.last_contact = facts.now;
+            old.was_unresponsive = false;
             return Ok(());
         }
+
         let new = Install {
             term,
             last,
@@ -113,7 +122,7 @@ impl Installs {
             appended_bytes: 0,
             was_unresponsive: false,
         };
-        let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
+        let Some(old) = self.latest.insert((node, peer), new) else { return Ok(()) };
         let NodeOptions { raft, runtime, .. } = &facts.options;
         let retains_enough = old.appended_bytes + SAMPLING_ERROR
             <= raft.log_retention_for_peer_bytes
@@ -138,21 +147,24 @@ impl Installs {
 impl Check for Installs {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Inspected { node, view } if !self.0.is_empty() => {
+            Observation::Inspected { node, view } if !self.latest.is_empty() => {
                 self.forget_removed(*node, *view, facts);
             }
-            Observation::Started { node } => self.0.retain(|(leader, _), _| leader != node),
+            Observation::Started { node } => self.latest.retain(|(leader, _), _| leader != node),
             Observation::Wiped { node }
             | Observation::Corrupted { node }
             | Observation::DatabaseReplaced { node } => {
                 // A transfer in flight continues, and so does the count of its retained entries.
-                let installs = self.0.iter_mut().filter(|((_, peer), _)| peer == node);
-                installs.for_each(|(_, install)| install.was_unresponsive = true);
+                for ((_, peer), install) in &mut self.latest {
+                    if peer == node {
+                        install.was_unresponsive = true;
+                    }
+                }
             }
             Observation::Appends { node, entries, .. } => {
                 let bytes: u64 =
                     entries.iter().map(|entry| entry.data.len() as u64 + ENTRY_OVERHEAD).sum();
-                for (_, install) in self.0.range_mut((*node, 0)..(node + 1, 0)) {
+                for (_, install) in self.latest.range_mut((*node, 0)..(node + 1, 0)) {
                     install.appended_bytes += bytes;
                 }
             }

@@ -20,18 +20,19 @@ impl Check for Membership {
             Observation::Inspected { .. } if facts.was_conf_forced => Ok(()),
             Observation::Inspected { node, view } => check_uses_newest(*node, *view, facts),
             Observation::Appends { node, entries, .. } => {
-                let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
-                let mut known =
-                    confs.filter_map(|conf| Some((facts.confs.get(conf.id)?.clone(), conf)));
-                match known.find(|(known, conf)| !entries_have_same_members(known, conf)) {
-                    Some((known, conf)) => Err(format!(
-                        "latest_configuration: node {node} wrote {}, but the known entry with that \
-                         ID is {}",
-                        describe_conf(&conf),
-                        describe_conf(&known)
-                    )),
-                    None => Ok(()),
+                for conf in entries.iter().filter_map(ConfigurationEntry::from_entry) {
+                    if let Some(known) = facts.confs.get(conf.id)
+                        && !entries_have_same_members(known, &conf)
+                    {
+                        return Err(format!(
+                            "latest_configuration: node {node} wrote {}, but the known entry with \
+                             that ID is {}",
+                            describe_conf(&conf),
+                            describe_conf(known)
+                        ));
+                    }
                 }
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -39,7 +40,8 @@ impl Check for Membership {
 }
 
 fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let (current, newest) = (view.conf(), facts.newest_conf_up_to(view, view.last_log().index));
+    let current = view.conf();
+    let newest = facts.newest_conf_up_to(view, view.last_log().index);
     // `facts` is updated after the checks, so it may not have recorded the node's newest
     // configuration entry yet.
     let is_unrecorded = current.id.index > view.snapshot().index
@@ -65,8 +67,8 @@ fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
 }
 
 /// Returns whether two entries have the same new and old members. Ignores their log IDs.
-fn entries_have_same_members(a: &ConfigurationEntry, b: &ConfigurationEntry) -> bool {
-    has_same_members(&a.conf, &b.conf) && has_same_members(&a.old_conf, &b.old_conf)
+fn entries_have_same_members(left: &ConfigurationEntry, right: &ConfigurationEntry) -> bool {
+    has_same_members(&left.conf, &right.conf) && has_same_members(&left.old_conf, &right.old_conf)
 }
 
 /// Formats a configuration as `a:1,b:1 at 7@2` (members, then index and term). For a joint

@@ -21,23 +21,28 @@ struct NodeHistory {
 
 /// Checks that the term and commit index never decrease (`monotonic_state`), and the order of log
 /// indexes (`index_order`).
-pub struct Order(Vec<NodeHistory>);
+pub struct Order {
+    nodes: Vec<NodeHistory>,
+}
 
 impl Order {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![NodeHistory::default(); nodes])
+        Self { nodes: vec![NodeHistory::default(); nodes] }
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let previous = &facts.nodes[node]; // As of the previous inspection.
-        let history = &mut self.0[node];
-        let min_term = if std::mem::replace(&mut history.was_inspected_since_start, true) {
+        let history = &mut self.nodes[node];
+        let min_term = if history.was_inspected_since_start {
             previous.term
         } else {
             previous.durability.lock().durable_meta_term().max(history.acknowledged_term)
         };
-        let (term, committed) = (view.term(), view.committed());
+        history.was_inspected_since_start = true;
+
+        let term = view.term();
+        let committed = view.committed();
         if term < min_term {
             return Err(format!(
                 "monotonic_state: the term of node {node} decreased from {min_term} to {term}"
@@ -55,13 +60,15 @@ impl Order {
 
     /// Records that `node` voted or accepted an AppendEntries in `term`.
     fn acknowledge(&mut self, node: usize, term: Term) {
-        let acknowledged_term = &mut self.0[node].acknowledged_term;
+        let acknowledged_term = &mut self.nodes[node].acknowledged_term;
         *acknowledged_term = term.max(*acknowledged_term);
     }
 }
 
 fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
-    let (first, last, committed) = (view.first_log_index(), view.last_log(), view.committed());
+    let first = view.first_log_index();
+    let last = view.last_log();
+    let committed = view.committed();
     if committed > last.index {
         return Err(format!(
             "index_order: node {node} committed {committed}, but its log ends at {last}"
@@ -86,9 +93,9 @@ impl Check for Order {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
-            Observation::Started { node } => self.0[*node].was_inspected_since_start = false,
+            Observation::Started { node } => self.nodes[*node].was_inspected_since_start = false,
             Observation::Wiped { node } | Observation::Corrupted { node } => {
-                self.0[*node] = NodeHistory::default()
+                self.nodes[*node] = NodeHistory::default()
             }
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
@@ -113,10 +120,11 @@ impl Check for Order {
                 self.acknowledge(*node, response.term);
             }
             Observation::Applies { node, fingerprint, .. }
-                if self.0[*node].was_inspected_since_start
+                if self.nodes[*node].was_inspected_since_start
                     && fingerprint.id.index > facts.nodes[*node].committed =>
             {
-                let (applied, committed) = (fingerprint.id.index, facts.nodes[*node].committed);
+                let applied = fingerprint.id.index;
+                let committed = facts.nodes[*node].committed;
                 return Err(format!(
                     "index_order: node {node} applied {applied} beyond its commit index {committed}"
                 ));

@@ -27,12 +27,20 @@ struct PendingPreVote {
 #[derive(Default)]
 struct NodeHistory {
     pending: Vec<PendingPreVote>,
-    /// The arrival time and term of the latest AppendEntries request that the node accepted.
-    leader_contact: Option<(u64, Term)>,
+    /// The latest AppendEntries request that the node accepted.
+    leader_contact: Option<Contact>,
+}
+
+#[derive(Clone, Copy)]
+struct Contact {
+    received_at: u64,
+    term: Term,
 }
 
 /// Checks the conditions for granting a pre-vote (`leader_stickiness`).
-pub struct PreVotes(Vec<NodeHistory>);
+pub struct PreVotes {
+    nodes: Vec<NodeHistory>,
+}
 
 /// Maximum pending requests per node. Some never get a response, so the oldest is evicted.
 const MAX_PENDING: usize = 64;
@@ -40,23 +48,24 @@ const MAX_PENDING: usize = 64;
 impl PreVotes {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self((0..nodes).map(|_| NodeHistory::default()).collect())
+        Self { nodes: (0..nodes).map(|_| NodeHistory::default()).collect() }
     }
 
     fn record_request(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) {
-        let (history, voter) = (&mut self.0[node], &facts.nodes[node]);
+        let history = &mut self.nodes[node];
+        let voter = &facts.nodes[node];
         if history.pending.len() == MAX_PENDING {
             history.pending.remove(0);
         }
         let current_contact = history
             .leader_contact
-            .filter(|(_, term)| *term == voter.term && voter.leader.is_some());
+            .filter(|contact| contact.term == voter.term && voter.leader.is_some());
         history.pending.push(PendingPreVote {
             received_at: facts.now,
             candidate: request.server.clone(),
             term: voter.term,
             is_leader: voter.role.is_leader_like(),
-            leader_contact: current_contact.map(|(at, _)| at),
+            leader_contact: current_contact.map(|contact| contact.received_at),
         });
     }
 
@@ -66,7 +75,7 @@ impl PreVotes {
         candidate: &PeerId,
         received_at: u64,
     ) -> Option<PendingPreVote> {
-        let pending = &mut self.0[node].pending;
+        let pending = &mut self.nodes[node].pending;
         let position = pending.iter().position(|pre_vote| {
             pre_vote.received_at == received_at && pre_vote.candidate == *candidate
         })?;
@@ -80,7 +89,8 @@ fn check_grant(
     pending: &PendingPreVote,
     facts: &Facts,
 ) -> Verdict {
-    let (voter, candidate) = (&facts.nodes[node], &request.server);
+    let voter = &facts.nodes[node];
+    let candidate = &request.server;
     let violation = |reason: &str| {
         Err(format!("leader_stickiness: node {node} granted {candidate} a pre-vote but {reason}"))
     };
@@ -105,7 +115,7 @@ fn check_grant(
 impl Check for PreVotes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node } => self.0[*node] = NodeHistory::default(),
+            Observation::Started { node } => self.nodes[*node] = NodeHistory::default(),
             Observation::Receives { node, request: RaftRequest::RequestVote(request) }
                 if request.pre_vote =>
             {
@@ -117,11 +127,13 @@ impl Check for PreVotes {
                 response: RaftResponse::AppendEntries(response),
                 ..
             } if response.success => {
-                let contact = &mut self.0[*node].leader_contact;
-                let previous_contact =
-                    contact.filter(|(_, term)| *term == response.term).map(|(at, _)| at);
-                *contact =
-                    Some((previous_contact.unwrap_or_default().max(*received_at), response.term));
+                let latest = &mut self.nodes[*node].leader_contact;
+                let is_newer = latest.is_none_or(|contact| {
+                    contact.term != response.term || contact.received_at < *received_at
+                });
+                if is_newer {
+                    *latest = Some(Contact { received_at: *received_at, term: response.term });
+                }
             }
             Observation::Responds {
                 node,
@@ -130,10 +142,11 @@ impl Check for PreVotes {
                 response: RaftResponse::RequestVote(response),
             } if request.pre_vote => {
                 let pending = self.take_pending(*node, &request.server, *received_at);
-                return match pending.filter(|_| response.granted) {
-                    Some(pending) => check_grant(*node, request, &pending, facts),
-                    None => Ok(()),
-                };
+                if let Some(pending) = pending
+                    && response.granted
+                {
+                    return check_grant(*node, request, &pending, facts);
+                }
             }
             _ => {}
         }

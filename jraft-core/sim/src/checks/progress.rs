@@ -46,9 +46,9 @@ struct Window {
     /// The term from which new terms are counted: the highest term at the time when the last
     /// message sent during the faults arrived.
     baseline_term: Term,
-    /// In the first phase, the nodes of the healthy quorum. Empty in the second phase, in which all
-    /// nodes are healthy.
-    quorum: Vec<usize>,
+    /// In the first phase, the nodes of the healthy quorum. `None` in the second phase, in which
+    /// all nodes are healthy.
+    quorum: Option<Vec<usize>>,
     /// The highest term in the healthy quorum at the time when its leader became stable.
     stable_term: Option<Term>,
     /// Whether a running node has needed entries that the leader has already compacted, or has had
@@ -61,25 +61,33 @@ struct Window {
 /// Checks that commits resume (`progress`) and elections terminate (`election_termination`) after
 /// faults end.
 #[derive(Default)]
-pub struct Progress(Option<Window>);
+pub struct Progress {
+    /// `None` while faults are being injected.
+    window: Option<Window>,
+}
 
 impl Window {
-    fn start(facts: &Facts, quorum: &[usize]) -> Self {
+    fn start(facts: &Facts, quorum: Option<&[usize]>) -> Self {
         Self {
             started_at: facts.now,
             initial_commit_count: facts.committed.len(),
             baseline_term: highest_term(facts, |_| true),
-            quorum: quorum.to_vec(),
+            quorum: quorum.map(<[usize]>::to_vec),
             stable_term: None,
             needs_snapshot: false,
             leader_idle_at: 0,
         }
     }
 
+    /// Returns whether this is the first phase, and `node` belongs to the healthy quorum.
+    fn is_in_quorum(&self, node: usize) -> bool {
+        self.quorum.as_ref().is_some_and(|quorum| quorum.contains(&node))
+    }
+
     /// Checks that elections terminate (`election_termination`). `is_backlog_delivered` is true
     /// once all messages sent during the faults have arrived.
     fn check_term(&mut self, node: usize, term: Term, is_backlog_delivered: bool) -> Verdict {
-        if !self.quorum.is_empty() && !self.quorum.contains(&node) {
+        if self.quorum.is_some() && !self.is_in_quorum(node) {
             return Ok(());
         }
         if !is_backlog_delivered {
@@ -110,27 +118,29 @@ fn highest_term(facts: &Facts, include: impl Fn(usize) -> bool) -> Term {
 
 impl Check for Progress {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
-        match (observation, &mut self.0) {
+        match (observation, &mut self.window) {
             (Observation::ForcedConfiguration | Observation::FaultsResume, window) => {
                 *window = None
             }
-            (Observation::Healed, window) => *window = Some(Window::start(facts, &[])),
+            (Observation::Healed, window) => {
+                *window = Some(Window::start(facts, /* quorum */ None))
+            }
             (Observation::HealthyQuorum { members }, window) => {
-                *window = Some(Window::start(facts, members))
+                *window = Some(Window::start(facts, Some(*members)))
             }
             // A leader outside the quorum may have a fault that makes it transfer its leadership.
             (Observation::Sends { node, request: RaftRequest::TimeoutNow(_) }, Some(window))
-                if !window.quorum.contains(node) =>
+                if !window.is_in_quorum(*node) =>
             {
                 window.stable_term = None;
             }
             (Observation::StableLeader, Some(window)) => {
-                window.stable_term =
-                    Some(highest_term(facts, |node| window.quorum.contains(&node)));
+                window.stable_term = Some(highest_term(facts, |node| window.is_in_quorum(node)));
             }
             _ => {}
         }
-        let (Observation::Inspected { node, view }, Some(window)) = (observation, &mut self.0)
+
+        let (Observation::Inspected { node, view }, Some(window)) = (observation, &mut self.window)
         else {
             return Ok(());
         };
@@ -139,23 +149,20 @@ impl Check for Progress {
             window.stable_term = None;
         }
         window.check_term(*node, view.term(), facts.now >= facts.last_delayed_arrival)?;
-        let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
-        let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
-        // Bootstrap needs all voters. Afterwards a quorum is enough.
-        let is_bootstrap_blocked =
-            facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
-        let has_quorum = is_quorum(conf, is_up) && !is_bootstrap_blocked;
+
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;
         // In the first phase, clients keep submitting commands, so even a leader that has committed
-        // its whole log must commit more. `window.quorum` is empty only in the second phase.
-        let may_be_idle = window.quorum.is_empty() || facts.is_quiet;
-        let is_commit_optional = !has_quorum || is_fully_committed && may_be_idle;
+        // its whole log must commit more.
+        let may_be_idle = window.quorum.is_none() || facts.is_quiet;
+        let is_commit_optional = !has_running_quorum(facts) || (is_fully_committed && may_be_idle);
         if is_commit_optional || facts.committed.len() > window.initial_commit_count {
-            (window.started_at, window.initial_commit_count) = (facts.now, facts.committed.len());
+            window.started_at = facts.now;
+            window.initial_commit_count = facts.committed.len();
             window.needs_snapshot = false;
             return Ok(());
         }
+
         let waited = facts.now - window.started_at;
         let needs_compacted_entries =
             |node: &NodeFacts| node.up && node.last.index.next() < view.first_log_index();
@@ -167,7 +174,8 @@ impl Check for Progress {
             window.leader_idle_at = facts.now;
         }
         // A single client may time out on each outsider in turn before it reaches the quorum.
-        let outsiders = facts.nodes.len().saturating_sub(window.quorum.len()) as u64;
+        let quorum_size = window.quorum.as_ref().map_or(0, Vec::len);
+        let outsiders = facts.nodes.len().saturating_sub(quorum_size) as u64;
         let idle_time = window.leader_idle_at.saturating_sub(window.started_at);
         let client_delay = idle_time.min(outsiders * CLIENT_TIMEOUT);
         if waited <= commit_timeout(facts) + snapshot_delay + client_delay {
@@ -180,6 +188,15 @@ impl Check for Progress {
             describe_nodes(facts)
         ))
     }
+}
+
+/// Returns whether enough voters are running to commit an entry. Bootstrap needs all voters.
+/// Afterwards a quorum is enough.
+fn has_running_quorum(facts: &Facts) -> bool {
+    let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
+    let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
+    let is_bootstrap_blocked = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
+    is_quorum(conf, is_up) && !is_bootstrap_blocked
 }
 
 /// The timeout of the clients in generated plans, in nanoseconds.
@@ -207,15 +224,15 @@ pub fn election_timeouts_until_commit(peers: &[PeerId]) -> u64 {
 }
 
 fn describe_nodes(facts: &Facts) -> String {
-    let node = |(number, node): (usize, &NodeFacts)| {
-        let (role, term, last, committed) = (node.role, node.term, node.last, node.committed);
+    let describe = |(number, node): (usize, &NodeFacts)| {
+        let NodeFacts { role, term, last, committed, .. } = node;
         let role = if node.up { role.to_string() } else { "down".to_owned() };
         format!(
             "{number} {role} in term {term}, last {}@{}, committed {committed}",
             last.index, last.term
         )
     };
-    facts.nodes.iter().enumerate().map(node).collect::<Vec<_>>().join("; ")
+    facts.nodes.iter().enumerate().map(describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Checks convergence (`progress`) at the end of a run, after clients have stopped and nodes have

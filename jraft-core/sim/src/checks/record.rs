@@ -65,7 +65,9 @@ impl DiskContents {
 
     fn written_log(&self) -> DiskLog {
         let mut log = self.log.clone();
-        self.log_pending.iter().for_each(|(change, _)| change.apply(&mut log));
+        for (change, _) in &self.log_pending {
+            change.apply(&mut log);
+        }
         log
     }
 }
@@ -131,7 +133,8 @@ impl DurabilityTracker {
 
     /// Forgets the failures of the log, when the member starts or stops.
     pub const fn clear_failures(&mut self) {
-        (self.has_write_failed, self.has_received_disk_error) = (false, false);
+        self.has_write_failed = false;
+        self.has_received_disk_error = false;
     }
 
     /// Returns the contents of a backup taken now.
@@ -154,16 +157,17 @@ impl DurabilityTracker {
 
     /// Returns a short description for failure messages.
     pub fn describe(&mut self) -> String {
-        let (first, durable_count) =
-            (self.durable_log().first, self.durable_log().fingerprints.len());
+        let durable = self.durable_log();
+        let first = durable.first;
+        let durable_count = durable.fingerprints.len();
         let pending: Vec<String> = self
             .contents
             .log_pending
             .iter()
             .map(|(change, op)| format!("{change}, op {op:?}"))
             .collect();
-        let (total, snapshot) =
-            (self.contents.log.as_slice().fingerprints.len(), self.contents.snapshot);
+        let total = self.contents.log.as_slice().fingerprints.len();
+        let snapshot = self.contents.snapshot;
         format!(
             "{durable_count} of {total} entries durable from index {first}, snapshot \
              {snapshot}, pending {pending:?}"
@@ -245,7 +249,9 @@ impl DurabilityTracker {
         }
         let log = self.contents.log_pending.iter_mut().map(|(_, completed_by)| completed_by);
         let meta = self.contents.meta_pending.iter_mut().map(|(_, completed_by)| completed_by);
-        log.chain(meta).for_each(|completed_by| *completed_by = completed_by.or(Some(op)));
+        for completed_by in log.chain(meta) {
+            completed_by.get_or_insert(op);
+        }
     }
 
     /// Records the recovered log, and checks that a crash could have produced it from the recorded
@@ -260,9 +266,11 @@ impl DurabilityTracker {
             // loss.
             self.on_log_compacted(recovered.as_slice().first);
         }
+
         self.lost_writes_on_restart = self.written_log() != *recovered;
         if self.lost_writes_on_restart && !self.is_valid_after_crash(recovered) {
-            let (recovered, description) = (recovered.as_slice(), self.describe());
+            let recovered = recovered.as_slice();
+            let description = self.describe();
             let violation = format!(
                 "crash_recovery: recovered entries {} to {}, which no crash could produce from \
                  this state: {description}",
@@ -271,6 +279,7 @@ impl DurabilityTracker {
             );
             self.violation.get_or_insert(violation);
         }
+
         // Such a member also sees compactions that are not durable.
         let is_compaction = |(change, _): &(Change, _)| matches!(change, Change::CompactBefore(_));
         if self.lost_writes_on_restart
@@ -370,13 +379,11 @@ impl DurabilityTracker {
             self.violation
                 .get_or_insert_with(|| format!("crash_recovery: recovered {last} before its term"));
         }
+
         // A member that restarts in the same process sees a write that the engine only buffers. The
         // start waits for an fsync, which completes that write.
-        if self
-            .contents
-            .meta_pending
-            .back()
-            .is_some_and(|(meta, op)| Some(meta) == recovered && op.is_none())
+        if let Some((meta, None)) = self.contents.meta_pending.back()
+            && Some(meta) == recovered
         {
             return;
         }
@@ -442,7 +449,7 @@ impl DurabilityTracker {
     /// number of the last disk operation.
     pub fn on_snapshot_published(&mut self, last: LogId, op: u64) {
         if let Some((_, completed_by)) =
-            self.contents.snapshots_pending.iter_mut().rfind(|it| it.0 == last)
+            self.contents.snapshots_pending.iter_mut().rfind(|(sealed, _)| *sealed == last)
         {
             *completed_by = Some(op);
         }

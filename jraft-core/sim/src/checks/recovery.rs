@@ -7,14 +7,16 @@
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks the state that a node recovers after a crash (`crash_recovery`, `verified_reads`). The
-/// vector has one flag per node: whether the node has been inspected since it last started.
-pub struct Recovery(Vec<bool>);
+/// Checks the state that a node recovers after a crash (`crash_recovery`, `verified_reads`).
+pub struct Recovery {
+    /// For each node, whether it has been inspected since it last started.
+    was_inspected: Vec<bool>,
+}
 
 impl Recovery {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![false; nodes])
+        Self { was_inspected: vec![false; nodes] }
     }
 }
 
@@ -22,13 +24,13 @@ impl Check for Recovery {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let node = match observation {
             Observation::Started { node } | Observation::Exited { node } => {
-                self.0[*node] = false;
+                self.was_inspected[*node] = false;
                 *node
             }
             // A node finishes recovery before it is first inspected, so later inspections have
             // nothing new to report.
-            Observation::Inspected { node, .. } if !self.0[*node] => {
-                self.0[*node] = true;
+            Observation::Inspected { node, .. } if !self.was_inspected[*node] => {
+                self.was_inspected[*node] = true;
                 *node
             }
             _ => return Ok(()),

@@ -13,7 +13,8 @@ struct PeerState {
     /// The peer's index among the simulated nodes, or `None` if no node has this ID.
     node_index: Option<usize>,
     matched: LogIndex,
-    next: LogIndex,
+    /// `None` until the first check of this peer.
+    next: Option<LogIndex>,
 }
 
 #[derive(Default)]
@@ -23,35 +24,40 @@ struct Leadership {
     peers: Vec<PeerState>,
 }
 
-/// Checks a leader's match and next indexes (`match_index`). The vector holds, for each node, the
-/// indexes that were seen when it was last inspected as a leader.
-pub struct Replication(Vec<Leadership>);
+/// Checks a leader's match and next indexes (`match_index`).
+pub struct Replication {
+    /// For each node, the indexes that were seen when it was last inspected as a leader.
+    leaderships: Vec<Leadership>,
+}
 
 impl Replication {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self((0..nodes).map(|_| Leadership::default()).collect())
+        Self { leaderships: (0..nodes).map(|_| Leadership::default()).collect() }
     }
 
     /// Checks every peer of the leader `node`. `view` is that node's current state, and `facts` is
     /// what the checks know about the whole group, including the contents of each disk.
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let leadership = &mut self.0[node];
+        let leadership = &mut self.leaderships[node];
         if leadership.term != view.term() {
             *leadership = Leadership { term: view.term(), peers: Vec::new() };
         }
-        let (mut position, mut verdict) = (0, Ok(()));
+
+        let mut position = 0;
+        let mut verdict = Ok(());
         view.for_each_peer(&mut |progress| {
             if verdict.is_err() {
                 return;
             }
             let state = leadership.peer_state(position, progress.peer, facts);
             position += 1;
-            if (state.matched, state.next) != (progress.matched, progress.next) {
+            if state.matched != progress.matched || state.next != Some(progress.next) {
                 verdict = check_progress(state, &progress, view, facts).map_err(|violation| {
                     format!("match_index: leader {node} of term {}: {violation}", view.term())
                 });
-                (state.matched, state.next) = (progress.matched, progress.next);
+                state.matched = progress.matched;
+                state.next = Some(progress.next);
             }
         });
         leadership.peers.truncate(position);
@@ -62,16 +68,18 @@ impl Replication {
 impl Leadership {
     /// Returns the recorded state of peer `id`, and makes it the element at `position`. If the peer
     /// is found further along the list, the peers between `position` and its old place have left
-    /// the group, and are dropped. A new peer is recorded with a next index of `u64::MAX`, which
-    /// differs from every real value, so that its first progress is always checked.
+    /// the group, and are dropped.
     fn peer_state(&mut self, position: usize, id: &PeerId, facts: &Facts) -> &mut PeerState {
         let offset = self.peers[position..].iter().position(|known| known.id == *id);
         match offset {
             Some(skipped) => drop(self.peers.drain(position..position + skipped)),
             None => {
-                let (node_index, matched, next) =
-                    (facts.node_index(id), LogIndex::ZERO, LogIndex(u64::MAX));
-                let state = PeerState { id: id.clone(), node_index, matched, next };
+                let state = PeerState {
+                    id: id.clone(),
+                    node_index: facts.node_index(id),
+                    matched: LogIndex::ZERO,
+                    next: None,
+                };
                 self.peers.insert(position, state);
             }
         }
@@ -85,7 +93,9 @@ fn check_progress(
     view: &dyn NodeView,
     facts: &Facts,
 ) -> Verdict {
-    let (matched, next, last) = (progress.matched, progress.next, view.last_log().index);
+    let matched = progress.matched;
+    let next = progress.next;
+    let last = view.last_log().index;
     if matched >= next || next > last.next() {
         return Err(format!(
             "{} has match index {matched} and next index {next}, but the last index is {last}",
@@ -110,6 +120,7 @@ fn check_progress(
             progress.peer, previous.matched
         ));
     }
+
     // The peer need not have the entry on disk if a newer leader may have truncated its log, or if
     // the run combines power failures with disabled fsync.
     let has_newer_term = facts.durable_meta_term(peer) > view.term();
@@ -133,7 +144,7 @@ fn check_progress(
 impl Check for Replication {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node } => self.0[*node] = Leadership::default(),
+            Observation::Started { node } => self.leaderships[*node] = Leadership::default(),
             Observation::Inspected { node, view } if view.role().is_leader_like() => {
                 return self.inspect(*node, *view, facts);
             }

@@ -78,16 +78,19 @@ fn check_against_disk(
     is_from_leader: bool,
     facts: &Facts,
 ) -> Verdict {
-    let (id, committed) = (last.id, facts.committed_conf(last.id.index));
+    let id = last.id;
+    let committed = facts.committed_conf(last.id.index);
     if !has_same_members(&last.conf, &committed.conf)
         || !has_same_members(&last.old_conf, &committed.old_conf)
     {
-        let (actual, expected) = (describe_conf(last), describe_conf(committed));
+        let actual = describe_conf(last);
+        let expected = describe_conf(committed);
         return Err(format!(
             "snapshot_content: node {node} has a snapshot with configuration {actual}, expected \
              {expected}"
         ));
     }
+
     let mut disk = facts.nodes[node].durability.lock();
     let term = disk.durable_meta_term();
     if id.term > term {
@@ -109,7 +112,8 @@ fn check_against_disk(
 
 /// Checks that compacted index <= snapshot index <= commit index.
 fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
-    let (compacted, snapshot) = (view.first_log_index().0.saturating_sub(1), view.snapshot().index);
+    let compacted = view.first_log_index().0.saturating_sub(1);
+    let snapshot = view.snapshot().index;
     let committed = view.committed();
     if LogIndex(compacted) <= snapshot && snapshot <= committed {
         return Ok(());

@@ -168,8 +168,12 @@ impl NodeView for FakeNode {
 
     fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
         for (peer, matched, next, inflight) in &self.peers {
-            let (matched, next) = (LogIndex(*matched), LogIndex(*next));
-            visit(PeerProgress { peer, matched, next, inflight: *inflight });
+            visit(PeerProgress {
+                peer,
+                matched: LogIndex(*matched),
+                next: LogIndex(*next),
+                inflight: *inflight,
+            });
         }
     }
 }

@@ -144,6 +144,7 @@ impl TimeRate {
             Some(sample.delay + (facts.now - vote.at) + (facts.now - sample.sent_at) / 50)
         };
         let max_estimate_lag = votes.iter().chain([&own]).filter_map(lag).max().unwrap_or(0);
+
         // The leader may have received only a quorum of the votes, so assume that it received those
         // with the oldest estimates. If a voter responded twice to a duplicated request, use the
         // response with the older estimate.
@@ -159,12 +160,14 @@ impl TimeRate {
     /// Checks a command when the first member applies it.
     fn on_command(&mut self, at: LogId, time: GroupTime, sent_at: u64, facts: &Facts) -> Verdict {
         let nanos = i128::from(time.0) * MILLISECOND;
-        let (sent, applied) = (i128::from(sent_at), i128::from(facts.now));
+        let sent = i128::from(sent_at);
+        let applied = i128::from(facts.now);
         if at.term != self.last_entry.term {
             self.relax_bounds(at.term, facts);
             self.term_first_applied_at = facts.now;
         }
         self.last_entry = at;
+
         let wall_bound = i128::from(START_WALL_NANOS) + i128::from(self.max_skew_ms) * MILLISECOND;
         let checks = [
             (
@@ -189,6 +192,7 @@ impl TimeRate {
                 return Err(format!("{invariant}: the time at entry {at} is {ms} ms {text}"));
             }
         }
+
         let upper = nanos - sent * 101 / 100;
         self.upper_bound = Some(self.upper_bound.map_or(upper, |bound| bound.min(upper)));
         // A new leader's clock can be behind the highest time in the log. Its first commands then
@@ -202,7 +206,9 @@ impl TimeRate {
     /// Adjusts the bounds for the leader changes between the last command and `term`.
     fn relax_bounds(&mut self, term: Term, facts: &Facts) {
         let last_term = self.last_entry.term;
-        for (_, election) in self.elections.range(last_term.next()..).filter(|(t, _)| **t <= term) {
+        for (_, election) in
+            self.elections.range(last_term.next()..).filter(|(elected_in, _)| **elected_in <= term)
+        {
             self.lower_bound =
                 self.lower_bound.map(|bound| bound - i128::from(election.max_estimate_lag));
             if election.estimate_term == Term::ZERO {
@@ -214,7 +220,8 @@ impl TimeRate {
             // The bounds no longer apply if it is possible that no voter had an estimate from the
             // term of the last command.
             if election.estimate_term < last_term || election.estimate_term == Term::ZERO {
-                (self.upper_bound, self.lower_bound) = (None, None);
+                self.upper_bound = None;
+                self.lower_bound = None;
             }
         }
     }

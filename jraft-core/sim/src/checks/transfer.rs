@@ -8,7 +8,7 @@
 use jraft_core::status::Role;
 use jraft_spi::message::RaftRequest;
 
-use super::facts::Facts;
+use super::facts::{Facts, NodeFacts};
 use super::{Check, Observation, Verdict};
 
 /// Checks the conditions for sending TimeoutNow (`leader_transfer`).
@@ -24,13 +24,13 @@ impl Check for Transfer {
         if leader.role != Role::Transferring {
             return Ok(());
         }
-        // `last` is the ID of the leader's last entry, and `request.peer` is the transfer target.
-        let (last, committed) = (leader.last, leader.committed);
+        let NodeFacts { last, committed, .. } = *leader;
         if committed < last.index {
             return Err(format!(
                 "leader_transfer: node {node} sent TimeoutNow before committing {last}"
             ));
         }
+        // `request.peer` is the transfer target.
         match facts.node_index(&request.peer) {
             Some(target)
                 if !facts.nodes[target].lost_data && !facts.counts_as_durable(target, last) =>

@@ -14,21 +14,25 @@ use jraft_core::{LogIndex, Term};
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks that no committed entry is truncated (`truncation`). Holds the terms of each node's
-/// in-memory log.
-pub struct Truncation(Vec<Vec<Term>>);
+/// Checks that no committed entry is truncated (`truncation`).
+pub struct Truncation {
+    /// The terms of each node's in-memory log.
+    logs: Vec<Vec<Term>>,
+}
 
 impl Truncation {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
-        Self(vec![Vec::new(); nodes])
+        Self { logs: vec![Vec::new(); nodes] }
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let (log, last) = (&mut self.0[node], view.last_log());
+        let log = &mut self.logs[node];
+        let last = view.last_log();
         if log.len() as u64 == last.index.0 && log.last().is_none_or(|&term| term == last.term) {
             return Ok(());
         }
+
         let previous = &facts.nodes[node]; // The node's state at its previous inspection.
         // A lower bound on the term of the leader that caused the truncation.
         let leader_term = previous.term.max(last.term);
@@ -56,6 +60,7 @@ impl Truncation {
                 ));
             }
         }
+
         let new_indexes = (log.len() as u64 + 1..=last.index.0).map(LogIndex);
         log.extend(new_indexes.map(|index| view.term_at(index).unwrap_or_default()));
         Ok(())
@@ -65,7 +70,7 @@ impl Truncation {
 impl Check for Truncation {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Started { node } => self.0[*node].clear(),
+            Observation::Started { node } => self.logs[*node].clear(),
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             _ => {}
         }

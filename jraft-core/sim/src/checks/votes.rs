@@ -12,16 +12,19 @@ use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
 /// Checks that a node casts at most one vote per term (`single_vote`), and persists it first
-/// (`durable_vote`). The field maps a node and a term to the candidate that the node voted for in
-/// that term.
+/// (`durable_vote`).
 #[derive(Default)]
-pub struct Votes(BTreeMap<(usize, Term), PeerId>);
+pub struct Votes {
+    /// Maps a node and a term to the candidate that the node voted for in that term.
+    candidates: BTreeMap<(usize, Term), PeerId>,
+}
 
 /// Checks that a vote is not changed or cleared within a term, and that a restarted node recovers
 /// the vote that it persisted.
 fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     // `view` is the node's current state; `previous` is the state that was last observed.
-    let (previous, current_vote) = (&facts.nodes[node], view.voted_for());
+    let previous = &facts.nodes[node];
+    let current_vote = view.voted_for();
     if previous.role != Role::Uninitialized && previous.voted_for.as_ref() == current_vote {
         return Ok(());
     }
@@ -33,7 +36,8 @@ fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verd
             let term = view.term();
             let name =
                 |vote: Option<&PeerId>| vote.map_or_else(|| "none".to_owned(), PeerId::to_string);
-            let (old, new) = (name(vote), name(current_vote));
+            let old = name(vote);
+            let new = name(current_vote);
             return Err(format!(
                 "single_vote: node {node} changed its vote in term {term} from {old} to {new}"
             ));
@@ -47,7 +51,8 @@ impl Votes {
     /// durable, or if the node has voted for another candidate in that term. Sending a vote request
     /// counts as a vote for the sender.
     fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
-        let (term, candidate) = (request.term, &request.server);
+        let term = request.term;
+        let candidate = &request.server;
         let mut durability = facts.nodes[node].durability.lock();
         if !durability.was_vote_durable(term, candidate) {
             let durable = durability.durable_meta();
@@ -56,14 +61,14 @@ impl Votes {
                  state is {durable:?}"
             ));
         }
-        match self.0.get(&(node, term)) {
+        match self.candidates.get(&(node, term)) {
             Some(first_vote) if first_vote != candidate => Err(format!(
                 "single_vote: node {node} voted for both {first_vote} and {candidate} in term \
                  {term}"
             )),
             Some(_) => Ok(()),
             None => {
-                self.0.insert((node, term), candidate.clone());
+                self.candidates.insert((node, term), candidate.clone());
                 Ok(())
             }
         }
@@ -83,7 +88,8 @@ fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
     let is_candidate_or_leader = voter.role == Role::Candidate || voter.role.is_leader_like();
     // `request.server` is the candidate.
     if is_candidate_or_leader && voter.term == term && request.server != facts.peers[node] {
-        let (role, other) = (voter.role, &request.server);
+        let role = voter.role;
+        let other = &request.server;
         return Err(format!("single_vote: node {node}, {role} of term {term}, voted for {other}"));
     }
     Ok(())
@@ -94,7 +100,7 @@ impl Check for Votes {
         match observation {
             // A node that has lost its earlier votes may vote again.
             Observation::Wiped { node } | Observation::Corrupted { node } => {
-                self.0.retain(|(other, _), _| other != node);
+                self.candidates.retain(|(voter, _), _| voter != node);
                 Ok(())
             }
             Observation::Inspected { node, view } => check_vote_unchanged(*node, *view, facts),

@@ -11,7 +11,8 @@ impl Check for WriteOrder {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Appends { node, entries, .. } = observation else { return Ok(()) };
         let Some(last) = entries.last() else { return Ok(()) };
-        let (id, written_term) = (last.id, facts.nodes[*node].durability.lock().written_term());
+        let id = last.id;
+        let written_term = facts.nodes[*node].durability.lock().written_term();
         if id.term <= written_term {
             return Ok(());
         }

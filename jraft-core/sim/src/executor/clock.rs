@@ -112,14 +112,15 @@ impl NodeClock {
 
     /// Changes the drift, starting at simulated time `sim_time`.
     pub fn set_drift(&mut self, sim_time: u64, drift: Drift) {
-        (self.segment_start_local, self.segment_start_sim, self.drift) =
-            (self.local_time(sim_time), sim_time, drift);
+        self.segment_start_local = self.local_time(sim_time);
+        self.segment_start_sim = sim_time;
+        self.drift = drift;
     }
 
     /// Moves the clock forward by `nanos`, as if the host had been suspended for that long.
     pub fn jump(&mut self, sim_time: u64, nanos: u64) {
-        (self.segment_start_local, self.segment_start_sim) =
-            (self.local_time(sim_time) + nanos, sim_time);
+        self.segment_start_local = self.local_time(sim_time) + nanos;
+        self.segment_start_sim = sim_time;
     }
 
     /// Registers a sleep that ends at the local time `deadline`.

@@ -116,15 +116,15 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let this = &mut *self;
-        let executor = Arc::clone(&this.executor);
-        executor.with_clock(this.node, |clock, now| {
-            if clock.local_time(now) >= this.deadline {
+        let executor = Arc::clone(&self.executor);
+        executor.with_clock(self.node, |clock, now| {
+            let deadline = self.deadline;
+            if clock.local_time(now) >= deadline {
                 return Poll::Ready(());
             }
-            match &this.handle {
+            match &self.handle {
                 Some(handle) => handle.set_waker(context.waker()),
-                None => this.handle = Some(clock.sleep(this.deadline, context.waker())),
+                None => self.handle = Some(clock.sleep(deadline, context.waker())),
             }
             Poll::Pending
         })

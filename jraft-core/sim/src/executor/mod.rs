@@ -157,12 +157,14 @@ pub fn current_process() -> Option<ProcessId> {
 
 /// The simulated duration of one poll.
 const POLL_NANOS: u64 = 1_000;
+/// The time that every clock shows at the start of a run.
+const INITIAL_CLOCK_NANOS: u64 = 1_000_000_000;
 
 impl Executor {
     /// Creates an executor for `nodes` nodes, all down.
     pub fn new(seed: u64, nodes: usize, policy: Policy) -> Arc<Self> {
-        let (initial_nanos, drift) = (1_000_000_000, 0);
-        let clocks = (0..=nodes).map(|_| NodeClock::new(initial_nanos, drift)).collect();
+        let clocks =
+            (0..=nodes).map(|_| NodeClock::new(INITIAL_CLOCK_NANOS, /* drift */ 0)).collect();
         Arc::new(Self {
             seed,
             now: AtomicU64::new(0),
@@ -186,20 +188,22 @@ impl Executor {
         self.now.load(Ordering::Relaxed)
     }
 
-    /// Calls `f` with the clock of `node` (the global clock for `None`) and the simulated time.
+    /// Calls `access` with the clock of `node` (the global clock for `None`) and the simulated
+    /// time.
     pub fn with_clock<R>(
         &self,
         node: Option<usize>,
-        f: impl FnOnce(&mut NodeClock, u64) -> R,
+        access: impl FnOnce(&mut NodeClock, u64) -> R,
     ) -> R {
         let mut clocks = self.clocks.lock();
         let index = node.unwrap_or(clocks.len() - 1);
-        f(&mut clocks[index], self.now())
+        access(&mut clocks[index], self.now())
     }
 
     /// Returns the highest wall-clock time of the nodes, in nanoseconds since the Unix epoch.
     pub fn max_wall_time(&self) -> Option<u64> {
-        let (clocks, now) = (self.clocks.lock(), self.now());
+        let clocks = self.clocks.lock();
+        let now = self.now();
         let nodes = &clocks[..clocks.len() - 1];
         nodes.iter().map(|clock| clock.wall_time(now)).max()
     }
@@ -268,7 +272,11 @@ impl Executor {
         loop {
             let tasks = std::mem::take(&mut self.tasks.lock().by_id);
             let events = std::mem::take(&mut *self.events.lock());
-            self.clocks.lock().iter_mut().for_each(NodeClock::clear);
+            let mut clocks = self.clocks.lock();
+            for clock in clocks.iter_mut() {
+                clock.clear();
+            }
+            drop(clocks);
             if tasks.is_empty() && events.is_empty() {
                 return;
             }
@@ -447,7 +455,10 @@ impl Executor {
     fn take_due_event(&self) -> Option<Callback> {
         let mut events = self.events.lock();
         let is_due = events.peek().is_some_and(|Reverse(first)| first.at <= self.now());
-        is_due.then(|| events.pop()).flatten().map(|Reverse(event)| event.callback)
+        if !is_due {
+            return None;
+        }
+        events.pop().map(|Reverse(event)| event.callback)
     }
 
     /// Marks woken tasks as ready. If the scheduler delays a task, the task becomes ready after
@@ -480,7 +491,8 @@ impl Executor {
     /// Removes the next task to poll from the ready list, and returns it. If the scheduler picks a
     /// task that a pause or a disk stall blocks, parks that task and picks again.
     fn choose_task(&self) -> Option<u64> {
-        let (mut states, mut tasks) = (self.states.lock(), self.tasks.lock());
+        let mut states = self.states.lock();
+        let mut tasks = self.tasks.lock();
         while !tasks.ready.is_empty() {
             let index = self.scheduler.lock().choose(&tasks.ready);
             let ready_task = tasks.ready.remove(index);
@@ -497,17 +509,16 @@ impl Executor {
     fn poll(self: &Arc<Self>, task_id: u64) -> Option<ProcessId> {
         let (pid, name) =
             self.tasks.lock().by_id.get(&task_id).map(|task| (task.pid, task.name))?;
-        let may_block = |pid: &ProcessId| {
-            let state = &self.states.lock()[pid.node];
-            state.stall_count > state.blocked.len() && CALLBACK_TASKS.contains(&name)
-        };
-        let Some(ProcessId { node, .. }) = pid.filter(may_block) else {
+        let Some(ProcessId { node, .. }) = pid.filter(|pid| self.may_block(pid.node, name)) else {
             return self.poll_on_this_thread(task_id);
         };
+
         let executor = Arc::clone(self);
         let poll = BlockedPoll::start(move || {
             jraft_tripwire::seed_hash_maps(executor.seed);
-            executor.prepare_thread.get().inspect(|prepare| prepare());
+            if let Some(prepare) = executor.prepare_thread.get() {
+                prepare();
+            }
             executor.poll_on_this_thread(task_id);
             executor.report_panic();
         });
@@ -515,10 +526,16 @@ impl Executor {
         pid
     }
 
+    /// Returns whether the task `name` may call a stalled callback, and so needs its own thread.
+    fn may_block(&self, node: usize, name: &'static str) -> bool {
+        let states = self.states.lock();
+        let state = &states[node];
+        state.stall_count > state.blocked.len() && CALLBACK_TASKS.contains(&name)
+    }
+
     fn poll_on_this_thread(&self, task_id: u64) -> Option<ProcessId> {
         let (mut future, pid, name, waker) = {
             let mut tasks = self.tasks.lock();
-
             let task = tasks.by_id.get_mut(&task_id)?;
             let future = task.future.take()?;
             (future, task.pid, task.name, Arc::clone(&task.waker))
@@ -526,6 +543,7 @@ impl Executor {
         waker.is_queued.store(false, Ordering::Relaxed);
         self.add_to_digest(task_id ^ (self.now() << 8));
         self.polls.fetch_add(1, Ordering::Relaxed);
+
         let waker = Waker::from(waker);
         let outer_pid = RUNNING.replace(pid);
         // While armed, the tripwire detects nondeterministic calls, such as reading the real clock.
@@ -535,6 +553,7 @@ impl Executor {
         }));
         jraft_tripwire::arm(false);
         RUNNING.set(outer_pid);
+
         if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
             // Invariant `determinism`: a seed always produces the same run.
             self.fail(format!("determinism: task {name:?} of {pid:?} accessed {call}"));
@@ -577,9 +596,17 @@ impl Executor {
     }
 
     fn wake_sleepers(&self) {
-        let (mut wakers, now) = (Vec::new(), self.now());
-        self.clocks.lock().iter_mut().for_each(|clock| clock.take_expired(now, &mut wakers));
-        wakers.into_iter().for_each(Waker::wake);
+        let now = self.now();
+        let mut wakers = Vec::new();
+        let mut clocks = self.clocks.lock();
+        for clock in clocks.iter_mut() {
+            clock.take_expired(now, &mut wakers);
+        }
+        drop(clocks);
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

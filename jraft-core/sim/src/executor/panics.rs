@@ -27,7 +27,8 @@ pub fn install_hook() {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if current_process().is_none() {
-                return previous_hook(panic);
+                previous_hook(panic);
+                return;
             }
             if panic.payload_as_str() == Some(INJECTED_PANIC) {
                 return;

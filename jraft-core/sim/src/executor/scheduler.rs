@@ -28,12 +28,18 @@ pub struct ReadyTask {
     pub task: u64,
 }
 
+/// The delay before each poll of the tasks with one name on one node.
+struct TaskDelay {
+    node: usize,
+    name: String,
+    micros: u64,
+}
+
 /// Selects the next task according to a [`Policy`].
 pub struct Scheduler {
     policy: Policy,
-    /// Delays set by [`Self::slow_down`], as (node, task name, microseconds). They override the
-    /// policy's delays.
-    extra_delays: Vec<(usize, String, u64)>,
+    /// Delays set by [`Self::slow_down`]. They override the policy's delays.
+    extra_delays: Vec<TaskDelay>,
     rng: SimRng,
     /// For [`Policy::Pct`]: the number of selections until the priorities change.
     choices_until_reshuffle: u64,
@@ -61,16 +67,16 @@ impl Scheduler {
 
     /// Delays each poll of the tasks called `name` on `node` by `micros`.
     pub fn slow_down(&mut self, node: usize, name: &str, micros: u64) {
-        self.extra_delays.retain(|(target, task, _)| (*target, task.as_str()) != (node, name));
-        self.extra_delays.push((node, name.to_owned(), micros));
+        self.extra_delays.retain(|delay| delay.node != node || delay.name != name);
+        self.extra_delays.push(TaskDelay { node, name: name.to_owned(), micros });
     }
 
     /// Returns the delay in microseconds between a wakeup of this task and its poll.
     pub fn delay(&self, node: Option<usize>, name: &str) -> u64 {
-        let is_match =
-            |(target, task, _): &&(usize, String, u64)| node == Some(*target) && name == task;
-        if let Some((_, _, micros)) = self.extra_delays.iter().find(is_match) {
-            return *micros;
+        let extra_delay =
+            self.extra_delays.iter().find(|delay| node == Some(delay.node) && delay.name == name);
+        if let Some(delay) = extra_delay {
+            return delay.micros;
         }
         match &self.policy {
             Policy::StarveTask(target, micros) if target == name => *micros,

@@ -21,7 +21,8 @@ thread_local! {
 /// no thread of its own.
 pub fn block() -> bool {
     HANDOVER.with_borrow(|handover| {
-        handover.as_ref().is_some_and(|it| it.yielded.send(()).is_ok() && it.resumed.recv().is_ok())
+        let Some(Handover { yielded, resumed }) = handover else { return false };
+        yielded.send(()).is_ok() && resumed.recv().is_ok()
     })
 }
 
@@ -36,7 +37,8 @@ impl BlockedPoll {
     /// Runs `poll` on a new thread. Returns `None` if it ends without blocking.
     #[expect(clippy::disallowed_methods, reason = "this is the simulator's own executor")]
     pub(super) fn start(poll: impl FnOnce() + Send + 'static) -> Option<Self> {
-        let ((yield_sender, yielded), (resumed, resume_receiver)) = (channel(), channel());
+        let (yield_sender, yielded) = channel();
+        let (resumed, resume_receiver) = channel();
         std::thread::spawn(move || {
             HANDOVER.set(Some(Handover { yielded: yield_sender, resumed: resume_receiver }));
             poll();

@@ -14,26 +14,25 @@ use crate::plan::CrashMode;
 /// The armed faults of one node.
 #[derive(Debug, Default)]
 pub struct ArmedFaults {
-    /// The armed crash points, as name, number of hits until the crash, and crash mode.
-    pub crash_points: Vec<(String, u64, CrashMode)>,
-    /// The number of disk operations until a crash, and the crash mode.
-    pub crash_at_op: Option<(u64, CrashMode)>,
+    /// The armed crash points, each with its name.
+    pub crash_points: Vec<(String, ArmedCrash)>,
+    /// The crash that counts disk operations.
+    pub crash_at_op: Option<ArmedCrash>,
     /// If set, the next fsync fails. With `true`, the unsynced data is also lost.
     pub fail_sync: Option<bool>,
     /// Whether the next sync of the database fails.
     pub fail_database_sync: bool,
     /// Whether the next write fails.
     pub fail_write: bool,
-    /// The number of disk operations until one fails, whatever its kind, or 0 if none is armed.
-    pub ops_until_failure: u64,
+    /// The number of disk operations until one fails, whatever its kind.
+    pub ops_until_failure: Option<u64>,
     /// Whether a sector of the log was corrupted while the node was running. The node finds it only
     /// when it reads that sector, so it may fail or lose data at any later time.
     pub has_latent_corruption: bool,
-    /// The number of disk reads until one fails, or 0 if no read error is armed.
-    pub reads_until_failure: u64,
-    /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
-    /// error.
-    pub fail_state_machine: Option<bool>,
+    /// The number of disk reads until one fails.
+    pub reads_until_failure: Option<u64>,
+    /// If set, the state machine fails on its next batch.
+    pub fail_state_machine: Option<StateMachineFault>,
     /// Counts the read errors, and the faults of the state machine and its database.
     pub injected: FaultCounts,
     /// Whether a disk fault has fired since the node last started.
@@ -45,14 +44,39 @@ pub struct ArmedFaults {
     was_disk_full: bool,
 }
 
+/// A crash that happens when its trigger has been reached a number of times.
+#[derive(Clone, Copy, Debug)]
+pub struct ArmedCrash {
+    /// The number of hits until the crash. At least 1.
+    pub remaining: u64,
+    /// How the node crashes.
+    pub mode: CrashMode,
+}
+
+/// How a state machine fails.
+#[derive(Clone, Copy, Debug)]
+pub enum StateMachineFault {
+    /// `on_apply` panics.
+    Panic,
+    /// `on_apply` returns an error.
+    Error,
+}
+
 impl ArmedFaults {
     /// Records a hit of crash point `name`, and returns the crash mode if the node must crash.
     pub fn on_crash_point(&mut self, name: &str) -> Option<CrashMode> {
-        let position = self.crash_points.iter_mut().position(|(point, remaining, _)| {
-            *remaining -= u64::from(point == name);
-            *remaining == 0
-        })?;
-        Some(self.crash_points.remove(position).2)
+        for (position, (point, crash)) in self.crash_points.iter_mut().enumerate() {
+            if point.as_str() != name {
+                continue;
+            }
+            crash.remaining -= 1;
+            if crash.remaining == 0 {
+                let mode = crash.mode;
+                self.crash_points.remove(position);
+                return Some(mode);
+            }
+        }
+        None
     }
 
     /// Returns whether a disk fault has fired since the node last started.
@@ -103,8 +127,7 @@ impl ArmedFaults {
 
     /// Records a disk read, and returns whether it must fail.
     pub fn on_read(&mut self) -> bool {
-        let must_fail = self.reads_until_failure == 1;
-        self.reads_until_failure = self.reads_until_failure.saturating_sub(1);
+        let must_fail = count_down(&mut self.reads_until_failure);
         if must_fail {
             self.has_disk_fault = true;
             self.injected.increment("read error");
@@ -122,20 +145,19 @@ impl ArmedFaults {
         must_fail
     }
 
-    /// Returns `Some` if the state machine must fail on this batch, with `true` for a panic.
-    pub fn on_apply(&mut self) -> Option<bool> {
-        let is_panic = self.fail_state_machine.take()?;
+    /// Returns how the state machine must fail on this batch, if at all.
+    pub fn on_apply(&mut self) -> Option<StateMachineFault> {
+        let fault = self.fail_state_machine.take()?;
         self.has_state_machine_fault = true;
-        self.injected.increment(if is_panic {
-            "state machine panic"
-        } else {
-            "state machine error"
+        self.injected.increment(match fault {
+            StateMachineFault::Panic => "state machine panic",
+            StateMachineFault::Error => "state machine error",
         });
-        Some(is_panic)
+        Some(fault)
     }
 
     fn on_op(&mut self, op: &Op) -> Injection {
-        if let Some((remaining, mode)) = &mut self.crash_at_op {
+        if let Some(ArmedCrash { remaining, mode }) = &mut self.crash_at_op {
             *remaining = remaining.saturating_sub(1);
             if *remaining == 0 {
                 let mode = *mode;
@@ -143,8 +165,8 @@ impl ArmedFaults {
                 return Injection::Crash(mode);
             }
         }
-        let must_fail = self.ops_until_failure == 1;
-        self.ops_until_failure = self.ops_until_failure.saturating_sub(1);
+
+        let must_fail = count_down(&mut self.ops_until_failure);
         let injection = match op {
             _ if must_fail => {
                 Injection::Failure("file operation error", HookAction::Fail(ErrorKind::Other))
@@ -167,6 +189,15 @@ impl ArmedFaults {
         self.has_disk_fault |= matches!(injection, Injection::Failure(..));
         injection
     }
+}
+
+/// Counts one operation, and returns whether it is the one that must fail.
+fn count_down(remaining: &mut Option<u64>) -> bool {
+    let Some(count) = remaining.take() else { return false };
+    if count > 1 {
+        *remaining = Some(count - 1);
+    }
+    count == 1
 }
 
 /// The fault to inject into a disk operation.

@@ -43,7 +43,9 @@ impl World {
             return;
         }
         self.mark_corrupt(node, "part deleted");
-        files.iter().for_each(|(path, _)| self.nodes[node].disk.remove_file(path));
+        for (path, _) in &files {
+            self.nodes[node].disk.remove_file(path);
+        }
     }
 
     /// Zeroes a sector of an old log segment, whether or not the node is running. `selector`
@@ -61,6 +63,7 @@ impl World {
         {
             return;
         }
+
         let key = KeyedRng::new(selector, /* purpose */ 0x5ec7);
         let (path, length) = &segments[key.with(0).number() as usize % segments.len()];
         let sector = key.with(1).number() % (length / SECTOR).max(1);
@@ -68,6 +71,7 @@ impl World {
         self.record_event(Some(node), LineKind::Other, || {
             format!("sector {sector} of {} is zeroed", path.display())
         });
+
         self.nodes[node].armed_faults.lock().has_latent_corruption = true;
         *self.nodes[node].exits_on_corruption.lock() = 0;
         self.mark_corrupt(node, "latent corruption");
@@ -145,7 +149,9 @@ impl World {
     fn mark_corrupt(&self, node: usize, kind: &'static str) {
         self.observe(&Observation::Corrupted { node });
         self.set_corrupt(node, true);
-        self.members(node).for_each(|member| member.durability.lock().mark_corrupt());
+        for member in self.members(node) {
+            member.durability.lock().mark_corrupt();
+        }
         *self.last_corrupted.lock() = Some(node);
         self.fault_counts.lock().increment(kind);
     }
@@ -155,7 +161,9 @@ impl World {
     pub(crate) fn set_corrupt(&self, node: usize, is_corrupt: bool) {
         *self.nodes[node].is_corrupt.lock() = is_corrupt;
         let may_lose_data = self.nodes[node].may_find_corruption();
-        self.members(node).for_each(|it| it.durability.lock().set_may_lose_data(may_lose_data));
+        for member in self.members(node) {
+            member.durability.lock().set_may_lose_data(may_lose_data);
+        }
     }
 
     /// Handles a failed start of a node with a corrupt disk. The node's process has ended.
@@ -179,8 +187,11 @@ impl World {
 
     /// Returns whether a member is running with all its data, and counts toward the quorum.
     pub(crate) fn is_repaired(&self, group: &SimGroup, node: usize) -> bool {
-        let is_started = !*self.nodes[node].is_corrupt.lock();
-        let Some(handle) = group.node(node).filter(|_| is_started) else { return false };
+        let is_corrupt = *self.nodes[node].is_corrupt.lock();
+        let Some(handle) = group.node(node) else { return false };
+        if is_corrupt {
+            return false;
+        }
         let conf = handle.inspect(|inspector| inspector.conf().clone());
         let peer = &self.peers()[node];
         conf.is_stable()
@@ -194,7 +205,11 @@ impl World {
     /// If a node was corrupted, ends all faults and waits until that node is repaired or has failed
     /// to start (`corruption_repair`).
     pub(crate) fn await_repair(self: &Arc<Self>) {
-        let Some(node) = self.last_corrupted.lock().filter(|_| self.is_ok()) else { return };
+        let last_corrupted = *self.last_corrupted.lock();
+        let Some(node) = last_corrupted else { return };
+        if !self.is_ok() {
+            return;
+        }
         self.heal();
         // A learner only has to start here. The last phase checks that it catches up.
         let is_running_learner =
@@ -222,8 +237,9 @@ fn damage_file(disk: &SimDisk, path: &Path, damage: Damage, key: KeyedRng) -> us
     match damage {
         Damage::FlipBit => disk.flip_bit(path, offset as u64, (key.with(2).number() % 8) as u8),
         Damage::ZeroBlock => disk.edit(path, |bytes| {
-            let block = bytes.chunks_mut(BLOCK_BYTES).nth(offset / BLOCK_BYTES);
-            block.into_iter().for_each(|block| block.fill(0));
+            if let Some(block) = bytes.chunks_mut(BLOCK_BYTES).nth(offset / BLOCK_BYTES) {
+                block.fill(0);
+            }
         }),
         Damage::Truncate => disk.truncate(path, offset as u64),
         Damage::Delete => disk.remove_file(path),

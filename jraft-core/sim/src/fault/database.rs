@@ -47,7 +47,9 @@ impl World {
         let is_unmounted = self.members(node).any(|member| member.database.is_unmounted());
         if is_unmounted {
             self.crash(node, CrashMode::Kill);
-            self.members(node).for_each(|member| member.database.remount());
+            for member in self.members(node) {
+                member.database.remount();
+            }
         }
         is_unmounted
     }
@@ -71,8 +73,12 @@ impl World {
     pub(crate) fn are_databases_repaired(&self, group: &SimGroup) -> bool {
         group.members.iter().enumerate().all(|(node, member)| {
             let mut may_lack_database = member.may_lack_database.lock();
-            *may_lack_database = *may_lack_database
-                && (member.database.is_unmounted() || !self.is_repaired(group, node));
+            if *may_lack_database
+                && !member.database.is_unmounted()
+                && self.is_repaired(group, node)
+            {
+                *may_lack_database = false;
+            }
             !*may_lack_database
         })
     }

@@ -25,7 +25,8 @@ impl World {
             if self.net.links.lock().is_cut(node, peer) {
                 continue;
             }
-            let (executor, from) = (self.executor.clone(), self.peers()[node].endpoint().clone());
+            let executor = self.executor.clone();
+            let from = self.peers()[node].endpoint().clone();
             let delay_nanos = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
             self.executor.schedule_after(delay_nanos, move || {
                 // Every peer is notified. A peer that follows another leader ignores the call.

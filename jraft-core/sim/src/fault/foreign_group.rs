@@ -60,46 +60,44 @@ async fn expect_rejection(
 fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
     // In a request, `server` is the sender and `peer` is the receiver.
     let Ok(server) = "z:1".parse::<PeerId>() else { return Vec::new() };
-    let (peer, mut cluster_id) = (receiver.clone(), ConfigurationEntry::default().cluster_id);
+    let peer = receiver.clone();
+    let mut cluster_id = ConfigurationEntry::default().cluster_id;
     // The simulated group's ID is random, so a fixed ID is practically certain to differ from it.
     cluster_id.current = 1;
     let last_log = LogId::new(LogIndex(1 << 40), FOREIGN_TERM);
+
     let vote_request = |pre_vote| {
-        let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
-        let (term, needs_all_votes) = (FOREIGN_TERM, false);
         RaftRequest::RequestVote(RequestVoteRequest {
-            group,
-            server,
-            peer,
-            term,
+            group: group.clone(),
+            server: server.clone(),
+            peer: peer.clone(),
+            term: FOREIGN_TERM,
             cluster_id,
             last_log,
             pre_vote,
-            needs_all_votes,
+            needs_all_votes: false,
             initial_conf: None,
         })
     };
     let append = |kind, entries| {
-        let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
-        let (term, prev, committed, lease) = (FOREIGN_TERM, last_log, last_log.index, None);
-        let entries = EntryBatch::new(entries);
         RaftRequest::AppendEntries(AppendEntriesRequest {
-            group,
-            server,
-            peer,
-            term,
+            group: group.clone(),
+            server: server.clone(),
+            peer: peer.clone(),
+            term: FOREIGN_TERM,
             cluster_id,
-            prev,
-            committed,
+            prev: last_log,
+            committed: last_log.index,
             kind,
-            entries,
-            lease,
+            entries: EntryBatch::new(entries),
+            lease: None,
             is_peer_unhealthy: false,
             versions: Default::default(),
             group_time_us: None,
             start_method: Default::default(),
         })
     };
+
     let entry = LogEntry::no_op(LogId::new(last_log.index.next(), FOREIGN_TERM));
     let votes = [vote_request(/* pre_vote */ true), vote_request(/* pre_vote */ false)];
     let heartbeat = append(AppendKind::Heartbeat, vec![]);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jraft_core::GroupTime;
 
+use super::armed::{ArmedCrash, StateMachineFault};
 use super::database::BEFORE_CREATION;
 use crate::checks::Observation;
 use crate::checks::facts::MAX_ACCURATE_DRIFT;
@@ -29,11 +30,12 @@ impl World {
         match action {
             Action::Crash(node, mode) => self.crash(*node, *mode),
             Action::CrashAt(node, mode, nth, point) => {
-                let crash_point = (point.clone(), (*nth).max(1), *mode);
-                self.nodes[*node].armed_faults.lock().crash_points.push(crash_point);
+                let crash = ArmedCrash { remaining: (*nth).max(1), mode: *mode };
+                self.nodes[*node].armed_faults.lock().crash_points.push((point.clone(), crash));
             }
             Action::CrashAtOp(node, mode, nth) => {
-                self.nodes[*node].armed_faults.lock().crash_at_op = Some(((*nth).max(1), *mode));
+                let crash = ArmedCrash { remaining: (*nth).max(1), mode: *mode };
+                self.nodes[*node].armed_faults.lock().crash_at_op = Some(crash);
             }
             Action::Boot(node) => self.ensure_running(*node),
             Action::Stop(node) => self.stop(*node),
@@ -66,7 +68,9 @@ impl World {
             }
             Action::Members(voters, learners) => self.request_membership_change(voters, learners),
             Action::Blackout(mode) => {
-                (0..self.nodes.len()).for_each(|node| self.crash(node, *mode));
+                for node in 0..self.nodes.len() {
+                    self.crash(node, *mode);
+                }
             }
             Action::Drift(node, drift) => {
                 self.executor.with_clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
@@ -83,7 +87,9 @@ impl World {
             Action::SkewWallClock(node, millis) => self.skew_wall_clock(*node, *millis),
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
             Action::FailStateMachine(node, is_panic) => {
-                self.nodes[*node].armed_faults.lock().fail_state_machine = Some(*is_panic);
+                let fault =
+                    if *is_panic { StateMachineFault::Panic } else { StateMachineFault::Error };
+                self.nodes[*node].armed_faults.lock().fail_state_machine = Some(fault);
             }
             _ => {
                 // Each of these ignores the actions of the others.
@@ -138,13 +144,18 @@ impl World {
 
     /// Ends the stalls of a node's callbacks. If one never returns, the operator kills the process.
     pub(crate) fn end_stalls(&self, node: usize) {
-        self.members(node).for_each(|it| it.stalls.lock().retain(|stall| stall.until.is_none()));
+        for member in self.members(node) {
+            member.stalls.lock().retain(|stall| stall.until.is_none());
+        }
         self.update_stalls(node);
+
         if self.executor.has_blocked_task(node) {
             self.fault_counts.lock().increment("endless callback");
             self.crash(node, CrashMode::Kill);
         }
-        self.members(node).for_each(|member| member.stalls.lock().clear());
+        for member in self.members(node) {
+            member.stalls.lock().clear();
+        }
         self.update_stalls(node);
     }
 
@@ -156,7 +167,8 @@ impl World {
         self.fault_counts.lock().increment("hostile client");
         if !self.plan().real_transport {
             let group = &self.groups[rng.index(self.groups.len())];
-            return hostile::send_requests(group, &self.net, to, &mut rng);
+            hostile::send_requests(group, &self.net, to, &mut rng);
+            return;
         }
         // Connections originate in a process, so borrow that of another node.
         if let Some(pid) = self.executor.pid((node + 1) % self.nodes.len()) {
@@ -182,11 +194,8 @@ impl World {
     /// (`wake_at`), or by an hour if none is scheduled. Without this jump, a run would usually end
     /// before the wakeup.
     fn advance_to_wakeup(&self) {
-        let Some((app_checker, latest_nanos)) =
-            self.groups[0].app_checker.get().zip(self.executor.max_wall_time())
-        else {
-            return;
-        };
+        let Some(app_checker) = self.groups[0].app_checker.get() else { return };
+        let Some(latest_nanos) = self.executor.max_wall_time() else { return };
         let now = GroupTime(latest_nanos / 1_000_000);
         let advance = app_checker.wake_at().map_or(HOUR, |wakeup| (wakeup - now).min(MAX_ADVANCE));
         if advance.is_zero() {
@@ -214,9 +223,10 @@ impl World {
     }
 
     fn pause(self: &Arc<Self>, node: usize, micros: u64) {
-        let Some(pid) = self.executor.pid(node).filter(|_| !self.executor.is_paused(node)) else {
+        let Some(pid) = self.executor.pid(node) else { return };
+        if self.executor.is_paused(node) {
             return;
-        };
+        }
         self.fault_counts.lock().increment("pause");
         self.executor.pause(node);
         let executor = Arc::clone(&self.executor);
@@ -230,7 +240,8 @@ impl World {
     /// Stalls the disk for `micros`, unless the node is healed earlier.
     fn stall_disk_for(self: &Arc<Self>, node: usize, micros: u64) {
         self.fault_counts.lock().increment("disk stall");
-        let (stalled_at, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
+        let stalled_at = self.executor.stall_disk(node);
+        let executor = Arc::clone(&self.executor);
         self.executor.schedule_after(micros * 1000, move || {
             // If this stall has ended and another one has begun, do not end the newer stall early.
             if executor.stalled_since(node) == Some(stalled_at) {
@@ -244,11 +255,18 @@ impl World {
         let nodes = self.nodes.len();
         let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         let should_cut: Box<dyn Fn(usize, usize) -> bool> = match action {
-            Action::Heal => return links.heal(),
-            Action::Reconnect(from, to) => return links.set_cut(*from, *to, false),
+            Action::Heal => {
+                links.heal();
+                return;
+            }
+            Action::Reconnect(from, to) => {
+                links.set_cut(*from, *to, false);
+                return;
+            }
             Action::Cut(from, to) => {
                 links.set_cut(*from, *to, true);
-                return self.fault_counts.lock().increment("link cut");
+                self.fault_counts.lock().increment("link cut");
+                return;
             }
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
             // Separates the nodes whose bit is set in `mask` from the other nodes.
@@ -284,11 +302,11 @@ impl World {
                 return;
             }
             Action::FailOp(node, nth) => {
-                self.nodes[node].armed_faults.lock().ops_until_failure = nth;
+                self.nodes[node].armed_faults.lock().ops_until_failure = Some(nth);
                 return;
             }
             Action::FailRead(node, nth) => {
-                self.nodes[node].armed_faults.lock().reads_until_failure = nth;
+                self.nodes[node].armed_faults.lock().reads_until_failure = Some(nth);
                 return;
             }
             Action::LimitFreeSpace(node, bytes) => {
@@ -312,7 +330,9 @@ impl World {
     pub fn heal(self: &Arc<Self>) {
         self.record_event(None, LineKind::Healed, || "all faults healed".to_owned());
         self.heal_network();
-        (0..self.nodes.len()).for_each(|node| self.heal_node(node));
+        for node in 0..self.nodes.len() {
+            self.heal_node(node);
+        }
         self.observe(&Observation::Healed);
     }
 
@@ -322,7 +342,9 @@ impl World {
         self.net.links.lock().heal();
         self.set_net_profile(NetProfile::default());
         // A rate of 0 removes the bandwidth limit.
-        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.downlink.set_rate(0));
+        for bandwidth in &self.net.bandwidth {
+            bandwidth.downlink.set_rate(0);
+        }
         // Messages that were delayed before the network healed can arrive until this time.
         let last_arrival = self.net.links.lock().last_arrival;
         self.update_facts(|facts| facts.last_delayed_arrival = last_arrival);

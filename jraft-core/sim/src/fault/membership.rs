@@ -9,7 +9,7 @@ use jraft_core::members::{ConfigurationChange, ConfigurationEntry};
 use jraft_core::{Configuration, LogIndex};
 
 use crate::checks::confs::has_same_members;
-use crate::group::SimGroup;
+use crate::group::{SimGroup, WipedMember};
 use crate::plan::CrashMode;
 use crate::run::convergence::catch_up_nanos;
 use crate::storage::database::Contents;
@@ -66,7 +66,7 @@ impl World {
 
     fn record_wipe(&self, group: &SimGroup, node: usize) {
         if let Some(incarnation) = self.committed_incarnation(group, node) {
-            *group.last_wiped.lock() = Some((node, incarnation));
+            *group.last_wiped.lock() = Some(WipedMember { node, old_incarnation: incarnation });
         }
     }
 
@@ -112,7 +112,7 @@ impl World {
     /// again. Also returns `true` if there is no such member.
     fn is_readmission_committed(&self, group: &SimGroup) -> bool {
         let wiped = *group.last_wiped.lock();
-        let is_committed = wiped.is_none_or(|(node, old_incarnation)| {
+        let is_committed = wiped.is_none_or(|WipedMember { node, old_incarnation }| {
             let new_incarnation = self.committed_incarnation(group, node);
             new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
                 && group.members[node].removal.lock().is_none()
@@ -124,7 +124,7 @@ impl World {
     /// readmission, which can commit long before the member receives it.
     pub(crate) fn is_wiped_member_readmitted(&self, group: &SimGroup) -> bool {
         let wiped = *group.last_wiped.lock();
-        let has_received_readmission = wiped.is_none_or(|(node, _)| {
+        let has_received_readmission = wiped.is_none_or(|WipedMember { node, .. }| {
             let persisted = persisted_conf(group, node).incarnation(&self.peers()[node]);
             persisted == self.committed_incarnation(group, node)
         });
@@ -147,6 +147,7 @@ impl World {
         let (voters, learners) = self.peers().split_at(self.voter_count());
         self.add_all_members(&Configuration::new(voters.to_vec(), learners.to_vec()));
         self.await_readmission();
+
         // Wait for messages delayed during the fault phase, which could depose the leader.
         self.run_until(self.last_delayed_arrival(), |_| false);
         let has_backup = self.nodes.iter().any(|node| node.backup.lock().is_some());
@@ -155,6 +156,7 @@ impl World {
             let timeout = self.max_election_timeout().as_nanos() as u64;
             self.run_until(self.executor.now() + timeout, |_| false);
         }
+
         // `run_until` retries `restore_backup` until it has restored a node, or the deadline
         // passes.
         let deadline = self.executor.now() + self.election_and_commit_limit_nanos();
@@ -183,10 +185,13 @@ impl World {
     /// - It was restored from a stale backup, and has kept its incarnation, but installed a
     ///   snapshot. That may have hidden the loss, so only runs without one test the detection.
     fn has_caught_up_without_readmission(&self, group: &SimGroup) -> bool {
-        let Some((node, old_incarnation)) = *group.last_wiped.lock() else { return false };
+        let Some(WipedMember { node, old_incarnation }) = *group.last_wiped.lock() else {
+            return false;
+        };
         let Some(handle) = group.node(node) else { return false };
         let is_learner = node >= self.voter_count();
-        let is_loss_undetected = handle.inspect(|it| it.incarnation()) == old_incarnation
+        let is_loss_undetected = handle.inspect(|inspector| inspector.incarnation())
+            == old_incarnation
             && handle.metrics().log.snapshot_install_ms.is_some();
         (is_learner || is_loss_undetected)
             && group.members[node].removal.lock().is_none()
@@ -250,7 +255,8 @@ impl World {
 /// `is_confirmed` when one of them confirms the change.
 fn request_conf(group: &SimGroup, conf: &Configuration, is_confirmed: &Arc<AtomicBool>) {
     for leader in group.leaders() {
-        let (target, is_confirmed) = (conf.clone(), Arc::clone(is_confirmed));
+        let target = conf.clone();
+        let is_confirmed = Arc::clone(is_confirmed);
         let in_flight = Arc::clone(&group.membership_requests);
         group.call(leader, |handle| {
             // A voter cannot become a learner directly. If `conf` lists a current voter as a

@@ -23,10 +23,14 @@ impl World {
     /// that starts from such a backup cannot detect that it is stale.
     pub(crate) fn back_up(&self, node: usize) {
         let back_up_member = |group: &Arc<SimGroup>| {
-            let (member, conf) = (&group.members[node], persisted_conf(group, node));
-            let incarnation = group.node(node)?.inspect(|it| it.incarnation());
+            let member = &group.members[node];
+            let conf = persisted_conf(group, node);
+            let incarnation = group.node(node)?.inspect(|inspector| inspector.incarnation());
             let is_recorded = conf.incarnation(&self.peers()[node]) == Some(incarnation);
-            (is_recorded && member.removal.lock().is_none()).then(|| MemberBackup {
+            if !is_recorded || member.removal.lock().is_some() {
+                return None;
+            }
+            Some(MemberBackup {
                 database: member.database.durable(),
                 tracked_contents: member.durability.lock().backup(),
                 conf,
@@ -35,7 +39,9 @@ impl World {
         let members: Option<Vec<_>> = self.groups.iter().map(back_up_member).collect();
         // Without fsync, a node can lose acknowledged entries in any power failure, so the scenario
         // is skipped.
-        if let Some(members) = members.filter(|_| self.options().raft.sync) {
+        if let Some(members) = members
+            && self.options().raft.sync
+        {
             // Copy only the synced data, which is what a power failure would leave.
             let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
             *self.nodes[node].backup.lock() = Some(Backup { disk, members });
@@ -48,11 +54,14 @@ impl World {
         let is_stale = |node: &usize| self.all_groups(|group| self.has_stale_backup(group, *node));
         // Readmitting the node (committing its new incarnation) needs a quorum without it, so the
         // group must have at least three voters.
-        let stale_node = (0..self.voter_count()).find(is_stale).filter(|_| self.voter_count() > 2);
-        let Some(node) = stale_node else { return false };
+        let Some(node) = (0..self.voter_count()).find(is_stale) else { return false };
+        if self.voter_count() < 3 {
+            return false;
+        }
         let Some(Backup { disk, members }) = self.nodes[node].backup.lock().take() else {
             return false;
         };
+
         self.crash(node, CrashMode::Power);
         self.erase_disk(node, |group| members[group.number].database.clone());
         self.nodes[node].disk.restore(&disk);
@@ -68,7 +77,7 @@ impl World {
     /// current leader, and has the same non-joint configuration as the member has now.
     fn has_stale_backup(&self, group: &SimGroup, node: usize) -> bool {
         let backup = self.nodes[node].backup.lock();
-        let Some(backup) = backup.as_ref().map(|it| &it.members[group.number]) else {
+        let Some(backup) = backup.as_ref().map(|backup| &backup.members[group.number]) else {
             return false;
         };
         let match_indexes =

@@ -43,9 +43,11 @@ pub(crate) fn check_transfer(world: &Arc<World>, group: &SimGroup) {
     if targets.is_empty() || world.might_transfer_for_priority(leader) || !world.is_ok() {
         return;
     }
+
     // The name of the random stream is arbitrary, and must not change (see `rng.rs`).
     let to = targets[SimRng::new(group.seed, "heir").index(targets.len())];
-    let (target, result) = (world.peers()[to].clone(), Arc::new(Mutex::new(None)));
+    let target = world.peers()[to].clone();
+    let result = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&result);
     group.call(leader, async move |node| {
         *slot.lock() = Some(node.transfer_leadership(Some(target), TRANSFER_TIMEOUT).await);
@@ -53,6 +55,7 @@ pub(crate) fn check_transfer(world: &Arc<World>, group: &SimGroup) {
     let deadline = world.executor.now() + 2 * TRANSFER_TIMEOUT.as_nanos() as u64;
     world.run_until(deadline, |_| result.lock().is_some());
     let response = result.lock().take();
+
     // A member that must save a snapshot before it accepts entries declines to lead.
     let may_decline = group.node(to).is_some_and(|node| node.status().disk_full.is_some());
     if !matches!(&response, Some(Ok(_))) && !may_decline {

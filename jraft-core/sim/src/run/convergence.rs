@@ -21,10 +21,13 @@ pub fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     // A node can apply committed entries before it has persisted them itself. Therefore, also wait
     // until the logs on disk are equal.
     let is_done = |world: &Arc<World>| {
-        let was_idle = world
-            .all_groups(|it| it.history.all_clients_finished() && !it.has_requests_in_flight())
-            && world
-                .all_groups(|it| is_converged(world, it) && check_same_state(world, it).is_ok());
+        let have_clients_finished = world.all_groups(|group| {
+            group.history.all_clients_finished() && !group.has_requests_in_flight()
+        });
+        let was_idle = have_clients_finished
+            && world.all_groups(|group| {
+                is_converged(world, group) && check_same_state(world, group).is_ok()
+            });
         world.restart_down_nodes();
         was_idle
     };
@@ -95,6 +98,7 @@ pub(super) fn check_same_state(world: &World, group: &SimGroup) -> Result<(), St
             durability.written_log()
         };
         drop(durability);
+
         match &first {
             None => first = Some((node, machine_state, log)),
             Some((other, state, entries)) => {
@@ -104,9 +108,11 @@ pub(super) fn check_same_state(world: &World, group: &SimGroup) -> Result<(), St
                     ));
                 }
                 if let Some(index) = entries.as_slice().first_differing_index(log.as_slice()) {
-                    let (a, b) = (entries.as_slice().get(index), log.as_slice().get(index));
+                    let expected = entries.as_slice().get(index);
+                    let actual = log.as_slice().get(index);
                     return Err(format!(
-                        "progress: the logs of {other} and {node} differ on disk: {a:?}, {b:?}"
+                        "progress: the logs of {other} and {node} differ on disk: {expected:?}, \
+                         {actual:?}"
                     ));
                 }
             }

@@ -52,7 +52,8 @@ impl Signals {
         if let Some((node, defect)) =
             self.ready_nodes().find_map(|node| Some((node, defect(node)?)))
         {
-            return group.fail(format!("readiness: node {node} is ready, but {defect}"));
+            group.fail(format!("readiness: node {node} is ready, but {defect}"));
+            return;
         }
         let usable_count = (0..self.0.len()).filter(|&node| defect(node).is_none()).count();
         let tolerance = self.failure_tolerance();

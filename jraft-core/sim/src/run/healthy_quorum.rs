@@ -143,8 +143,11 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
 fn await_convergence(world: &Arc<World>) -> bool {
     world.set_clients_paused(true);
     world.heal_network();
-    let heal_all =
-        |world: &Arc<World>| (0..world.nodes.len()).for_each(|node| world.heal_node(node));
+    let heal_all = |world: &Arc<World>| {
+        for node in 0..world.nodes.len() {
+            world.heal_node(node);
+        }
+    };
     heal_all(world);
     world.run_until(world.executor.now() + rpc_timeout(world), |_| false);
     world.run_until(world.executor.now() + world.election_and_commit_limit_nanos(), |world| {
@@ -172,6 +175,7 @@ impl HealthyQuorum {
         if members.len() < quorum_size {
             return None;
         }
+
         let max_size = members.len().min(voters - 1);
         let size = if rng.chance(700) {
             quorum_size
@@ -180,11 +184,16 @@ impl HealthyQuorum {
         };
         // Often make the leader an outsider, since those runs find the most bugs.
         let leader = Self::leader(world, &world.groups[0]).map(|(leader, _)| leader);
-        let excluded_leader = leader.filter(|_| members.len() > size && rng.chance(400));
-        members.retain(|&node| Some(node) != excluded_leader);
+        if let Some(leader) = leader
+            && members.len() > size
+            && rng.chance(400)
+        {
+            members.retain(|&node| node != leader);
+        }
         while members.len() > size {
             members.remove(rng.index(members.len()));
         }
+
         // In some runs, all outsiders are connected to the same member of the quorum.
         let bridges: Vec<usize> =
             members.iter().copied().filter(|&node| Some(node) != leader).collect();
@@ -192,16 +201,23 @@ impl HealthyQuorum {
         let has_common_bridge = rng.chance(400);
         // The module documentation explains why this depends on the option.
         let outsiders_may_send = world.options().raft.step_down_when_vote_timedout;
-        let others = (0..world.nodes.len()).filter(|node| !members.contains(node));
-        let outages = others.map(|node| {
-            let outage = Outage::generate(&mut rng, &members);
-            let outage = if has_common_bridge { Outage::Bridged(bridge) } else { outage };
-            (node, if outsiders_may_send { outage } else { outage.without_sending() })
-        });
-        let mut outages: Vec<(usize, Outage)> = outages.collect();
+        let mut outages = Vec::new();
+        for node in (0..world.nodes.len()).filter(|node| !members.contains(node)) {
+            let mut outage = Outage::generate(&mut rng, &members);
+            if has_common_bridge {
+                outage = Outage::Bridged(bridge);
+            }
+            if !outsiders_may_send {
+                outage = outage.without_sending();
+            }
+            outages.push((node, outage));
+        }
+
         let mut stall_rng = SimRng::new(world.executor.seed, "stuck");
         if !is_idle && stall_rng.chance(100) {
-            outages.iter_mut().for_each(|(_, outage)| *outage = Outage::DiskStalled);
+            for (_, outage) in &mut outages {
+                *outage = Outage::DiskStalled;
+            }
         }
         let are_outsiders_connected = has_common_bridge || rng.chance(500);
         Some(Self { members, outages, are_outsiders_connected, is_idle, rng })
@@ -258,14 +274,19 @@ impl HealthyQuorum {
                 _ => world.ensure_running(node),
             }
         }
-        self.members.iter().for_each(|&node| world.heal_node(node));
+        for &node in &self.members {
+            world.heal_node(node);
+        }
     }
 
     /// Restarts the members of the quorum that have failed, or were shutting down when the phase
     /// began.
     fn restart_down_nodes(&self, world: &Arc<World>) {
-        let intact_members = self.members.iter().filter(|&&node| !world.failed_to_start(node));
-        intact_members.for_each(|&node| world.ensure_running(node));
+        for &node in &self.members {
+            if !world.failed_to_start(node) {
+                world.ensure_running(node);
+            }
+        }
     }
 
     /// Waits until all members of the quorum are running. Fails the run and returns `false` on
@@ -297,6 +318,12 @@ impl HealthyQuorum {
         Some((leader, statuses[leader].as_ref()?.term))
     }
 
+    /// Like [`Self::leader`], but ignores a leader with a stalled disk, which must step down.
+    fn eligible_leader(&self, world: &World, group: &SimGroup) -> Option<(usize, Term)> {
+        Self::leader(world, group)
+            .filter(|&(leader, _)| self.outage(leader) != Some(Outage::DiskStalled))
+    }
+
     /// Waits for a stable leader, and for all requests from before the phase to time out.
     fn await_stable_leader(&self, world: &Arc<World>) -> bool {
         world.observe(&Observation::HealthyQuorum { members: &self.members });
@@ -309,6 +336,7 @@ impl HealthyQuorum {
                 group.observe(&Observation::StableLeader);
             }
         }
+
         let election_timeout = world.max_election_timeout().as_nanos() as u64;
         let rpc_timeout = if self.is_idle { 0 } else { rpc_timeout(world) };
         let started_at = world.executor.now();
@@ -316,13 +344,12 @@ impl HealthyQuorum {
         let mut stable_since = started_at;
         let is_stable = |world: &Arc<World>| {
             self.restart_down_nodes(world);
-            // A leader with a stalled disk must step down.
-            let is_eligible =
-                |leader: &(usize, Term)| self.outage(leader.0) != Some(Outage::DiskStalled);
-            let leaders = world.groups.iter().map(|it| Self::leader(world, it).filter(is_eligible));
-            let (now, leaders) = (world.executor.now(), leaders.collect::<Option<Vec<_>>>());
+            let now = world.executor.now();
+            let leaders: Option<Vec<_>> =
+                world.groups.iter().map(|group| self.eligible_leader(world, group)).collect();
             if leaders.is_none() || leaders != last_leaders {
-                (last_leaders, stable_since) = (leaders, now);
+                last_leaders = leaders;
+                stable_since = now;
             }
             now - stable_since >= STABLE_TIMEOUTS * election_timeout
                 && now - started_at >= rpc_timeout
@@ -353,6 +380,7 @@ impl HealthyQuorum {
                 _ => may_transfer = true,
             }
         }
+
         let timeout = world.max_election_timeout().as_nanos() as u64;
         let observation_time = OBSERVED_TIMEOUTS * timeout;
         // If clients read with ReadIndex, allow time for two operations, because the first
@@ -363,13 +391,14 @@ impl HealthyQuorum {
         // each member in turn, so allow three attempts, plus one for each outsider.
         let attempts =
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
-        let (_, max_think_micros) =
-            if world.plan().quiet_groups > 0 { load.quiet() } else { load }.think_time;
+        let slowest_load = if world.plan().quiet_groups > 0 { load.quiet() } else { load };
+        let (_, max_think_micros) = slowest_load.think_time;
         let client_time = attempts * (load.timeout_ms * 1_000_000 + max_think_micros * 1000);
         // Allow extra time for a failed leadership transfer, since the target may be an outsider
         // that is unable to lead.
         let client_time =
             if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
+
         self.observe_and_check_signals(world, observation_time);
         world.set_clients_paused(false);
         let replies = |group: &Arc<SimGroup>| group.history.counts().succeeded;
@@ -377,7 +406,8 @@ impl HealthyQuorum {
         world.run_for(client_time);
         for (group, before) in world.groups.iter().zip(replies_before) {
             if replies(group) == before {
-                let (state, members) = (group.describe(), &self.members);
+                let state = group.describe();
+                let members = &self.members;
                 group.fail(format!(
                     "progress: the healthy quorum {members:?} served no client: {state}"
                 ));
@@ -388,7 +418,8 @@ impl HealthyQuorum {
 
     /// Runs for `nanos`, and then checks the health signals (`readiness`).
     fn observe_and_check_signals(&self, world: &Arc<World>, nanos: u64) {
-        let (started_at, old_commits) = (world.executor.now(), last_commits(world));
+        let started_at = world.executor.now();
+        let old_commits = last_commits(world);
         let leaders: Vec<_> = world.groups.iter().map(|group| Self::leader(world, group)).collect();
         world.run_for(nanos);
         for (group, leader) in world.groups.iter().zip(leaders) {
@@ -420,20 +451,28 @@ impl HealthyQuorum {
         let victim = rng.choose(&self.members);
         // Some outsiders stay down or stalled. No signal can reveal a stalled disk that has had
         // nothing to write, or a broken link between two followers.
-        let (remaining, healed) = self.outages.iter().partition::<Vec<_>, _>(|&&(node, outage)| {
+        let mut healed = Vec::new();
+        for (node, outage) in std::mem::take(&mut self.outages) {
             let is_lagging = world
                 .all_groups(|group| lacks_entry(group, node, old_commits[group.number]).is_some());
-            (outage == Outage::Down || outage == Outage::DiskStalled && is_lagging)
-                && rng.chance(300)
-        });
-        self.outages = remaining;
-        self.members.extend(healed.iter().map(|&(node, _)| node));
+            let may_remain =
+                outage == Outage::Down || (outage == Outage::DiskStalled && is_lagging);
+            if may_remain && rng.chance(300) {
+                self.outages.push((node, outage));
+            } else {
+                healed.push(node);
+            }
+        }
+        self.members.extend(&healed);
         self.cut_links(world);
-        healed.iter().for_each(|&(node, _)| world.heal_node(node));
+        for node in healed {
+            world.heal_node(node);
+        }
         world.observe(&Observation::HealthyQuorum { members: &self.members });
         if !await_permission(world, victim, old_commits, |world| self.restart_down_nodes(world)) {
             return;
         }
+
         world.fault_counts.lock().increment("rolling restart");
         world.crash(victim, CrashMode::Kill);
         self.members.retain(|&node| node != victim);

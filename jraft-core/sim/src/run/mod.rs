@@ -99,7 +99,9 @@ fn run_phases(world: &Arc<World>, plan: &Plan) -> Report {
     if plan.sustained_load && world.is_ok() {
         under_load::run(world);
     }
-    world.groups.iter().for_each(|group| group.history.throttle_clients());
+    for group in &world.groups {
+        group.history.throttle_clients();
+    }
     if plan.changes_members() && world.is_ok() {
         // Make all nodes members again. This also tests restoring a node from a stale backup.
         world.restore_membership();
@@ -111,6 +113,7 @@ fn run_phases(world: &Arc<World>, plan: &Plan) -> Report {
     if world.is_ok() {
         recovery_phase(world);
     }
+
     world.executor.report_panic();
     let report = report(world);
     world.tear_down();
@@ -121,6 +124,7 @@ fn report(world: &World) -> Report {
     if let Some(violation) = world.executor.violation() {
         world.record_event(None, LineKind::Violation, || violation);
     }
+
     let stats = world.net.links.lock().stats;
     let mut faults = world.fault_counts.lock().clone();
     let counts = [
@@ -132,17 +136,24 @@ fn report(world: &World) -> Report {
     for (kind, count) in counts {
         *faults.0.entry(kind).or_default() += count;
     }
-    world.nodes.iter().for_each(|node| faults.add(&node.armed_faults.lock().injected));
-    let (mut operations, mut coverage) = (OperationCounts::default(), Coverage::default());
+    for node in &world.nodes {
+        faults.add(&node.armed_faults.lock().injected);
+    }
+
+    let mut operations = OperationCounts::default();
+    let mut coverage = Coverage::default();
     for group in &world.groups {
         faults.add(&group.fault_counts.lock());
         operations += group.history.counts();
         coverage.add(&group.checker.lock().coverage_tracker.coverage);
-        group.request_tracker.iter().for_each(|requests| coverage.add(&requests.coverage()));
+        if let Some(requests) = &group.request_tracker {
+            coverage.add(&requests.coverage());
+        }
         coverage.unknown += group.history.callback_outcomes().unknown;
         coverage.rejected += group.history.callback_outcomes().rejected;
     }
     coverage.committed += operations.succeeded;
+
     Report {
         violation: world.executor.violation(),
         digest: world.executor.digest(),
@@ -162,14 +173,18 @@ fn report(world: &World) -> Report {
 fn fault_phase(world: &Arc<World>, plan: &Plan) {
     // A later event would run during the next phase, and disturb the faults that it sets up.
     for event in plan.events.iter().filter(|event| event.at < plan.fault_ms * 1000) {
-        let (weak_world, action) = (Arc::downgrade(world), event.action.clone());
+        let weak_world = Arc::downgrade(world);
+        let action = event.action.clone();
         world.executor.schedule_after(event.at * NANOS_PER_MICRO, move || {
             if let Some(world) = weak_world.upgrade() {
                 world.inject(&action);
             }
         });
     }
-    (0..plan.nodes).for_each(|node| world.ensure_running(node));
+
+    for node in 0..plan.nodes {
+        world.ensure_running(node);
+    }
     for group in &world.groups {
         if plan.is_quiet(group.number) {
             client::start(group, plan.load.quiet());
@@ -202,35 +217,49 @@ fn recovery_phase(world: &Arc<World>) {
         world.restart_down_nodes();
         should_stop
     });
+
     for group in &world.groups {
         group.history.stop_clients();
         // Once the group is marked healthy, the checks no longer allow a new request to end with an
         // unknown outcome. A run that tests an application is not marked, because its recovery
         // phase is so short that a member may still be waiting for a message that was lost.
-        if let Some(requests) = group.request_tracker.as_ref().filter(|_| !has_app) {
+        if let Some(requests) = &group.request_tracker
+            && !has_app
+        {
             requests.mark_healthy(world.executor.now());
         }
     }
     if has_lost_quorum(world) {
         // Too few voters have intact disks, so the groups cannot converge. Check only the history.
-        return world.groups.iter().for_each(|group| check_history(group));
+        for group in &world.groups {
+            check_history(group);
+        }
+        return;
     }
+
     // Allow extra time, because a lost message may be retried only after several seconds.
     if !await_convergence(world, 2 * limit + full_phase_nanos - client_run_nanos) {
-        let mut differences =
-            world.groups.iter().filter_map(|it| check_same_state(world, it).err());
-        let (difference, state) = (differences.next().unwrap_or_default(), world.describe());
-        return world.executor.fail(format!(
+        let difference = world
+            .groups
+            .iter()
+            .find_map(|group| check_same_state(world, group).err())
+            .unwrap_or_default();
+        let state = world.describe();
+        world.executor.fail(format!(
             "progress: the nodes did not converge after all faults ended: {state}; {difference}"
         ));
+        return;
     }
+
     if world.plan().rolling_restart {
         health::check_all_healthy(world);
         await_convergence(world, limit);
     }
     if !has_app {
         // The converged groups must also be able to transfer leadership.
-        world.groups.iter().for_each(|group| transfer::check_transfer(world, group));
+        for group in &world.groups {
+            transfer::check_transfer(world, group);
+        }
         await_convergence(world, 2 * limit);
     }
     run_final_checks(world);
@@ -238,7 +267,9 @@ fn recovery_phase(world: &Arc<World>) {
 
 /// Runs the final checks on the converged groups, and shuts them down.
 pub fn run_final_checks(world: &Arc<World>) {
-    world.groups.iter().for_each(|group| check_final_state(world, group));
+    for group in &world.groups {
+        check_final_state(world, group);
+    }
     if world.is_ok() {
         // If the plan asks for it, kill a majority and test recovery with a forced configuration.
         quorum_loss::run(world);
@@ -250,19 +281,24 @@ pub fn run_final_checks(world: &Arc<World>) {
 fn check_final_state(world: &World, group: &SimGroup) {
     let convergence = check_converged(&group.checker.lock().facts);
     if let Err(error) = convergence.and_then(|()| check_same_state(world, group)) {
-        return group.fail(error);
+        group.fail(error);
+        return;
     }
     check_history(group);
+
     // Add each node's report to the digest. Metrics use the simulated clock, so they must be as
     // deterministic as the rest of the run.
     for node in (0..world.nodes.len()).filter_map(|node| group.node(node)) {
         let report = node.report();
         if let Some(divergence) = &report.state_divergence {
-            return group
-                .fail(format!("state_machine_safety: {} reports: {divergence}", report.status.id));
+            group.fail(format!("state_machine_safety: {} reports: {divergence}", report.status.id));
+            return;
         }
-        format!("{report:?}").bytes().for_each(|byte| world.executor.add_to_digest(byte.into()));
+        for byte in format!("{report:?}").bytes() {
+            world.executor.add_to_digest(byte.into());
+        }
     }
+
     // Check that no proposal still waits for its completion callback. This must precede the
     // shutdown, which would run such a callback and hide the leak.
     if let Some(operation) =
@@ -279,7 +315,7 @@ fn check_final_state(world: &World, group: &SimGroup) {
 fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voter_count();
     let is_bootstrapped =
-        world.all_groups(|it| it.checker.lock().facts.committed_at(LogIndex(1)).is_some());
+        world.all_groups(|group| group.checker.lock().facts.committed_at(LogIndex(1)).is_some());
     let required = if is_bootstrapped { voters / 2 + 1 } else { voters };
     // The voters have the lowest node numbers.
     world.nodes_with_intact_disks().filter(|&node| node < voters).count() < required
@@ -294,11 +330,14 @@ fn check_history(group: &SimGroup) {
 /// Shuts all nodes down, and checks that the completion callback of every accepted proposal has run
 /// (`task_completion`).
 fn shut_down_all(world: &Arc<World>) {
-    (0..world.nodes.len()).for_each(|node| world.stop(node));
+    for node in 0..world.nodes.len() {
+        world.stop(node);
+    }
     let all_down =
         |world: &Arc<World>| (0..world.nodes.len()).all(|node| world.executor.pid(node).is_none());
     let timeout = Duration::from_secs(30).as_nanos() as u64;
     world.await_or_fail(timeout, all_down, || "progress: a node did not shut down".to_owned());
+
     let crashed = world.crashed.lock().clone();
     for group in &world.groups {
         if let Some(operation) =

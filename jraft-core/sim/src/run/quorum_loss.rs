@@ -25,18 +25,22 @@ const PERSIST_NANOS: u64 = 10_000_000;
 
 /// Runs the phase, unless the plan's number of survivors is 0. The group must have converged.
 pub(crate) fn run(world: &Arc<World>) {
-    let (voters, survivor_count) = (world.voter_count(), world.plan().survivors);
+    let voters = world.voter_count();
+    let survivor_count = world.plan().survivors;
     let has_corrupt_node = (0..world.nodes.len())
         .any(|node| world.failed_to_start(node) || world.nodes[node].may_find_corruption());
     if survivor_count == 0 || has_corrupt_node || world.executor.violation().is_some() {
         return;
     }
+
     let first = SimRng::new(world.executor.seed, "who survives").index(voters);
     let order: Vec<usize> = (0..voters).map(|offset| (first + offset) % voters).collect();
     let (survivors, lost_nodes) = order.split_at(survivor_count);
-    let others = (0..world.nodes.len()).filter(|node| !survivors.contains(node));
-    others.for_each(|node| world.crash(node, CrashMode::Kill));
+    for node in (0..world.nodes.len()).filter(|node| !survivors.contains(node)) {
+        world.crash(node, CrashMode::Kill);
+    }
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
+
     world.observe(&Observation::ForcedConfiguration);
     let voters_left = survivors.iter().map(|&node| world.peers()[node].clone()).collect();
     let conf = Configuration::new(voters_left, Vec::new());
@@ -47,9 +51,14 @@ pub(crate) fn run(world: &Arc<World>) {
         }
     }
     world.run_until(world.executor.now() + PERSIST_NANOS, /* is_done */ |_| false);
+
     // The forced configuration must survive a restart.
-    survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
-    survivors.iter().for_each(|&node| world.ensure_running(node));
+    for &node in survivors {
+        world.crash(node, CrashMode::Kill);
+    }
+    for &node in survivors {
+        world.ensure_running(node);
+    }
     let has_leader =
         |world: &Arc<World>| world.all_groups(|group| converged_leader(group, survivors).is_some());
     if !world.await_or_fail(2 * world.election_and_commit_limit_nanos(), has_leader, || {
@@ -57,11 +66,15 @@ pub(crate) fn run(world: &Arc<World>) {
     }) {
         return;
     }
+
     // Count this phase in the run's statistics of injected faults.
     world.fault_counts.lock().increment("quorum lost");
-    let leaders: Vec<_> = world.groups.iter().map(|it| converged_leader(it, survivors)).collect();
+    let leaders: Vec<_> =
+        world.groups.iter().map(|group| converged_leader(group, survivors)).collect();
     // Restart the largest possible minority of the old configuration.
-    lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.ensure_running(node));
+    for &node in &lost_nodes[..(voters - 1) / 2] {
+        world.ensure_running(node);
+    }
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
     for (group, leader_before) in world.groups.iter().zip(leaders) {
         // A voluntary leadership transfer to a member of higher priority is not a violation.

@@ -82,7 +82,9 @@ fn stall_first_group(world: &Arc<World>, node: usize, callback: Callback) {
 }
 
 fn stall_all_snapshots(world: &Arc<World>) {
-    (0..world.nodes.len()).for_each(|node| stall_first_group(world, node, Callback::Save));
+    for node in 0..world.nodes.len() {
+        stall_first_group(world, node, Callback::Save);
+    }
 }
 
 /// Lets the first group fill the disk of `node`, and then destroys that member. The other members
@@ -95,14 +97,16 @@ fn fill_and_free_disk(world: &Arc<World>, node: usize, rng: &mut SimRng) {
     stall_first_group(world, node, Callback::Save);
     let is_full = |status: NodeStatus| status.disk_full.is_some();
     let has_filled = world.run_until(world.executor.now() + 20 * SECOND, |world| {
-        world.all_groups(|group| group.node(node).is_some_and(|it| is_full(it.status())))
+        world.all_groups(|group| group.node(node).is_some_and(|member| is_full(member.status())))
     });
     await_service(world, "a full disk", |_, other| other != node);
     world.end_stalls(node);
+
     // The first group must free enough space for the snapshots of the others, which have no
     // reserve.
-    let log_bytes =
-        |group: &Arc<SimGroup>| group.node(node).map_or(0, |it| it.metrics().log.disk_bytes);
+    let log_bytes = |group: &Arc<SimGroup>| {
+        group.node(node).map_or(0, |member| member.metrics().log.disk_bytes)
+    };
     let is_largest = log_bytes(group) > world.groups[1..].iter().map(log_bytes).sum();
     if has_filled
         && is_largest
@@ -114,7 +118,7 @@ fn fill_and_free_disk(world: &Arc<World>, node: usize, rng: &mut SimRng) {
         let mut has_resumed = vec![false; others.len()];
         let is_done = |_: &Arc<World>| {
             for (other, has_resumed) in others.iter().zip(&mut has_resumed) {
-                *has_resumed |= other.node(node).is_some_and(|it| !is_full(it.status()));
+                *has_resumed |= other.node(node).is_some_and(|member| !is_full(member.status()));
             }
             !has_resumed.contains(&false)
         };
@@ -136,8 +140,8 @@ fn await_healing(world: &Arc<World>) {
         world.restart_down_nodes();
         let earlier = std::mem::replace(&mut committed, commit_indexes(world));
         let is_healed = |group: &SimGroup, node| {
-            group.node(node).is_some_and(|it| {
-                it.status().applied.0 >= earlier[group.number] && it.report().is_ready()
+            group.node(node).is_some_and(|member| {
+                member.status().applied.0 >= earlier[group.number] && member.report().is_ready()
             }) && world.is_repaired(group, node)
         };
         world.all_groups(|group| {
@@ -152,11 +156,11 @@ fn await_healing(world: &Arc<World>) {
 fn await_service(world: &Arc<World>, cause: &str, is_selected: impl Fn(&SimGroup, usize) -> bool) {
     const OPERATIONS: u64 = 4;
     let committed = commit_indexes(world);
-    let successes: Vec<_> = world.groups.iter().map(|it| it.history.counts().succeeded).collect();
+    let successes: Vec<_> =
+        world.groups.iter().map(|group| group.history.counts().succeeded).collect();
     let serves = |group: &SimGroup, node| {
-        group
-            .node(node)
-            .is_some_and(|it| it.status().applied.0 >= committed[group.number] + OPERATIONS)
+        let Some(member) = group.node(node) else { return false };
+        member.status().applied.0 >= committed[group.number] + OPERATIONS
             && group.history.counts().succeeded >= successes[group.number] + OPERATIONS
     };
     let is_done = || {
@@ -168,7 +172,7 @@ fn await_service(world: &Arc<World>, cause: &str, is_selected: impl Fn(&SimGroup
 }
 
 fn commit_indexes(world: &World) -> Vec<u64> {
-    world.groups.iter().map(|it| it.checker.lock().facts.committed.len() as u64).collect()
+    world.groups.iter().map(|group| group.checker.lock().facts.committed.len() as u64).collect()
 }
 
 fn await_within_bound(world: &Arc<World>, mut is_done: impl FnMut() -> bool, violation: &str) {
@@ -176,11 +180,11 @@ fn await_within_bound(world: &Arc<World>, mut is_done: impl FnMut() -> bool, vio
         + NANOS_PER_TRANSFER * world.groups.len() as u64;
     let mut next_poll = world.executor.now() + POLL_NANOS;
     let poll = |world: &Arc<World>| {
-        let is_due = world.executor.now() >= next_poll;
-        if is_due {
-            next_poll = world.executor.now() + POLL_NANOS;
+        if world.executor.now() < next_poll {
+            return false;
         }
-        is_due && is_done()
+        next_poll = world.executor.now() + POLL_NANOS;
+        is_done()
     };
     world.await_or_fail(bound, poll, || format!("{violation} within {} s", bound / SECOND));
 }

@@ -27,7 +27,8 @@ impl StateMachine for Total {
         if self.file.size()? == 0 {
             return Ok(Some(Position::NONE));
         }
-        let (mut position, mut sum) = ([0; 32], [0; 8]);
+        let mut position = [0; 32];
+        let mut sum = [0; 8];
         self.file.read(0, &mut position)?;
         self.file.read(32, &mut sum)?;
         self.sum = u64::from_le_bytes(sum);

@@ -43,8 +43,12 @@ struct Storage<S> {
     rng: SimRng,
 }
 
-/// The durable contents, the later transactions and the replies of a database.
-type Volume<S> = (Contents<S>, VecDeque<Contents<S>>, BTreeMap<LogIndex, Bytes>);
+/// The part of a [`Storage`] that is hidden while its volume is not mounted.
+struct Volume<S> {
+    durable: Contents<S>,
+    unsynced: VecDeque<Contents<S>>,
+    replies: BTreeMap<LogIndex, Bytes>,
+}
 
 impl<S: Clone + Default> SimDatabase<S> {
     /// Creates an empty database. `seed` and `name` determine what crashes lose.
@@ -83,7 +87,11 @@ impl<S: Clone + Default> SimDatabase<S> {
     /// Hides the contents until [`Self::remount`], as if the database's volume were not mounted.
     pub fn unmount(&self) {
         let mut storage = self.0.lock();
-        let volume = (storage.durable.clone(), storage.unsynced.clone(), storage.replies.clone());
+        let volume = Volume {
+            durable: storage.durable.clone(),
+            unsynced: storage.unsynced.clone(),
+            replies: storage.replies.clone(),
+        };
         storage.replace(Contents::default());
         storage.unmounted = Some(volume);
     }
@@ -97,7 +105,9 @@ impl<S: Clone + Default> SimDatabase<S> {
     pub fn remount(&self) {
         let mut storage = self.0.lock();
         if let Some(volume) = storage.unmounted.take() {
-            (storage.durable, storage.unsynced, storage.replies) = volume;
+            storage.durable = volume.durable;
+            storage.unsynced = volume.unsynced;
+            storage.replies = volume.replies;
         }
     }
 
@@ -105,7 +115,9 @@ impl<S: Clone + Default> SimDatabase<S> {
     /// operator undoes that.
     pub fn swap_in(&self, contents: Contents<S>) {
         let mut storage = self.0.lock();
-        storage.remedy = storage.remedy.take().or_else(|| Some(storage.durable.clone()));
+        if storage.remedy.is_none() {
+            storage.remedy = Some(storage.durable.clone());
+        }
         storage.replace(contents);
     }
 
@@ -127,10 +139,11 @@ impl<S: Clone + Default> SimDatabase<S> {
     /// Returns whether the start error `reason` is an expected refusal. If so, installs the
     /// contents with which the next start must succeed.
     pub fn resolve_refusal(&self, reason: &str) -> bool {
-        let mut storage = self.0.lock();
-        let Some(matching) = storage.remedy.take_if(|_| reason.contains(REFUSAL)) else {
+        if !reason.contains(REFUSAL) {
             return false;
-        };
+        }
+        let mut storage = self.0.lock();
+        let Some(matching) = storage.remedy.take() else { return false };
         storage.replace(matching);
         true
     }
@@ -138,7 +151,8 @@ impl<S: Clone + Default> SimDatabase<S> {
 
 impl<S: Clone> Storage<S> {
     fn replace(&mut self, contents: Contents<S>) {
-        (self.durable, self.unmounted) = (contents, None);
+        self.durable = contents;
+        self.unmounted = None;
         self.stale_copies.clear();
         self.truncate(0);
     }
@@ -228,7 +242,8 @@ impl<S: Clone + Default + Send + 'static> Connection<S> {
     /// the replies up to `checkpoint`.
     pub fn sync(&self, checkpoint: LogIndex) -> SyncState {
         let storage = self.database.0.lock();
-        let (connection, count) = (self.clone(), storage.synced_count + storage.unsynced.len());
+        let connection = self.clone();
+        let count = storage.synced_count + storage.unsynced.len();
         SyncState::new(move || {
             connection.write(|storage| {
                 storage.sync(count);

@@ -39,7 +39,9 @@ struct Writes {
 
 impl Writes {
     fn latency(self, DiskLatency { log, meta }: DiskLatency) -> (u64, u64) {
-        if self.meta && (!self.log || meta.1 > log.1) { meta } else { log }
+        let (_, max_log) = log;
+        let (_, max_meta) = meta;
+        if self.meta && (!self.log || max_meta > max_log) { meta } else { log }
     }
 }
 
@@ -68,27 +70,34 @@ impl StorageContext {
     /// the seed, the process, `purpose` and `number`, which is the sequence number of the
     /// operation.
     fn simulate_latency(&self, purpose: u64, number: u64, latency: (u64, u64)) -> Sleep {
+        let (min_micros, max_micros) = latency;
         let key = KeyedRng::new(self.executor.seed, purpose).with(self.pid.node as u64);
-        let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
+        let micros = key.with(self.pid.epoch).with(number).within(min_micros, max_micros);
         self.executor.sleep(Some(self.pid.node), Duration::from_micros(micros))
     }
 }
 
 /// The work queue of a simulated disk thread.
-struct JobQueue<T>(Mutex<(VecDeque<T>, Option<Waker>)>);
+struct JobQueue<T>(Mutex<QueueState<T>>);
+
+struct QueueState<T> {
+    jobs: VecDeque<T>,
+    /// Wakes the thread if it is waiting for a job.
+    waker: Option<Waker>,
+}
 
 impl<T> Default for JobQueue<T> {
     fn default() -> Self {
-        Self(Mutex::new((VecDeque::new(), None)))
+        Self(Mutex::new(QueueState { jobs: VecDeque::new(), waker: None }))
     }
 }
 
 impl<T> JobQueue<T> {
     fn push(&self, job: T) {
-        let mut jobs = self.0.lock();
-        jobs.0.push_back(job);
-        let waker = jobs.1.take();
-        drop(jobs);
+        let mut state = self.0.lock();
+        state.jobs.push_back(job);
+        let waker = state.waker.take();
+        drop(state);
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -96,12 +105,12 @@ impl<T> JobQueue<T> {
 
     async fn take_all(&self) -> Vec<T> {
         std::future::poll_fn(|context| {
-            let mut jobs = self.0.lock();
-            if jobs.0.is_empty() {
-                jobs.1 = Some(context.waker().clone());
+            let mut state = self.0.lock();
+            if state.jobs.is_empty() {
+                state.waker = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            Poll::Ready(jobs.0.drain(..).collect())
+            Poll::Ready(state.jobs.drain(..).collect())
         })
         .await
     }
@@ -183,6 +192,7 @@ impl SimWal {
             if !context.executor.is_alive(context.pid) {
                 return;
             }
+
             self.track_all(|durability| durability.on_log_synced(op_number, &result));
             context.simulate_latency(AFTER_LOG_SYNC, sync_count, latency).await;
             self.track_all(|durability| durability.on_result_returned_to_node(&result));
@@ -232,7 +242,8 @@ fn run_to_completion(
     start: impl FnOnce(SyncCallback),
 ) -> (Result<(), StorageError>, u64) {
     let outcome = Arc::new(Mutex::new((Ok(()), 0)));
-    let (slot, disk) = (Arc::clone(&outcome), disk.clone());
+    let slot = Arc::clone(&outcome);
+    let disk = disk.clone();
     start(SyncCallback::new(move |result| *slot.lock() = (result, disk.last_op_number())));
     let outcome = outcome.lock();
     outcome.clone()
@@ -240,7 +251,8 @@ fn run_to_completion(
 
 impl LogEngine for SimLogEngine {
     fn open(&mut self, id: &GroupId) -> Result<OpenedLog, StorageError> {
-        let (wal, context) = (&self.wal, &self.wal.context);
+        let wal = &self.wal;
+        let context = &self.wal.context;
         let group = self.groups.iter().find(|group| group.id == *id).expect("a simulated group");
         let is_stored = || Ok(wal.engine.lock().groups()?.contains(id));
         group.on_log_opening(context.pid.node, is_stored)?;
@@ -260,7 +272,8 @@ impl LogEngine for SimLogEngine {
         drop(groups);
 
         let meta = opened.storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
-        let (recovered, op) = (&opened.recovered, context.disk.last_op_number());
+        let recovered = &opened.recovered;
+        let op = context.disk.last_op_number();
         let mut durability = group.members[context.pid.node].durability.lock();
         match &recovered.data_loss {
             Some(loss) => durability.on_log_opened_with_loss(&recovered_log, loss, op),
@@ -274,8 +287,12 @@ impl LogEngine for SimLogEngine {
         let last_term = recovered.terms.last().map(|&(_, term)| term);
         let last_term =
             last_term.or_else(|| (recovered.first == LogIndex(1)).then_some(Term::ZERO));
-        let (wal, group) = (Arc::clone(wal), Arc::clone(group));
-        opened.storage = Box::new(SimLog { inner: opened.storage, wal, group, last_term });
+        opened.storage = Box::new(SimLog {
+            inner: opened.storage,
+            wal: Arc::clone(wal),
+            group: Arc::clone(group),
+            last_term,
+        });
         Ok(opened)
     }
 
@@ -289,7 +306,10 @@ impl LogEngine for SimLogEngine {
 
     fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
         let result = self.wal.engine.lock().maintain();
-        result.inspect_err(|error| self.wal.on_fatal_error(error))
+        if let Err(error) = &result {
+            self.wal.on_fatal_error(error);
+        }
+        result
     }
 
     fn usage(&self) -> LogUsage {
@@ -318,7 +338,9 @@ fn read_all(
     last: LogIndex,
 ) -> Result<Vec<Fingerprint>, StorageError> {
     const BATCH_LIMIT: ReadLimit = ReadLimit { entries: 4096, bytes: 1 << 22 };
-    let (mut fingerprints, mut next, mut batch) = (Vec::new(), first, Vec::new());
+    let mut fingerprints = Vec::new();
+    let mut next = first;
+    let mut batch = Vec::new();
     while next <= last {
         batch.clear();
         reader.read(next, BATCH_LIMIT, &mut batch)?;
@@ -345,6 +367,7 @@ impl SimLog {
     fn durability(&self) -> MutexGuard<'_, DurabilityTracker> {
         self.group.members[self.node()].durability.lock()
     }
+
     /// Records the `result` of a change to the entries, and returns it. A failed write may be
     /// partially on disk, but never counts as durable.
     fn record_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
@@ -393,7 +416,8 @@ impl RaftMetaStorage for SimLog {
 impl LogStorage for SimLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         self.check_not_failed();
-        let (node, prev_term) = (self.node(), self.last_term);
+        let node = self.node();
+        let prev_term = self.last_term;
         self.group.observe(&Observation::Appends { node, prev_term, entries });
         self.durability().on_log_appended(entries);
         let result = self.inner.append(entries);

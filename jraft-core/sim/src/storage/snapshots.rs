@@ -53,7 +53,8 @@ impl SimSnapshots {
     }
 
     fn observe_kind(&self, table: &SnapshotTable) {
-        let (node, last) = (self.context.pid.node, table.last.id.index);
+        let node = self.context.pid.node;
+        let last = table.last.id.index;
         let is_checkpoint = table.is_checkpoint();
         self.group.observe(&Observation::HasSnapshot { node, last, is_checkpoint });
     }
@@ -63,8 +64,8 @@ impl SimSnapshots {
     fn state_of_checkpoint(&self, files: &dyn SnapshotFiles) -> io::Result<MachineState> {
         let recorded = Position::from_bytes(&read_file(files, CHECKPOINT_FILE)?)
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let (node, Contents { position, state }) =
-            (self.context.pid.node, self.member().database.durable());
+        let node = self.context.pid.node;
+        let Contents { position, state } = self.member().database.durable();
         if position != recorded {
             self.group.fail(format!(
                 "durable_checkpoint: node {node} has a checkpoint of {recorded}, but its database \
@@ -79,11 +80,13 @@ impl SimSnapshots {
     fn check_published(&self, files: &dyn SnapshotFiles, is_from_leader: bool) {
         // A snapshot's table holds its file list, and in `last` the ID of the last included entry
         // and the configuration at that entry.
-        let (node, last) = (self.context.pid.node, &files.table().last);
+        let node = self.context.pid.node;
+        let last = &files.table().last;
         self.observe_kind(files.table());
-        let state = match files.table().is_checkpoint() {
-            true => self.state_of_checkpoint(files),
-            false => MachineState::load(|name| read_file(files, name)),
+        let state = if files.table().is_checkpoint() {
+            self.state_of_checkpoint(files)
+        } else {
+            MachineState::load(|name| read_file(files, name))
         };
         match state {
             Ok(machine_state) => {
@@ -145,7 +148,9 @@ impl SnapshotStorage for SimSnapshots {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.inner.open()?;
         let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
-        opened.newest.iter().for_each(|newest| self.observe_kind(newest.table()));
+        if let Some(newest) = &opened.newest {
+            self.observe_kind(newest.table());
+        }
         let last_disk_op = self.context.disk.last_op_number();
         self.member().durability.lock().on_snapshot_opened(last.unwrap_or_default(), last_disk_op);
         Ok(opened)

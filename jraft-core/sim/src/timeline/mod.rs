@@ -94,7 +94,9 @@ impl Timeline {
     /// Adds a line if the node's role or term has changed, and one if its configuration has.
     pub(crate) fn record_role_and_conf(&self, at: u64, node: usize, inspector: &Inspector<'_>) {
         let Some(state) = &self.state else { return };
-        let (role, term, conf) = (inspector.role(), inspector.term(), inspector.conf());
+        let role = inspector.role();
+        let term = inspector.term();
+        let conf = inspector.conf();
         let old_role = state.lock().roles.insert((node, self.group), (role, term));
         if old_role != Some((role, term)) {
             self.record_event(at, Some(node), LineKind::RoleChanged(role, term), || {
@@ -169,8 +171,9 @@ impl TimelineState {
     }
 
     fn shown_lines(&self) -> impl Iterator<Item = &Line> + Clone {
-        let is_shown =
-            |group: Option<usize>| group.zip(self.shown_group).is_none_or(|(a, b)| a == b);
+        let is_shown = |group: Option<usize>| {
+            group.zip(self.shown_group).is_none_or(|(group, shown)| group == shown)
+        };
         self.lines.iter().filter(move |(_, group)| is_shown(*group)).map(|(line, _)| line)
     }
 }
@@ -221,16 +224,20 @@ pub fn format_request(request: &RaftRequest) -> String {
                 AppendKind::Probe => "Probe",
                 AppendKind::Entries => "Append",
             };
-            let (count, prev) = (append.entries.len(), format_id(append.prev));
+            let count = append.entries.len();
+            let prev = format_id(append.prev);
             let entries = if count > 0 { format!(" +{count}") } else { String::new() };
-            let (term, committed) = (append.term, append.committed);
+            let term = append.term;
+            let committed = append.committed;
             format!("{kind} {} t{term} {prev}{entries} c{committed}", append.peer)
         }
         RaftRequest::InstallSnapshot(install) if install.is_reservation => {
             format!("Reserve {} t{}", install.peer, install.term)
         }
         RaftRequest::InstallSnapshot(install) => {
-            let (peer, term, last) = (&install.peer, install.term, format_id(install.last.id));
+            let peer = &install.peer;
+            let term = install.term;
+            let last = format_id(install.last.id);
             format!("Install {peer} t{term} upto {last}")
         }
         RaftRequest::GetFile(get_file) => {
@@ -258,7 +265,8 @@ fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
             format!("{kind} {} for {} t{}", verdict(response.granted), vote.server, response.term)
         }
         (RaftRequest::AppendEntries(append), RaftResponse::AppendEntries(response)) => {
-            let last = append.entries.entries().last().map_or(append.prev.index, |e| e.id.index);
+            let last =
+                append.entries.entries().last().map_or(append.prev.index, |entry| entry.id.index);
             format!(
                 "{} to {} t{} upto {last}",
                 verdict(response.success),
@@ -267,7 +275,8 @@ fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
             )
         }
         (RaftRequest::InstallSnapshot(install), RaftResponse::InstallSnapshot(response)) => {
-            let (verdict, last) = (verdict(response.success), format_id(install.last.id));
+            let verdict = verdict(response.success);
+            let last = format_id(install.last.id);
             let kind = if install.is_reservation { "reserve" } else { "install" };
             format!("{kind} {verdict} to {} t{} upto {last}", install.server, response.term)
         }

@@ -54,7 +54,7 @@ fn app_has_own_clients(group: &SimGroup) -> bool {
 }
 
 /// Proposes an operation to node `to` without waiting for the outcome, and returns the operation's
-/// number in the group.history.
+/// number in the history.
 pub fn submit(group: &Arc<SimGroup>, to: usize, call: Call, padding: u64) -> u64 {
     // Each operation gets a client number of its own, above those of the regular clients.
     let client = 1000 + group.history.counts().started as u32;
@@ -90,7 +90,9 @@ fn build_task(
 ) -> Task {
     let group = Arc::clone(group);
     Task::new(command).done(move |outcome| {
-        pid.inspect(|pid| group.block_if_stalled(*pid, Callback::Completion));
+        if let Some(pid) = pid {
+            group.block_if_stalled(pid, Callback::Completion);
+        }
         if pid.is_some_and(|pid| !group.executor.is_alive(pid)) {
             return;
         }
@@ -187,7 +189,9 @@ impl Client {
     fn think_time(&mut self) -> Duration {
         let (mut from, mut to) = self.load.think_time;
         if self.group.history.are_clients_throttled() {
-            (from, to) = (from.max(THROTTLED_THINK_MICROS.0), to.max(THROTTLED_THINK_MICROS.1));
+            let (min_from, min_to) = THROTTLED_THINK_MICROS;
+            from = from.max(min_from);
+            to = to.max(min_to);
         }
         Duration::from_micros(self.rng.within(from, to))
     }
@@ -265,6 +269,7 @@ impl Client {
         if let Some(request_tracker) = &group.request_tracker {
             return self.perform_forwarded(request_tracker, key, call).await;
         }
+
         let executor = &group.executor;
         let number = self.group.history.begin(self.client_id, key, call, executor.now());
         let Some(node) = self.group.node(self.target) else {
@@ -284,12 +289,14 @@ impl Client {
             return false;
         }
         self.group.history.record_acceptance(number, pid);
+
         let deadline = executor.sleep(None, Duration::from_millis(self.load.timeout_ms));
         let outcome = tokio::select! {
             biased;
             outcome = receiver => outcome.ok(),
             () = deadline => None,
         };
+
         let completion = outcome.map_or(Completion::Unknown, |outcome| {
             outcome_to_completion(&self.group, number, outcome)
         });
@@ -309,23 +316,26 @@ impl Client {
     fn switch_target(&mut self) {
         let forwards_proposals = self.group.request_tracker.is_some();
         if forwards_proposals {
-            return self.switch_to_next_member();
+            self.switch_to_next_member();
+            return;
         }
         let nodes = self.group.checker.lock().facts.peers.len();
         let leader_hint = self.group.node(self.target).and_then(|node| node.leader());
         let leader_hint =
             leader_hint.and_then(|peer| self.group.checker.lock().facts.node_index(&peer));
         // Follow the hint 90% of the time.
-        let hinted_leader =
-            leader_hint.filter(|&leader_hint| leader_hint != self.target && self.rng.chance(900));
-        self.target = hinted_leader.unwrap_or_else(|| self.rng.index(nodes));
+        self.target = match leader_hint {
+            Some(leader) if leader != self.target && self.rng.chance(900) => leader,
+            _ => self.rng.index(nodes),
+        };
     }
 }
 
 /// Returns the state machine's state on `node` after a successful ReadIndex. A state on disk is
 /// read through `read`, because it is incomplete during a snapshot load.
 async fn read_index(group: &Arc<SimGroup>, node: usize, timeout_ms: u64) -> Option<MachineState> {
-    let (pid, handle) = (group.executor.pid(node)?, group.node(node)?);
+    let pid = group.executor.pid(node)?;
+    let handle = group.node(node)?;
     let deadline = group.executor.sleep(None, Duration::from_millis(timeout_ms));
     let is_on_disk = group.checker.lock().facts.is_on_disk;
     let weak_group = Arc::downgrade(group);

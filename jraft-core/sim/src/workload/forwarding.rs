@@ -50,8 +50,10 @@ impl Client {
         let command = self.encode_command(Command { number, key, call });
         // `chance` takes a probability per mille.
         let id = self.rng.chance(600).then(|| self.new_request_id());
+        let max_attempts = if id.is_some() { MAX_ATTEMPTS } else { 1 };
+
         let mut completion = Completion::Failed;
-        for _ in 0..if id.is_some() { MAX_ATTEMPTS } else { 1 } {
+        for _ in 0..max_attempts {
             match self.attempt(requests, number, id, &command).await {
                 AttemptOutcome::Succeeded(response) => {
                     completion = Completion::Returned { at: self.group.executor.now(), response };
@@ -67,6 +69,7 @@ impl Client {
             self.wait_before_retry().await;
         }
         self.group.history.end(number, completion);
+
         let Completion::Returned { response, .. } = completion else { return false };
         if let Output::Value(value) = response {
             self.last_read = value;
@@ -122,7 +125,9 @@ impl Client {
     fn new_request_id(&mut self) -> RequestId {
         let member_id =
             self.group.forwarder(self.target).map(|(_, member)| member.new_request_id());
-        if let Some(id) = member_id.filter(|_| self.rng.chance(300)) {
+        if let Some(id) = member_id
+            && self.rng.chance(300)
+        {
             return id;
         }
         let age = if self.rng.chance(200) { self.rng.below(5_000) } else { 0 };
@@ -155,6 +160,7 @@ impl Client {
         let spec = self.group.app_checker.get().map(AppChecker::spec);
         let version = spec.and_then(|spec| (spec.required_version)(command).ok()).unwrap_or(1);
         let proposal = member.propose_requiring_version(id, command, version);
+
         let (sender, outcome) = oneshot::channel();
         let group = Arc::clone(&self.group);
         let task = async move {

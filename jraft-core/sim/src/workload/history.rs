@@ -267,17 +267,15 @@ impl History {
         if let Some(requests) = requests {
             resolve_unknown(&mut ops, requests);
         }
-        let check = |ops: &[Op]| {
-            let registers = ops.iter().filter_map(|op| Some((op.key, op.register_operation()?)));
-            check_registers(registers, Budget::default())
-        };
-        let verdict = match (check(&ops), requests) {
+
+        let verdict = match (check_register_ops(&ops), requests) {
             (Verdict::Inconclusive { .. }, Some(requests)) => {
-                check(&narrow_to_apply_time(&ops, requests))
+                check_register_ops(&narrow_to_apply_time(&ops, requests))
             }
             (verdict, _) => verdict,
         };
         Self::verdict_to_result(verdict)?;
+
         let keys: BTreeSet<u64> = ops.iter().map(|op| op.key).collect();
         for key in keys {
             let key_ops = ops.iter().filter(|op| op.key == key);
@@ -285,6 +283,7 @@ impl History {
             Self::verdict_to_result(check_counter(&history, Budget::default()))
                 .map_err(|explanation| format!("{explanation} (counter {key})"))?;
         }
+
         // The commands and reads of the application under test must have log positions that are
         // consistent with their real-time order.
         let logged_operation = |(number, op): (u64, &Op)| op.logged_operation(number, requests?);
@@ -302,6 +301,11 @@ impl History {
             }
         }
     }
+}
+
+fn check_register_ops(ops: &[Op]) -> Verdict {
+    let registers = ops.iter().filter_map(|op| Some((op.key, op.register_operation()?)));
+    check_registers(registers, Budget::default())
 }
 
 /// Replaces each unknown outcome with the result that the state machines reported to `requests`. An
@@ -327,7 +331,8 @@ fn narrow_to_apply_time(ops: &[Op], requests: &RequestTracker) -> Vec<Op> {
             && let Some((_, applied_at)) = requests.applied_output(number)
             && (op.invoked..=*at).contains(&applied_at)
         {
-            (op.invoked, *at) = (applied_at, applied_at);
+            op.invoked = applied_at;
+            *at = applied_at;
         }
     }
     ops
@@ -378,11 +383,10 @@ impl Op {
             (Call::App, _) => requests.applied_entry_id(number)?.index.0,
             _ => return None,
         };
-        let (invoked_at, completed_at) = (self.invoked, completion.map(|(at, _)| at));
         Some(LoggedOperation {
             number,
-            invoked_at,
-            completed_at,
+            invoked_at: self.invoked,
+            completed_at: completion.map(|(at, _)| at),
             index,
             is_read: self.call == Call::AppRead,
         })

@@ -49,10 +49,12 @@ pub(crate) fn send_requests(
         transport.invoke(to, request, Duration::from_secs(1))
     };
     let malformed = join_all((0..ATTEMPTS).map(send));
+
     let (client, _) = connect(group, net, rng);
     let wrong_types = client.group::<OtherApi>(group.id.as_str()).expect("the name must be valid");
     let wrong_name = client.group::<SimApi>("other").expect("the name must be valid");
-    let (executor, group) = (&group.executor, Arc::clone(group));
+    let executor = &group.executor;
+    let group = Arc::clone(group);
     let task = async move {
         let (_, command, query, misdirected) = tokio::join!(
             biased;

@@ -86,9 +86,12 @@ impl Abuser {
         let requests: Vec<_> = numbers.map(|number| (request_id(time, number), number)).collect();
         let send = |&(id, number)| propose(&self.group, node, id, number);
         let results = join_all(requests.iter().map(send)).await;
-        let is_applied = |(_, result): &(_, Option<Result<(), _>>)| matches!(result, Some(Ok(())));
-        let first_applied = requests.into_iter().zip(results).find(is_applied);
-        self.applied.extend(first_applied.map(|(request, _)| request));
+        for (request, result) in requests.into_iter().zip(results) {
+            if matches!(result, Some(Ok(()))) {
+                self.applied.push(request);
+                break;
+            }
+        }
     }
 
     /// Sends the ID of an applied command again, either with the same command or with a different
@@ -129,7 +132,8 @@ async fn propose(
     id: RequestId,
     number: u64,
 ) -> Option<Result<(), Error>> {
-    let (executor, requests) = (&group.executor, group.request_tracker.as_ref()?);
+    let executor = &group.executor;
+    let requests = group.request_tracker.as_ref()?;
     let (pid, member) = group.forwarder(node)?;
     let command = Command { number, key: 0, call: Call::Read };
     // The tracker counts the IDs, to know whether the dedup table can be full.

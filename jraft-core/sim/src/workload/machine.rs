@@ -17,14 +17,12 @@ use parking_lot::Mutex;
 
 use super::command::{COMMAND_BYTES, Call, Command, Output};
 use super::state::MachineState;
-use crate::app::checker::{
-    AppChecker, AppUnderTest, ClientFn, RequiredVersionFn, Step, hash_bytes,
-};
+use crate::app::checker::{AppUnderTest, ClientFn, RequiredVersionFn, Step, hash_bytes};
 use crate::checks::Observation;
 use crate::checks::disk_log::Fingerprint;
 use crate::executor::ProcessId;
 use crate::executor::panics::INJECTED_PANIC;
-use crate::fault::armed::ArmedFaults;
+use crate::fault::armed::{ArmedFaults, StateMachineFault};
 use crate::group::SimGroup;
 use crate::plan::Callback;
 use crate::storage::database::Connection;
@@ -96,7 +94,9 @@ impl SimStateMachine {
     /// Returns a function that blocks while `callback` is stalled. It counts as a writer of the
     /// state until it is called or dropped, so it suits the closures that outlive a callback.
     fn stall_point(&self, callback: Callback) -> impl FnOnce() + Send + use<> {
-        let (group, pid, writer) = (Arc::clone(&self.group), self.pid, Arc::clone(&self.writer));
+        let group = Arc::clone(&self.group);
+        let pid = self.pid;
+        let writer = Arc::clone(&self.writer);
         move || {
             group.block_if_stalled(pid, callback);
             drop(writer);
@@ -165,11 +165,16 @@ impl SimStateMachine {
     /// if the test runs the application's own client code. A test that uses a command generator
     /// does not receive `app_reply`.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
-        let has_own_clients =
-            |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
-        match app_reply.filter(|_| self.group.app_checker.get().is_some_and(has_own_clients)) {
-            Some(app_reply) => [output.encode(number), app_reply].concat().into(),
-            None => output.encode(number),
+        let has_own_clients = self
+            .group
+            .app_checker
+            .get()
+            .is_some_and(|app_checker| app_checker.spec().command_generator.is_none());
+        match app_reply {
+            Some(app_reply) if has_own_clients => {
+                [output.encode(number), app_reply].concat().into()
+            }
+            _ => output.encode(number),
         }
     }
 
@@ -201,21 +206,27 @@ impl SimStateMachine {
             Fingerprint::from_entry(&LogEntry::data(entry.id(), entry.data().clone()));
         let command = Command::decode(entry.data())
             .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
-        let (context, mut app_reply) = (entry.apply_context(), None);
+
+        let context = entry.apply_context();
+        let mut app_reply = None;
         if command.call == Call::App {
             let app_command = entry.data().slice(COMMAND_BYTES..);
             app_reply = self.step_app(&Step::Command(context, app_command, position))?;
         } else if self.database.is_some() {
             self.step_app(&Step::EmptyBatch(context, position))?;
         }
-        let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
-        let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
+        let output = match &app_reply {
+            Some(app_reply) => Output::App(hash_bytes(app_reply)),
+            None => self.machine_state.execute(&command),
+        };
         self.machine_state.commands_hash =
             self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
         if self.group.executor.is_alive(self.pid) {
-            let (node, state_hash) = (self.pid.node, self.machine_state.hash());
+            let node = self.pid.node;
+            let state_hash = self.machine_state.hash();
             self.group.observe(&Observation::Applies { node, fingerprint, state_hash });
         }
+
         let forwards_proposals = self.group.request_tracker.is_some();
         if !forwards_proposals {
             entry.reply((command.number, output));
@@ -226,11 +237,15 @@ impl SimStateMachine {
         if matches!(command.call, Call::Add(1..)) {
             self.machine_state.alarm.set(context.time);
         }
-        let reply = match Command::is_remote(entry.data()) {
-            true => output.encode_remote(command.number),
-            false => self.reply(command.number, output, app_reply),
+
+        let reply = if Command::is_remote(entry.data()) {
+            output.encode_remote(command.number)
+        } else {
+            self.reply(command.number, output, app_reply)
         };
-        self.database.iter().for_each(|it| it.store_reply(entry.id().index, reply.clone()));
+        if let Some(database) = &self.database {
+            database.store_reply(entry.id().index, reply.clone());
+        }
         entry.reply(reply);
         Ok(())
     }
@@ -249,19 +264,21 @@ impl StateMachine for SimStateMachine {
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        // `Some(true)` injects a panic, and `Some(false)` an error.
         let injected_fault = self.armed_faults.lock().on_apply();
         match injected_fault {
-            Some(true) => panic!("{INJECTED_PANIC}"),
-            Some(false) => return Err(ApplyError::new("injected error")),
+            Some(StateMachineFault::Panic) => panic!("{INJECTED_PANIC}"),
+            Some(StateMachineFault::Error) => return Err(ApplyError::new("injected error")),
             None => {}
         }
+
         let has_app_database = self.app.is_some() && self.database.is_some();
         let is_on_disk = self.database.is_some();
         let position = |entries: &mut Entries<'_>| {
             if is_on_disk { entries.position() } else { Position::NONE }
         };
-        if let Some(context) = self.last_update.filter(|_| entries.len() == 0) {
+        if let Some(context) = self.last_update
+            && entries.len() == 0
+        {
             self.step_app(&Step::EmptyBatch(context, position(entries)))?;
         }
         while let Some(entry) = entries.next() {
@@ -279,7 +296,8 @@ impl StateMachine for SimStateMachine {
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         self.check_time_is_stored("on_snapshot_save");
         self.group.block_if_stalled(self.pid, Callback::Capture);
-        let (machine_state, stall) = (self.machine_state.clone(), self.stall_point(Callback::Save));
+        let machine_state = self.machine_state.clone();
+        let stall = self.stall_point(Callback::Save);
         let app_snapshot = match &mut self.app {
             Some(app) => Some(app.machine().on_snapshot_save()?),
             None => None,
@@ -299,6 +317,7 @@ impl StateMachine for SimStateMachine {
         self.group.block_if_stalled(self.pid, Callback::Load);
         self.machine_state = MachineState::load(|name| snapshot.read(name))?;
         self.loaded_snapshot_index = Some(snapshot.last().index);
+
         if let Some((app, app_checker)) = self.app.as_mut().zip(self.group.app_checker.get()) {
             app.machine().on_snapshot_load(snapshot)?;
             let last = snapshot.last().index;
@@ -313,9 +332,11 @@ impl StateMachine for SimStateMachine {
                 self.group.fail(format!("{error} ({})", self.describe()));
             }
         }
+
         if self.group.executor.is_alive(self.pid) {
-            let (node, last, state_hash) =
-                (self.pid.node, snapshot.last(), self.machine_state.hash());
+            let node = self.pid.node;
+            let last = snapshot.last();
+            let state_hash = self.machine_state.hash();
             self.group.observe(&Observation::LoadsSnapshot { node, last, state_hash });
             if let Some(requests) = &self.group.request_tracker {
                 requests.record_snapshot_load(node, self.group.executor.now());
@@ -337,7 +358,8 @@ impl ForwardingStateMachine for SimStateMachine {
         let _ = self.step_app(&Step::Time(*context));
         if self.database.is_some() {
             self.machine_state.time_updates += 1;
-            (self.unstored_time, self.last_update) = (Some(*context), Some(*context));
+            self.unstored_time = Some(*context);
+            self.last_update = Some(*context);
         } else {
             self.publish(&self.machine_state);
         }
@@ -345,7 +367,9 @@ impl ForwardingStateMachine for SimStateMachine {
 
     fn on_version(&mut self, context: &ApplyContext) {
         self.last_update = Some(*context);
-        self.app.iter_mut().for_each(|app| app.machine().on_version(context));
+        if let Some(app) = &mut self.app {
+            app.machine().on_version(context);
+        }
     }
 
     fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {

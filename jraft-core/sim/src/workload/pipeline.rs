@@ -20,7 +20,8 @@ const PAUSES_MICROS: [u64; 6] = [0, 0, 100, 1_000, 20_000, 150_000];
 
 /// Starts the client, which runs until the fault phase ends.
 pub(crate) fn start(group: &Arc<SimGroup>, plan: &Plan) {
-    let (executor, nodes) = (Arc::clone(&group.executor), plan.nodes);
+    let executor = Arc::clone(&group.executor);
+    let nodes = plan.nodes;
     let group = Arc::clone(group);
     let mut rng = SimRng::new(group.seed, "pipelining client");
     let task = async move {

@@ -121,8 +121,8 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         state.last_attempt_number += 1;
         state.attempts_in_flight.insert(state.last_attempt_number, (pid, request));
-        let (number, instance) =
-            (state.last_attempt_number, state.stop_counts.get(&pid.node).copied().unwrap_or(0));
+        let number = state.last_attempt_number;
+        let instance = state.stop_counts.get(&pid.node).copied().unwrap_or(0);
         let attempt = Attempt { request, number, pid, instance, started_at: now };
         state.begin(request, id, now).candidates.push(attempt);
         attempt
@@ -206,7 +206,8 @@ impl RequestTracker {
     /// Returns a violation if the reply differs from that of another attempt, or from the
     /// applied result (`same_reply`).
     pub fn record_reply(&self, attempt: Attempt, at: LogIndex, output: Output) -> CheckResult {
-        let (request, state) = (attempt.request, &mut *self.0.lock());
+        let request = attempt.request;
+        let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
         let first = *tracked.reply.get_or_insert((at, output));
         if first != (at, output) {
@@ -261,7 +262,8 @@ impl RequestTracker {
         now: u64,
         min_wait: u64,
     ) -> CheckResult {
-        let (request, state) = (attempt.request, self.0.lock());
+        let request = attempt.request;
+        let state = self.0.lock();
         let id = state.by_number.get(&request).and_then(|tracked| tracked.id);
         let is_evicted =
             status.is(RaftError::ESTALE) && id.is_some_and(|id| state.may_be_evicted(id));

@@ -47,7 +47,8 @@ impl Alarm {
 
     pub(super) const fn advance_time(&mut self, time: GroupTime) {
         if self.is_set() && self.deadline <= time.0 {
-            (self.deadline, self.fire_count) = (0, self.fire_count + 1);
+            self.deadline = 0;
+            self.fire_count += 1;
         }
     }
 
@@ -109,7 +110,10 @@ impl MachineState {
         let mut digest = Digest(self.commands_hash);
         for map in [&self.registers, &self.counters] {
             digest.add(map.len() as u64);
-            map.iter().flat_map(|(key, value)| [key, value]).for_each(|word| digest.add(*word));
+            for (key, value) in map {
+                digest.add(*key);
+                digest.add(*value);
+            }
         }
         digest.0
     }

@@ -43,7 +43,8 @@ pub(crate) fn start(group: &Arc<SimGroup>, pid: ProcessId, member: &RawHandle) {
                 verdict = watcher.watch(&mut rng) => verdict,
             };
             if let Err(error) = verdict {
-                return watcher.group.fail(format!("{error} (node {})", pid.node));
+                watcher.group.fail(format!("{error} (node {})", pid.node));
+                return;
             }
             let pause = Duration::from_millis(rng.choose(&[10, 100, 500]));
             executor.sleep(Some(pid.node), pause).await;
@@ -58,7 +59,8 @@ impl Watcher {
         let committed_at_start = self.committed();
         let target = committed_at_start + rng.choose(&[0, 1, 10, 100]);
         let oldest_seen = Arc::new(AtomicU64::new(u64::MAX));
-        let (node, seen) = (self.member.node().clone(), Arc::clone(&oldest_seen));
+        let node = self.member.node().clone();
+        let seen = Arc::clone(&oldest_seen);
         let watch = self.member.wait_for(move || {
             let applied = node.status().applied.0;
             seen.fetch_min(applied, Ordering::Relaxed);
@@ -71,6 +73,7 @@ impl Watcher {
             () = self.group.executor.sleep(Some(self.pid.node), drop_after) => {}
             error = self.overdue(target) => return Err(error),
         }
+
         if !self.group.executor.is_alive(self.pid) {
             return Ok(());
         }

@@ -36,10 +36,10 @@ pub fn arm(is_armed: bool) {
     ARMED.set(is_armed);
 }
 
-/// Runs `f` without detection. For code whose result does not depend on what it accesses.
-pub fn exempt<T>(f: impl FnOnce() -> T) -> T {
+/// Runs `call` without detection. For code whose result does not depend on what it accesses.
+pub fn exempt<T>(call: impl FnOnce() -> T) -> T {
     let was_armed = ARMED.replace(false);
-    let result = f();
+    let result = call();
     ARMED.set(was_armed);
     result
 }
@@ -84,10 +84,9 @@ mod overrides {
         if let Some(seed) = SEED.get() {
             // SAFETY: the caller guarantees that `buffer` points to `length` writable bytes.
             let buffer = unsafe { std::slice::from_raw_parts_mut(buffer.cast::<u8>(), length) };
-            buffer
-                .iter_mut()
-                .zip(seed.to_le_bytes().iter().cycle())
-                .for_each(|(to, from)| *to = *from);
+            for (byte, seed_byte) in buffer.iter_mut().zip(seed.to_le_bytes().into_iter().cycle()) {
+                *byte = seed_byte;
+            }
             return length as isize;
         }
         record_access("the entropy of the operating system");

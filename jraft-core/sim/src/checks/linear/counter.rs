@@ -147,12 +147,13 @@ fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<
         sum = sum.saturating_add(*amount);
         *amount = sum;
     }
+
     let mut acknowledged_sum = 0;
     for transition in transitions {
         let missing = transition.from - acknowledged_sum;
         let invoked_count =
             unknown_additions.partition_point(|(invoked, _)| *invoked <= transition.returned_at);
-        let explained = invoked_count.checked_sub(1).map_or(0, |last| unknown_additions[last].1);
+        let explained = unknown_additions[..invoked_count].last().map_or(0, |(_, sum)| *sum);
         if missing > explained {
             return Err(vec![
                 format!(
@@ -167,6 +168,6 @@ fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<
     Ok(())
 }
 
-fn explain_pair(reason: &str, a: &Transition<'_>, b: &Transition<'_>) -> Vec<String> {
-    vec![reason.to_owned(), describe::line(a.operation), describe::line(b.operation)]
+fn explain_pair(reason: &str, first: &Transition<'_>, second: &Transition<'_>) -> Vec<String> {
+    vec![reason.to_owned(), describe::line(first.operation), describe::line(second.operation)]
 }

@@ -34,11 +34,15 @@ pub(super) fn explain<M: Model>(
         state = model.step(&state, &operation.call, operation.response()).unwrap_or(state);
         order.push(format!("  {} => {state:?}", line(operation)));
     }
+
     // The operations that returned but are not in `longest_order`, with their return times.
     let mut unordered: Vec<(u64, &ModelOp<M>)> = Vec::new();
     for (position, operation) in history.iter().enumerate() {
-        let returned_at = operation.returned_at().filter(|_| !longest_order.contains(&position));
-        unordered.extend(returned_at.map(|at| (at, operation)));
+        if let Some(at) = operation.returned_at()
+            && !longest_order.contains(&position)
+        {
+            unordered.push((at, operation));
+        }
     }
     unordered.sort_by_key(|(at, _)| *at);
     let earliest_return = unordered.first().map_or(0, |(at, _)| *at);

@@ -19,11 +19,18 @@ struct Node {
     next: usize,
 }
 
+/// The positions of one operation's events in the list.
+#[derive(Clone, Copy)]
+struct Positions {
+    call_position: usize,
+    return_position: usize,
+}
+
 /// A doubly linked list in a vector. Positions are stable across removals.
 pub(super) struct Events {
     nodes: Vec<Node>,
-    /// The positions of each operation's call and return.
-    positions: Vec<(usize, usize)>,
+    /// The positions of each operation.
+    positions: Vec<Positions>,
 }
 
 impl Events {
@@ -41,16 +48,18 @@ impl Events {
             order.push((returned, true, operation));
         }
         order.sort_unstable();
+
         let length = order.len();
-        let mut positions = vec![(END, END); spans.len()];
+        let mut positions =
+            vec![Positions { call_position: END, return_position: END }; spans.len()];
         let mut nodes = vec![Node { event: Event::Return(u64::MAX), previous: length, next: 1 }];
         for (index, (time, is_return, operation)) in order.into_iter().enumerate() {
             let position = index + 1;
             let event = if is_return {
-                positions[operation].1 = position;
+                positions[operation].return_position = position;
                 Event::Return(time)
             } else {
-                positions[operation].0 = position;
+                positions[operation].call_position = position;
                 Event::Call(operation)
             };
             nodes.push(Node { event, previous: index, next: (position + 1) % (length + 1) });
@@ -77,19 +86,19 @@ impl Events {
 
     /// Returns the position of the call of `operation`.
     pub(super) fn call_position(&self, operation: usize) -> usize {
-        self.positions[operation].0
+        self.positions[operation].call_position
     }
 
     /// Removes the call and return of `operation`.
     pub(super) fn remove(&mut self, operation: usize) {
-        let (call_position, return_position) = self.positions[operation];
+        let Positions { call_position, return_position } = self.positions[operation];
         self.unlink(call_position);
         self.unlink(return_position);
     }
 
     /// Restores `operation`. Operations must be restored in reverse order of removal.
     pub(super) fn restore(&mut self, operation: usize) {
-        let (call_position, return_position) = self.positions[operation];
+        let Positions { call_position, return_position } = self.positions[operation];
         self.link(return_position);
         self.link(call_position);
     }
@@ -111,9 +120,14 @@ impl Events {
 #[derive(Clone)]
 pub(super) struct Bits(Vec<u64>);
 
-/// A lossless compact form of a [`Bits`]: the number of leading words whose bits are all set, and
-/// the words that follow them, without trailing zero words.
-pub(super) type Packed = (usize, Box<[u64]>);
+/// A lossless compact form of a [`Bits`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Packed {
+    /// The number of leading words whose bits are all set.
+    full_words: usize,
+    /// The words that follow them, without trailing zero words.
+    rest: Box<[u64]>,
+}
 
 impl Bits {
     /// Creates an empty set for numbers below `length`.
@@ -128,7 +142,7 @@ impl Bits {
 
     /// Returns whether this is a subset of `superset`, which must have the same capacity.
     pub(super) fn is_subset(&self, superset: &Self) -> bool {
-        self.0.iter().zip(&superset.0).all(|(a, b)| a & !b == 0)
+        self.0.iter().zip(&superset.0).all(|(word, superset_word)| word & !superset_word == 0)
     }
 
     /// Returns the set in a compact form, for use as a map key. The search removes operations
@@ -136,6 +150,6 @@ impl Bits {
     pub(super) fn packed(&self) -> Packed {
         let full_words = self.0.iter().take_while(|word| **word == u64::MAX).count();
         let end = self.0.iter().rposition(|word| *word != 0).map_or(0, |last| last + 1);
-        (full_words, self.0[full_words.min(end)..end].into())
+        Packed { full_words, rest: self.0[full_words.min(end)..end].into() }
     }
 }

@@ -25,9 +25,9 @@ struct UnknownGroup {
 enum Choice {
     /// A completed operation, identified by its index in `Search::completed`.
     Completed(usize),
-    /// The next unused operation of a group. The fields are the group's index and the latest
+    /// The next unused operation of the group with this index. `latest_invocation` is the latest
     /// invocation time that real-time order allows.
-    Unknown(usize, u64),
+    Unknown { group: usize, latest_invocation: u64 },
 }
 
 /// Where to resume looking for a candidate.
@@ -35,9 +35,8 @@ enum Choice {
 enum Cursor {
     /// At this position in the event list.
     Completed(usize),
-    /// At the group with this index. The second field is the latest invocation time that real-time
-    /// order allows.
-    Unknown(usize, u64),
+    /// At the group with this index. `latest_invocation` is as in [`Choice::Unknown`].
+    Unknown { group: usize, latest_invocation: u64 },
 }
 
 /// The state of a search.
@@ -81,17 +80,21 @@ impl<'a, M: Model> Search<'a, M> {
                 Completion::Failed => {}
             }
         }
+
         spans.sort_unstable();
         let completed: Vec<usize> = spans.iter().map(|&(_, _, position)| position).collect();
         let spans: Vec<(u64, u64)> =
             spans.into_iter().map(|(invoked, at, _)| (invoked, at)).collect();
-        let (mut groups, mut bit_offset) = (Vec::new(), 0);
+
+        let mut groups = Vec::new();
+        let mut bit_offset = 0;
         for mut operations in unknown.into_values() {
             operations.sort_by_key(|&position| history[position].invoked);
             let length = operations.len();
             groups.push(UnknownGroup { operations, used_count: 0, bit_offset });
             bit_offset += length;
         }
+
         let remaining = completed.len();
         Self {
             model,
@@ -152,17 +155,17 @@ impl<'a, M: Model> Search<'a, M> {
                     *cursor = Cursor::Completed(self.events.next(position));
                     return Some(Choice::Completed(operation));
                 }
-                Event::Return(at) => *cursor = Cursor::Unknown(0, at),
+                Event::Return(at) => *cursor = Cursor::Unknown { group: 0, latest_invocation: at },
             }
         }
-        let Cursor::Unknown(from, latest_invocation) = *cursor else { return None };
+        let Cursor::Unknown { group: from, latest_invocation } = *cursor else { return None };
         let is_ready = |group: &UnknownGroup| {
             let next = group.operations.get(group.used_count);
             next.is_some_and(|&position| self.history[position].invoked <= latest_invocation)
         };
         let group = from + self.groups[from..].iter().position(is_ready)?;
-        *cursor = Cursor::Unknown(group + 1, latest_invocation);
-        Some(Choice::Unknown(group, latest_invocation))
+        *cursor = Cursor::Unknown { group: group + 1, latest_invocation };
+        Some(Choice::Unknown { group, latest_invocation })
     }
 
     /// Linearizes `choice` if the model allows it and the resulting search state is new.
@@ -179,6 +182,7 @@ impl<'a, M: Model> Search<'a, M> {
         {
             return false;
         }
+
         self.flip(choice);
         let visits = self
             .visited
@@ -189,12 +193,13 @@ impl<'a, M: Model> Search<'a, M> {
             return false;
         }
         visits.push(self.linearized_unknown.clone());
+
         match choice {
             Choice::Completed(completed_index) => {
                 self.events.remove(completed_index);
                 self.remaining -= 1;
             }
-            Choice::Unknown(group, _) => self.groups[group].used_count += 1,
+            Choice::Unknown { group, .. } => self.groups[group].used_count += 1,
         }
         self.stack.push((choice, std::mem::replace(&mut self.state, next_state)));
         true
@@ -207,7 +212,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// previous operation. The previous operation has no return time, so it can still be placed
     /// later if it is needed.
     fn previous_unknown_is_redundant(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
-        let Some((Choice::Unknown(group, _), previous_state)) = self.stack.last() else {
+        let Some((Choice::Unknown { group, .. }, previous_state)) = self.stack.last() else {
             return false;
         };
         let group = &self.groups[*group];
@@ -234,9 +239,9 @@ impl<'a, M: Model> Search<'a, M> {
                 self.remaining += 1;
                 Cursor::Completed(self.events.next(self.events.call_position(completed_index)))
             }
-            Choice::Unknown(group, latest_invocation) => {
+            Choice::Unknown { group, latest_invocation } => {
                 self.groups[group].used_count -= 1;
-                Cursor::Unknown(group + 1, latest_invocation)
+                Cursor::Unknown { group: group + 1, latest_invocation }
             }
         };
         self.flip(choice);
@@ -247,7 +252,7 @@ impl<'a, M: Model> Search<'a, M> {
     fn history_position(&self, choice: Choice) -> usize {
         match choice {
             Choice::Completed(completed_index) => self.completed[completed_index],
-            Choice::Unknown(group, _) => {
+            Choice::Unknown { group, .. } => {
                 self.groups[group].operations[self.groups[group].used_count]
             }
         }
@@ -257,7 +262,7 @@ impl<'a, M: Model> Search<'a, M> {
     fn flip(&mut self, choice: Choice) {
         match choice {
             Choice::Completed(completed_index) => self.linearized_completed.flip(completed_index),
-            Choice::Unknown(group, _) => {
+            Choice::Unknown { group, .. } => {
                 self.linearized_unknown
                     .flip(self.groups[group].bit_offset + self.groups[group].used_count);
             }
@@ -275,7 +280,7 @@ impl<'a, M: Model> Search<'a, M> {
         for (choice, _) in &self.stack {
             self.longest_order.push(match *choice {
                 Choice::Completed(completed_index) => self.completed[completed_index],
-                Choice::Unknown(group, _) => {
+                Choice::Unknown { group, .. } => {
                     used_counts[group] += 1;
                     self.groups[group].operations[used_counts[group] - 1]
                 }

@@ -166,8 +166,11 @@ fn observed(history: &[Op], writers: &Writers<'_>) -> Result<Observed, Vec<Strin
             RegisterResponse::Swapped(true) => expected_value(&operation.call),
             RegisterResponse::Swapped(false) | RegisterResponse::Written => None,
         };
-        worklist.extend(value.map(|value| (value, at, operation)));
+        if let Some(value) = value {
+            worklist.push((value, at, operation));
+        }
     }
+
     while let Some((value, at, observer)) = worklist.pop() {
         if observed.get(&value).is_some_and(|earlier| *earlier <= at) {
             continue;
@@ -189,7 +192,9 @@ fn observed(history: &[Op], writers: &Writers<'_>) -> Result<Observed, Vec<Strin
         };
         // If the writer was a compare-and-set, it must have succeeded. Its expected value was
         // therefore also observed no later than `at`.
-        worklist.extend(expected_value(&writer.call).map(|expected| (expected, at, writer)));
+        if let Some(expected) = expected_value(&writer.call) {
+            worklist.push((expected, at, writer));
+        }
     }
     Ok(observed)
 }

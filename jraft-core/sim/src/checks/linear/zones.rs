@@ -17,20 +17,28 @@ use super::{Completion, describe};
 /// The operations that write or read one value.
 struct Zone {
     value: Option<u64>,
-    /// The earliest return among the operations, as its time and the operation's index in the
-    /// history. `last_invocation` is the latest invocation, in the same form.
-    first_return: (u64, usize),
-    last_invocation: (u64, usize),
+    /// The earliest return among the operations.
+    first_return: Moment,
+    /// The latest invocation among the operations.
+    last_invocation: Moment,
     /// The interval in which the operations can take effect, given the other zones.
     from: u64,
     to: u64,
+}
+
+/// The invocation or the return of an operation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Moment {
+    at: u64,
+    /// The operation's index in the history.
+    position: usize,
 }
 
 impl Zone {
     /// Returns whether all operations of this zone precede those of `other`. The empty register
     /// precedes every value.
     fn is_before(&self, other: &Self) -> bool {
-        self.value.is_none() || self.first_return.0 < other.last_invocation.0
+        self.value.is_none() || self.first_return.at < other.last_invocation.at
     }
 }
 
@@ -38,18 +46,19 @@ impl Zone {
 /// violation.
 pub(super) fn narrow(mut history: Vec<Op>) -> Result<Vec<Op>, Vec<String>> {
     let mut zones: Vec<Zone> = zones(&history).into_values().collect();
-    for a in 0..zones.len() {
-        for b in 0..zones.len() {
-            if a == b || !zones[a].is_before(&zones[b]) {
+    for earlier in 0..zones.len() {
+        for later in 0..zones.len() {
+            if earlier == later || !zones[earlier].is_before(&zones[later]) {
                 continue;
             }
-            if zones[b].is_before(&zones[a]) {
-                return Err(explain_cycle(&history, &zones[a], &zones[b]));
+            if zones[later].is_before(&zones[earlier]) {
+                return Err(explain_cycle(&history, &zones[earlier], &zones[later]));
             }
-            zones[a].to = zones[a].to.min(zones[b].first_return.0);
-            zones[b].from = zones[b].from.max(zones[a].last_invocation.0);
+            zones[earlier].to = zones[earlier].to.min(zones[later].first_return.at);
+            zones[later].from = zones[later].from.max(zones[earlier].last_invocation.at);
         }
     }
+
     let zones: BTreeMap<Option<u64>, Zone> =
         zones.into_iter().map(|zone| (zone.value, zone)).collect();
     for operation in &mut history {
@@ -69,7 +78,8 @@ fn zones(history: &[Op]) -> BTreeMap<Option<u64>, Zone> {
         let (Some(value), Some(at)) = (value_after(operation), operation.returned_at()) else {
             continue;
         };
-        let (returned, invoked) = ((at, position), (operation.invoked, position));
+        let returned = Moment { at, position };
+        let invoked = Moment { at: operation.invoked, position };
         let zone = zones.entry(value).or_insert(Zone {
             value,
             first_return: returned,
@@ -93,11 +103,12 @@ fn value_after(operation: &Op) -> Option<Option<u64>> {
     }
 }
 
-fn explain_cycle(history: &[Op], a: &Zone, b: &Zone) -> Vec<String> {
+fn explain_cycle(history: &[Op], one: &Zone, other: &Zone) -> Vec<String> {
     let mut lines =
-        vec![format!("{:?} and {:?} would each have to precede the other", a.value, b.value)];
-    for (_, position) in [a.first_return, b.last_invocation, b.first_return, a.last_invocation] {
-        let line = describe::line(&history[position]);
+        vec![format!("{:?} and {:?} would each have to precede the other", one.value, other.value)];
+    let cycle = [one.first_return, other.last_invocation, other.first_return, one.last_invocation];
+    for moment in cycle {
+        let line = describe::line(&history[moment.position]);
         if !lines.contains(&line) {
             lines.push(line);
         }

@@ -111,10 +111,15 @@ impl Cluster {
         if executor.pid(node).is_some() {
             return;
         }
-        let (cluster, pid, volume) = (Arc::clone(self), executor.start(node), volume.clone());
+        let cluster = Arc::clone(self);
+        let pid = executor.start(node);
+        let volume = volume.clone();
         let task = async move {
             let mut started = cluster.start_service(pid, &volume).await;
-            if started.as_ref().is_err_and(|it| volume.database.resolve_refusal(&it.to_string())) {
+            let is_refused = started
+                .as_ref()
+                .is_err_and(|error| volume.database.resolve_refusal(&error.to_string()));
+            if is_refused {
                 cluster.world.fault_counts.lock().increment("database refused");
                 // The workers of the failed attempt must release the data directory first.
                 cluster.world.executor.sleep(Some(node), THINK_TIME).await;
@@ -252,9 +257,14 @@ impl Cluster {
 pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
     let copy = disk.fork();
     let is_checkpoint = |path: &Path| path.to_string_lossy().contains("/checkpoint_");
-    let checkpoints = copy.files().into_iter().filter(|(path, _)| is_checkpoint(path));
-    checkpoints.for_each(|(path, _)| copy.remove_file(&path));
-    let (mut engine, group) = (engine(&copy), GROUP.parse()?);
+    for (path, _) in copy.files() {
+        if is_checkpoint(&path) {
+            copy.remove_file(&path);
+        }
+    }
+
+    let mut engine = engine(&copy);
+    let group = GROUP.parse()?;
     let _log = engine.open(&group)?;
     engine.sync(SyncCallback::new(drop));
     Ok(engine.dir().snapshots(&group, discard_logger()).open()?.newest)

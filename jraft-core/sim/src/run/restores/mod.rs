@@ -44,7 +44,9 @@ pub(crate) fn run(world: &Arc<World>) {
         world.run_for(nanos);
     }
     operator.apply_remedies();
-    operator.nodes().for_each(|node| operator.crash(node));
+    for node in operator.nodes() {
+        operator.crash(node);
+    }
 }
 
 struct Operator {
@@ -91,7 +93,7 @@ impl Operator {
         self.record_action("bootstrap", None);
         self.world.net.links.lock().heal();
         self.replace_group(None);
-        self.nodes().for_each(|node| self.start(node));
+        self.start_all();
         self.wait_for("a new group acknowledges a command", |cluster| {
             cluster.first_token(0).is_some()
         });
@@ -102,16 +104,17 @@ impl Operator {
     fn act(&mut self) {
         let node = self.rng.index(self.disks.len());
         if self.world.plan().on_disk && self.rng.chance(150) {
-            return self.swap_in_old_database(node);
+            self.swap_in_old_database(node);
+            return;
         }
         match self.rng.below(16) {
             0..3 => self.back_up(node),
             3..5 => self.restore_all(),
             5..7 => {
                 let backup = self.random_backup();
-                self.nodes().for_each(|other| self.replace_disk(other, backup.as_ref()));
+                self.replace_all_disks(backup.as_ref());
                 self.swap_in_random_disk(node);
-                self.nodes().for_each(|other| self.start(other));
+                self.start_all();
             }
             7..11 => {
                 self.swap_in_random_disk(node);
@@ -167,8 +170,12 @@ impl Operator {
     /// Gives `node` one of its old disks, any backup, or an empty disk.
     fn swap_in_random_disk(&mut self, node: usize) {
         if self.rng.chance(400) {
-            let backup = self.random_backup().filter(|_| self.rng.chance(750));
-            return self.replace_disk(node, backup.as_ref());
+            let mut backup = self.random_backup();
+            if backup.is_some() && !self.rng.chance(750) {
+                backup = None;
+            }
+            self.replace_disk(node, backup.as_ref());
+            return;
         }
         self.record_action("old disk", Some(node));
         self.crash(node);
@@ -197,7 +204,9 @@ impl Operator {
             self.nodes().partition(|&other| other == node || self.rng.chance(500));
         // A member with a live leader rejects the request, so usually stop the other nodes first.
         if self.rng.chance(750) {
-            others.into_iter().for_each(|other| self.crash(other));
+            for other in others {
+                self.crash(other);
+            }
             self.world.run_for(3 * TIMEOUT_NANOS);
         }
         let voters = members.iter().map(|&member| self.cluster.peer(member)).collect();
@@ -244,9 +253,15 @@ impl Operator {
     /// Unlike TCP, the simulated network delivers a request to a process that started after it was
     /// sent. That process could join the old group, and would then reject the new one.
     fn replace_group(&mut self, backup: Option<&Backup>) {
-        self.nodes().for_each(|node| self.replace_disk(node, backup));
+        self.replace_all_disks(backup);
         let last_arrival = self.world.net.links.lock().last_arrival;
         self.world.run_for((last_arrival + 1).saturating_sub(self.world.executor.now()));
+    }
+
+    fn replace_all_disks(&mut self, backup: Option<&Backup>) {
+        for node in self.nodes() {
+            self.replace_disk(node, backup);
+        }
     }
 
     /// Stops `node`, and gives it a new disk that is empty or restored from `backup`. Sometimes the
@@ -274,7 +289,13 @@ impl Operator {
 
     fn heal(&self) {
         self.world.net.links.lock().heal();
-        self.nodes().for_each(|node| self.start(node));
+        self.start_all();
+    }
+
+    fn start_all(&self) {
+        for node in self.nodes() {
+            self.start(node);
+        }
     }
 
     fn start(&self, node: usize) {
@@ -321,7 +342,8 @@ impl Operator {
 /// Returns whether `leader` is a leader whose configuration lists `node`.
 fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
     cluster.node(leader).filter(Node::is_leader).is_some_and(|leader| {
-        let (conf, peer) = (leader.status().conf, cluster.peer(node));
+        let conf = leader.status().conf;
+        let peer = cluster.peer(node);
         conf.contains(&peer) || conf.is_learner(&peer)
     })
 }

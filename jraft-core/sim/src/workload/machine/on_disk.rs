@@ -64,7 +64,8 @@ impl SimStateMachine {
         if let Some(database) = &self.database
             && self.group.executor.is_alive(self.pid)
         {
-            let (node, last) = (self.pid.node, position.id());
+            let node = self.pid.node;
+            let last = position.id();
             self.group.observe(&Observation::Stores { node, last });
             database.commit(position, self.machine_state.clone());
         }
@@ -89,8 +90,8 @@ impl SimStateMachine {
         self.check_time_is_stored("on_sync");
         let app_sync = self.app.as_mut().map(|app| app.machine().on_sync(checkpoint));
         let sync = self.database.as_ref().map(|database| database.sync(checkpoint));
-        let (armed_faults, has_failed) =
-            (Arc::clone(&self.armed_faults), Arc::clone(&self.has_sync_failed));
+        let armed_faults = Arc::clone(&self.armed_faults);
+        let has_failed = Arc::clone(&self.has_sync_failed);
         let stall = self.stall_point(Callback::Sync);
         SyncState::new(move || {
             stall();
@@ -98,8 +99,13 @@ impl SimStateMachine {
                 has_failed.store(true, Ordering::Relaxed);
                 return Err(ApplyError::new("injected error"));
             }
-            app_sync.map_or(Ok(()), SyncState::run)?;
-            sync.filter(|_| !has_failed.load(Ordering::Relaxed)).map_or(Ok(()), SyncState::run)
+            if let Some(app_sync) = app_sync {
+                app_sync.run()?;
+            }
+            match sync {
+                Some(sync) if !has_failed.load(Ordering::Relaxed) => sync.run(),
+                _ => Ok(()),
+            }
         })
     }
 
