@@ -32,7 +32,8 @@ impl NodeState {
             return;
         }
         if self.is_leader_alive(step.now) {
-            return self.restart_election_timer(step);
+            self.restart_election_timer(step);
+            return;
         }
         let since_contact = step.now.since(self.election.last_leader_contact);
         self.trace_election(ElectionEvent::ElectionTimeout { since_contact }, step);
@@ -153,7 +154,8 @@ impl NodeState {
         // until that grant expires.
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         if has_won {
-            return self.elect_self(Reason::SingleVoter, step);
+            self.elect_self(Reason::SingleVoter, step);
+            return;
         }
         self.send_vote_requests(term, self.log.last(), RequestKind::PreVote { round }, step);
     }
@@ -192,7 +194,8 @@ impl NodeState {
         }
         if response.term > self.term {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
-            return self.step_down(response.term, reason, step);
+            self.step_down(response.term, reason, step);
+            return;
         }
         // A vote counts only if the voter still has the incarnation that the configuration records
         // for it.
@@ -311,7 +314,8 @@ impl NodeState {
         }
         if response.term > self.term {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
-            return self.step_down(response.term, reason, step);
+            self.step_down(response.term, reason, step);
+            return;
         }
         let Some(candidacy) = &mut self.election.candidacy else { return };
         let voter = sent.peer.clone();
@@ -319,10 +323,12 @@ impl NodeState {
             let reason = response.rejection;
             candidacy.is_log_stale |= reason == Some(VoteRejection::NewerLog);
             self.election.no_leader.record(&voter, VoteResult::rejected(reason));
-            return self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+            self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+            return;
         }
         if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
-            return step.record(LogEvent::DataLoss(sent.peer.clone()));
+            step.record(LogEvent::DataLoss(sent.peer.clone()));
+            return;
         }
         candidacy.incarnations.record(&sent.peer, response.incarnation);
         // The voter's report carries the versions that it supports and its clocks.

@@ -37,10 +37,12 @@ impl NodeState {
             self.health.disk.record_lag(step.now);
         }
         if self.is_disk_stalled(step.now) {
-            return self.step_down_for_disk(step);
+            self.step_down_for_disk(step);
+            return;
         }
         if let Some(reason) = self.detect_quorum_loss(step.now) {
-            return self.step_down(self.term, reason, step);
+            self.step_down(self.term, reason, step);
+            return;
         }
         self.transfer_if_halted(step);
         self.transfer_if_over_share(step);

@@ -100,10 +100,11 @@ impl NodeState {
             let successor = leadership.replicators.get(&target);
             let error =
                 successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
-            return self.abort_transfer(
+            self.abort_transfer(
                 Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent },
                 step,
             );
+            return;
         }
         match transfer.stage {
             TransferStage::CatchingUp if self.can_stop_serving(leadership, transfer) => {
@@ -154,7 +155,8 @@ impl NodeState {
     fn abort_transfer(&mut self, reason: Reason, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
         if !self.conf.contains(self.me()) {
-            return self.step_down(self.term, Reason::Removed, step);
+            self.step_down(self.term, Reason::Removed, step);
+            return;
         }
         if self.role == Role::Transferring {
             self.change_role(Role::Leader, self.term, reason.clone(), step);

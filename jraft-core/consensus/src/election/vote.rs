@@ -29,13 +29,15 @@ impl NodeState {
         step: &mut Step,
     ) {
         if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         if request.last_log != LogId::NONE {
             self.election.candidate_with_log = Some((request.server.clone(), step.now));
         }
         if let Err(reason) = self.check_initial_conf(request) {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         if request.pre_vote {
             let rejection = self.check_pre_vote(request, step.now);
@@ -173,10 +175,12 @@ impl NodeState {
     /// If the vote is granted, the response is sent once the vote is persisted.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
-            return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            return;
         }
         if self.read.lease.is_active(step.now) {
-            return self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
+            self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
+            return;
         }
         if request.term > self.term {
             let reason = Reason::HigherTermVote(request.server.clone());
@@ -185,7 +189,8 @@ impl NodeState {
         // Check the log even if this node has already voted for this candidate: SOFAJRaft 1.3.14
         // can request a vote twice in one term, the second time with a shorter log.
         if let Some(rejection) = self.check_candidate_log(request, step.now) {
-            return self.reject_vote(request, rejection, reply, step);
+            self.reject_vote(request, rejection, reply, step);
+            return;
         }
         if self.voted_for.is_none() {
             let candidate = request.server.clone();
@@ -198,7 +203,8 @@ impl NodeState {
             step.record(LogEvent::VoteGranted { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {
-            return self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            return;
         }
         let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
         self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
@@ -229,12 +235,14 @@ impl NodeState {
         step: &mut Step,
     ) {
         if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         if request.term > self.term {
             let reason = Reason::HigherTermRequest(request.server.clone());
             self.step_down(request.term, reason, step);
-            return reject_timeout_now(reply, self.term, step);
+            reject_timeout_now(reply, self.term, step);
+            return;
         }
         // A node with an empty log must not campaign here, because winning would bootstrap a new
         // group. Such a node could win as follows: a SOFAJRaft member votes for it, the node loses
@@ -245,7 +253,8 @@ impl NodeState {
             && !self.health.fsm.is_stuck()
             && self.can_campaign(step.now);
         if request.term < self.term || !is_eligible {
-            return reject_timeout_now(reply, self.term, step);
+            reject_timeout_now(reply, self.term, step);
+            return;
         }
         let response = TimeoutNowResponse { term: self.term.next(), success: true };
         step.reply(reply, RaftResponse::TimeoutNow(response));

@@ -73,7 +73,8 @@ impl NodeState {
         let new_conf = match self.plan_change(change) {
             Ok(new_conf) => new_conf,
             Err(reason) => {
-                return respond_to_change(responder, Err(ChangeError::Rejected(reason)), step);
+                respond_to_change(responder, Err(ChangeError::Rejected(reason)), step);
+                return;
             }
         };
         let last = self.log.last().index;
@@ -162,7 +163,8 @@ impl NodeState {
                 find_replicator(peer)
                     .and_then(|replicator: &Replicator| replicator.contact.last_error()),
             );
-            return self.abort_change(reason, step);
+            self.abort_change(reason, step);
+            return;
         }
         match self.have_new_voters_applied_log(leadership, change, &added) {
             Ok(true) => {}
@@ -178,7 +180,8 @@ impl NodeState {
         if !change.forced
             && let Err(reason) = self.check_new_quorum(leadership, &change.new_conf, step.now)
         {
-            return self.abort_change(reason, step);
+            self.abort_change(reason, step);
+            return;
         }
         let new_conf = change.new_conf.clone();
         let is_joint = !(added.is_empty() && removed.is_empty());
@@ -310,7 +313,8 @@ impl NodeState {
         leadership.drop_replicators_of_non_members(&self.conf);
         if !self.conf.is_stable() {
             let conf = self.conf.conf.clone();
-            return self.append_conf(conf, Configuration::default(), step);
+            self.append_conf(conf, Configuration::default(), step);
+            return;
         }
         self.finish_readmissions(step);
         let leadership = self.leadership.required_mut();

@@ -45,18 +45,20 @@ impl NodeState {
     pub(crate) fn on_read_index(&mut self, mut responders: Vec<ReadResponder>, step: &mut Step) {
         // Fail the reads if the state machine has halted.
         if let Some(reason) = self.halt_reason() {
-            return step.push(Effect::RespondReads { responders, result: Err(reason) });
+            step.push(Effect::RespondReads { responders, result: Err(reason) });
+            return;
         }
         if self.leadership.is_some() {
             let allows_lease =
                 |responder: &mut ReadResponder| responder.read_mode() == ReadOnlyOption::LeaseBased;
             let lease_reads = responders.extract_if(.., allows_lease).collect();
             self.read_as_leader(lease_reads, ReadOnlyOption::LeaseBased, step);
-            return self.read_as_leader(responders, ReadOnlyOption::Safe, step);
+            self.read_as_leader(responders, ReadOnlyOption::Safe, step);
+            return;
         }
         if self.role != Role::Follower || self.leader.is_none() {
-            return step
-                .push(Effect::RespondReads { responders, result: Err(self.read_rejection()) });
+            step.push(Effect::RespondReads { responders, result: Err(self.read_rejection()) });
+            return;
         }
         self.read.pending.waiting.extend(responders);
         self.send_read_index(step);
@@ -126,27 +128,32 @@ impl NodeState {
         step: &mut Step,
     ) {
         if let Err(reason) = self.check_active() {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         let sender = &request.server;
         if self.leadership.is_none() {
-            return step.reject(reply, Reason::NotLeader);
+            step.reject(reply, Reason::NotLeader);
+            return;
         }
         // The sender may still follow a leader of another history that ran at this address. This
         // node's read index says nothing about the entries of that history.
         if self.membership.leader_cluster_id.conflicts_with(request.cluster_id) {
             let reason = Reason::ClusterIdMismatch(self.id().clone(), HistoryMismatch::Unrelated);
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         // `contains` checks only the voters.
         if !self.conf.contains(sender) && !self.conf.is_learner(sender) {
             let reason = Reason::ReadFromNonMember(sender.clone(), Arc::clone(&self.conf));
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         let (responders, committed) = (vec![ReadResponder::Remote(reply)], self.committed());
         let leadership = self.leadership.required_mut();
         if leadership.is_confirmed_by(request, &self.conf) {
-            return leadership.respond_to_reads(responders, committed, &self.log, step);
+            leadership.respond_to_reads(responders, committed, &self.log, step);
+            return;
         }
         self.read_as_leader(responders, request.option, step);
     }

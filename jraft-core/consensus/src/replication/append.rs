@@ -62,13 +62,16 @@ impl NodeState {
         step: &mut Step,
     ) {
         if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         if let Err(reason) = self.check_start_method(request) {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
-            return self.reject_append(request, reply, /* last_log_index */ None, step);
+            self.reject_append(request, reply, /* last_log_index */ None, step);
+            return;
         }
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
@@ -83,10 +86,12 @@ impl NodeState {
             // new ID, it excludes this node from quorums until the node is readmitted.
             self.renew_incarnation(step);
             step.record(LogEvent::StaleDirectory);
-            return step.reject(reply, Reason::RenewingIncarnation);
+            step.reject(reply, Reason::RenewingIncarnation);
+            return;
         }
         if !self.log.matches(request.prev) {
-            return self.reject_mismatched_append(request, reply, step);
+            self.reject_mismatched_append(request, reply, step);
+            return;
         }
         match request.kind {
             AppendKind::Heartbeat | AppendKind::Probe => {
@@ -124,7 +129,8 @@ impl NodeState {
     ) {
         let (prev, last, committed) = (request.prev.index, self.log.last().index, self.committed());
         if prev <= committed {
-            return self.on_log_divergence(&request.server, prev, reply, step);
+            self.on_log_divergence(&request.server, prev, reply, step);
+            return;
         }
         let is_other_history = request.cluster_id.parent != 0
             && request.cluster_id.current != self.cluster_id().current;
@@ -200,11 +206,13 @@ impl NodeState {
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
         if self.is_log_full() {
-            return step.reject(reply, self.log_full_reason());
+            step.reject(reply, self.log_full_reason());
+            return;
         }
         let entries = EntrySlice::new(request.entries.clone());
         if let Err(index) = self.merge_entries(&entries, &request.server, step) {
-            return self.on_log_divergence(&request.server, index, reply, step);
+            self.on_log_divergence(&request.server, index, reply, step);
+            return;
         }
         let ack = AppendAck {
             term: request.term,
@@ -302,7 +310,8 @@ impl NodeState {
         step: &mut Step,
     ) {
         if !is_heartbeat {
-            return step.reply(reply, RaftResponse::AppendEntries(response));
+            step.reply(reply, RaftResponse::AppendEntries(response));
+            return;
         }
         let applied_hash = self.health.applied_hashes.latest();
         let is_unready = !self.is_ready(step.now);

@@ -138,7 +138,8 @@ impl NodeState {
         let CommandBatch { header, payloads, queued_at, responder } = batch;
         let len = payloads.len() as u64;
         if let Err(reason) = self.admit_batch(&header, step) {
-            return step.push(Effect::BatchRejected { responder, reason });
+            step.push(Effect::BatchRejected { responder, reason });
+            return;
         }
         let limit = self.leadership.required().batch_limit();
         let mut sizer = BatchSizer::new(limit);

@@ -156,7 +156,8 @@ impl NodeState {
         step: &mut Step,
     ) {
         if self.persist.writes.is_durable(write_id) {
-            return self.release_deferred(deferred, step);
+            self.release_deferred(deferred, step);
+            return;
         }
         if let Some(oldest) = self.persist.writes.defer(write_id, deferred) {
             cancel_deferred(oldest, Reason::TooManyDeferredResponses(MAX_DEFERRED), step);

@@ -15,9 +15,8 @@ impl NodeState {
     /// loop iteration.
     pub fn on_proposals(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
         if let Some(reason) = self.proposal_rejection_reason() {
-            return step
-                .effects
-                .extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
+            step.effects.extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
+            return;
         }
         // Split the entries into batches that each fit into one AppendEntries request, so that the
         // same batch can be written to disk and sent to every peer without copying.

@@ -260,7 +260,8 @@ impl NodeState {
         // A higher term forces a step down, regardless of the age of the request.
         if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
-            return self.step_down(response.term, reason, step);
+            self.step_down(response.term, reason, step);
+            return;
         }
         // `check_incarnation` returns `None` if the request was sent before the peer lost its data.
         // The response is then ignored.
@@ -349,7 +350,8 @@ impl NodeState {
             return;
         };
         if replicator.next_index() > coverable_index {
-            return self.on_error(&error, step);
+            self.on_error(&error, step);
+            return;
         }
         // Any entry of the batch may be the unreadable one, so cover as many as possible.
         replicator.end_log_read();

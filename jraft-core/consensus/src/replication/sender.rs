@@ -87,7 +87,8 @@ impl Sender {
     /// Sends as many entries as the peer's window of in-flight requests allows.
     pub(crate) fn fill_window(&self, replicator: &mut Replicator, log: &mut Log, step: &mut Step) {
         if replicator.wants_probe(step.now) {
-            return self.send_probe(replicator, log, step);
+            self.send_probe(replicator, log, step);
+            return;
         }
         let raft = &self.setup.options.raft;
         let max_requests =
@@ -96,7 +97,8 @@ impl Sender {
             && replicator.wants_entries(step.now, max_requests)
         {
             if replicator.next_index() <= self.last_unreplayable_index(replicator) {
-                return replicator.mark_needs_snapshot();
+                replicator.mark_needs_snapshot();
+                return;
             }
             let limit = self.batch_limit(replicator.flow_control().request_bytes());
             match log.batch(replicator.next_index(), limit) {
@@ -121,7 +123,10 @@ impl Sender {
 
     fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
         let prev = replicator.next_index().prev();
-        let Some(term) = log.term_at(prev) else { return replicator.mark_needs_snapshot() };
+        let Some(term) = log.term_at(prev) else {
+            replicator.mark_needs_snapshot();
+            return;
+        };
         let (entry_count, bytes) = (0, 0);
         let request_kind = RequestKind::Append {
             version: replicator.version(),
@@ -141,7 +146,10 @@ impl Sender {
         step: &mut Step,
     ) {
         let prev = replicator.next_index().prev();
-        let Some(term) = log.term_at(prev) else { return replicator.mark_needs_snapshot() };
+        let Some(term) = log.term_at(prev) else {
+            replicator.mark_needs_snapshot();
+            return;
+        };
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
         let seq = replicator.record_sent(entries.len() as u64, bytes);
         let request_kind = RequestKind::Append { version: replicator.version(), seq };

@@ -131,7 +131,8 @@ impl NodeState {
         let Some(checkpoints) = &self.snapshots.checkpoints else { return };
         let Some(full) = checkpoints.full else { return };
         if self.leadership.as_ref().is_some_and(|leader| leader.is_sending_snapshot(step.now)) {
-            return self.keep_snapshot_for_peers(step.now);
+            self.keep_snapshot_for_peers(step.now);
+            return;
         }
         let is_backup = self.snapshots.backup.is_some_and(|backup| backup.last == full.last);
         let has_expired = full.keep_until <= step.now || self.health.disk.is_low_on_space;

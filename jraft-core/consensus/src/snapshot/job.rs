@@ -98,7 +98,8 @@ impl NodeState {
                     // While the snapshot was being fetched, this node committed all the entries
                     // that it covers, so the snapshot is no longer needed.
                     step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
-                    return self.complete_install(step);
+                    self.complete_install(step);
+                    return;
                 }
                 // An installed snapshot may be published once the node's term is durable, and a
                 // saved one once its entries are. Wait only for that write: on a full disk, later
@@ -132,7 +133,8 @@ impl NodeState {
         let Some(job) = &mut self.snapshots.job else { return };
         if job.install.is_none() {
             let kind = job.kind;
-            return self.complete_save(kind, id, step);
+            self.complete_save(kind, id, step);
+            return;
         }
         let job_id = job.job_id;
         job.stage = Stage::Loading;
@@ -199,31 +201,37 @@ impl NodeState {
         step: &mut Step,
     ) {
         if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
-            return step.reject(reply, reason);
+            step.reject(reply, reason);
+            return;
         }
         // `check_step_down` makes this node follow the sender. It returns `false` if the node
         // already knows another leader in that term.
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
-            return self.respond_to_install(reply, /* success */ false, step);
+            self.respond_to_install(reply, /* success */ false, step);
+            return;
         }
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
         if request.is_reservation {
-            return self.on_reservation(request.uri.endpoint, reply, step);
+            self.on_reservation(request.uri.endpoint, reply, step);
+            return;
         }
         let last = request.last.id;
         if last.index <= self.committed()
             && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)
         {
-            return self.on_log_divergence(&request.server, last.index, reply, step);
+            self.on_log_divergence(&request.server, last.index, reply, step);
+            return;
         }
         if !self.is_beyond_commit(last.index) {
             let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
-            return self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
+            self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
+            return;
         }
         if !self.snapshots.supported {
-            return step.reject(reply, Reason::SnapshotsUnsupported);
+            step.reject(reply, Reason::SnapshotsUnsupported);
+            return;
         }
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });

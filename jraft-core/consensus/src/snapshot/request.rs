@@ -33,7 +33,8 @@ impl NodeState {
             SnapshotPurpose::Shutdown => self.final_checkpoint(applied),
         };
         if let Some(result) = result.transpose() {
-            return step.push(Effect::RespondSnapshot { responder, result });
+            step.push(Effect::RespondSnapshot { responder, result });
+            return;
         }
         if self.snapshots.is_idle() {
             match purpose {

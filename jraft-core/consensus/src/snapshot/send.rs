@@ -207,7 +207,8 @@ impl NodeState {
         // a stale leader.
         if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
-            return self.step_down(response.term, reason, step);
+            self.step_down(response.term, reason, step);
+            return;
         }
         leadership.on_snapshot_response(sent, version, last, result, step);
     }
