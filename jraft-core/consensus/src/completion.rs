@@ -47,8 +47,11 @@ impl fmt::Debug for ProposedTask {
 
 /// The callback and context of a task whose payload has been appended to the log.
 pub struct AcceptedTask {
+    /// The index and term of the task's entry.
     pub id: LogId,
+    /// Receives the outcome, once the entry is applied or its leader has stepped down.
     pub done: Option<Done>,
+    /// Is passed to the local state machine together with the entry.
     pub context: Option<Context>,
 }
 
@@ -79,12 +82,24 @@ pub enum Callback {
 }
 
 impl Callback {
+    /// Delivers `outcome` on the current thread. A closure is application code, which may block or
+    /// panic.
+    #[inline]
     pub fn run(self, outcome: Outcome) {
         match self {
             Self::Closure(callback) => callback(outcome),
             // The caller may have dropped its future, which does not cancel the task.
             Self::Channel(sender) => drop(sender.send(outcome)),
         }
+    }
+}
+
+impl fmt::Debug for Callback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Closure(_) => "Closure",
+            Self::Channel(_) => "Channel",
+        })
     }
 }
 
@@ -98,20 +113,26 @@ pub struct Done {
 }
 
 impl Done {
+    /// Creates a completion that calls `callback`. If it is dropped before its task is accepted,
+    /// the callback does not run.
     pub fn new(callback: impl FnOnce(Outcome) + Send + 'static) -> Self {
         Self { callback: Some(Callback::Closure(Box::new(callback))), queue: None }
     }
 
+    /// Creates a completion that sends the outcome to a channel, which needs no boxed closure.
+    #[inline]
     pub fn from_sender(sender: oneshot::Sender<Outcome>) -> Self {
         Self { callback: Some(Callback::Channel(sender)), queue: None }
     }
 
     /// Marks the task as accepted. From now on, the callback runs even if `self` is dropped.
+    #[inline]
     pub fn mark_accepted(&mut self, queue: &Arc<dyn DoneQueue>) {
         self.queue = Some(Arc::clone(queue));
     }
 
     /// Runs the callback on the current thread.
+    #[inline]
     pub fn run(mut self, outcome: Outcome) {
         if let Some(callback) = self.callback.take() {
             callback.run(outcome);
@@ -120,6 +141,7 @@ impl Done {
 }
 
 impl Drop for Done {
+    #[inline]
     fn drop(&mut self) {
         if let (Some(callback), Some(queue)) = (self.callback.take(), self.queue.take()) {
             let text = "the node dropped the task before its outcome was known";
@@ -150,8 +172,12 @@ pub struct Reader {
 struct Permit(Arc<AtomicUsize>);
 
 impl Reader {
-    /// Creates a read and counts it in `pending`. Returns `sender` as the error if `max_pending`
-    /// reads are already pending.
+    /// Creates a read and counts it in `pending`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `sender` if `max_pending` reads are already pending.
+    #[inline]
     pub fn new(
         sender: oneshot::Sender<ReadResult>,
         option: ReadOnlyOption,
@@ -172,6 +198,7 @@ impl Reader {
     }
 
     /// Completes the read. This wakes an application task, so do not call it under a lock.
+    #[inline]
     pub fn complete(self, result: ReadResult) {
         drop(self.sender.send(result));
     }
@@ -184,6 +211,7 @@ impl fmt::Debug for Reader {
 }
 
 impl Drop for Permit {
+    #[inline]
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -1,10 +1,19 @@
-//! Routes each event to its handler.
+//! Routes each event to its handler, and does the work that ends a step.
+//!
+//! In one step, the node driver calls these methods of [`NodeState`], each followed by
+//! [`finish_step`](NodeState::finish_step):
+//!
+//! 1. [`handle_event`](NodeState::handle_event), for each queued event.
+//! 2. [`on_proposals`](NodeState::on_proposals), if there are queued proposals.
+//! 3. [`after_events`](NodeState::after_events), which persists and sends the leader's new entries.
+//!    Doing that once per step lets all its proposals share writes and requests.
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::RaftRequest;
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::RpcError;
 
-use super::effect::{Effect, ReplyTo, Step, TimerKind};
+use super::effect::{Effect, ReplyTo, RequestKind, SentRequest, Step, TimerKind};
 use super::event::Event;
 use super::log_event::LogEvent;
 use super::node_state::NodeState;
@@ -15,57 +24,64 @@ const MAX_BYTES_FOR_LAGGING_PEERS: usize = 32 << 20;
 
 impl NodeState {
     /// Handles one event, and appends the resulting effects to `step`.
+    ///
+    /// # Panics
+    ///
+    /// Any handler panics if it finds an invariant violated. The caller must catch the panic, and
+    /// call [`Self::on_invariant_violation`].
     pub fn handle_event(&mut self, event: Event, step: &mut Step) {
         match event {
             Event::Start => self.on_start(step),
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
-            Event::Halted(halted) => self.on_halted(halted, step),
-            Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::Timer(kind) => self.on_timer(kind, step),
-            // This event only signals that the proposal queue is not empty. The node driver drains
-            // that queue itself, in one batch.
+
+            // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}
             Event::Batch(batch) => self.on_batch(*batch, step),
             Event::BatchConfirmed(last) => self.last_confirmed_batch = last,
+
             Event::Request { request, reply, arrived_at } => {
                 self.on_request(request, reply, arrived_at, step);
             }
             Event::Response(sent, result) => self.on_response(&sent, result, step),
-            // The leader's port refused a connection, so its process has probably exited. `rank`
-            // determines how long this node waits before it campaigns. `on_leader_exited` returns
-            // `None` if the leader may still be alive.
             Event::LeaderExited(leader, refused_at) => {
                 if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
                     step.push(Effect::CampaignEarly { rank });
                 }
             }
             Event::EarlyCampaign(since) => self.on_early_campaign(since, step),
+
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
             Event::LogShare(share) => self.snapshots.log_share = share,
-            Event::LowSpace(is_low) => self.on_low_space(is_low, step),
-            Event::CheckpointNeeded(index) => self.snapshots.min_checkpoint_index = index,
-            Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
-            // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
                 Err(status) => self.on_log_read_failed(&peer, version, status, step),
             },
             Event::RetryLogRead { peer, version } => self.retry_log_read(&peer, version),
+
+            Event::SaveSnapshot(purpose, responder, applied_index) => {
+                self.on_snapshot_request(purpose, responder, applied_index, step)
+            }
             Event::Snapshot(job_id, event) => self.on_snapshot_event(job_id, event, step),
             Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
-            // A state machine method has been running for `elapsed`.
+            Event::CheckpointNeeded(index) => self.snapshots.min_checkpoint_index = index,
+            Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
+
+            Event::Halted(halted) => self.on_halted(halted, step),
+            Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::StuckCall(method, elapsed) => {
                 if self.on_long_state_machine_call(elapsed, step) {
                     step.record(LogEvent::StuckCall(method, elapsed));
                 }
             }
+            Event::LowSpace(is_low) => self.on_low_space(is_low, step),
+            Event::StateDiverged(index) => self.health.state_diverged_at = index,
+            Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),
+
             Event::Reads(responders) => self.on_read_index(responders, step),
-            Event::SaveSnapshot(purpose, responder, applied_index) => {
-                self.on_snapshot_request(purpose, responder, applied_index, step)
-            }
             Event::Transfer { target, timeout, cause, responder } => {
                 self.on_transfer(target, timeout, cause, responder, step);
             }
@@ -76,8 +92,6 @@ impl NodeState {
                 let result = self.on_cancel_change(step);
                 step.push(Effect::Respond { responder, result });
             }
-            Event::StateDiverged(index) => self.health.state_diverged_at = index,
-            Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),
             Event::ResetPeers(conf, responder) => {
                 let result = self.on_reset_peers(conf, step);
                 step.push(Effect::Respond { responder, result });
@@ -121,35 +135,54 @@ impl NodeState {
         }
     }
 
-    /// Ends a step: persists new entries, sends them to every peer whose window of in-flight
-    /// requests has room, and advances membership changes, reads, transfers and compaction.
+    /// Handles the response to a request from this node, or its failure.
+    pub(crate) fn on_response(
+        &mut self,
+        sent: &SentRequest,
+        result: Result<RaftResponse, RpcError>,
+        step: &mut Step,
+    ) {
+        if !self.role.is_active() {
+            return;
+        }
+        match sent.kind {
+            RequestKind::PreVote { round } => match result {
+                Ok(RaftResponse::RequestVote(response)) => {
+                    self.on_pre_vote_response(sent, round, response, step);
+                }
+                failure => self.on_vote_request_failed(&sent.peer, failure.err()),
+            },
+            RequestKind::Vote => match result {
+                Ok(RaftResponse::RequestVote(response)) => {
+                    self.on_vote_response(sent, response, step);
+                }
+                failure => self.on_vote_request_failed(&sent.peer, failure.err()),
+            },
+            RequestKind::Heartbeat { .. } | RequestKind::Append { .. } => match result {
+                Ok(RaftResponse::AppendEntries(response)) => {
+                    self.on_append_response(sent, Ok(response), step);
+                }
+                failure => self.on_append_response(sent, Err(failure.err()), step),
+            },
+            RequestKind::Snapshot { version, last } => {
+                self.on_snapshot_response(sent, version, last, result, step);
+            }
+            RequestKind::ReadIndex { number } => self.on_read_index_response(number, result, step),
+            RequestKind::TimeoutNow => self.on_timeout_now_response(sent, result, step),
+        }
+    }
+
+    /// Ends a step: persists and sends new entries, and advances membership changes, reads,
+    /// transfers and compaction. `applied` is the state machine's applied index.
     pub fn after_events(&mut self, applied: LogIndex, step: &mut Step) {
+        // These two may append entries, so they precede the write.
         self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
+
         self.persist_new_entries(step);
         self.commit_confirmed_batches(step);
-        // The index at which the members' state machines were found to differ, if sending a
-        // snapshot can repair that. Otherwise zero.
-        let state_diverged_at = self.repairable_divergence_index();
-        let can_save_snapshot = self.can_save_full_snapshot(step.now);
-        let snapshot_index = self.snapshot_to_send(applied, step);
-        if let Some(leadership) = &mut self.leadership {
-            leadership.outbound.state_diverged_at = state_diverged_at;
-            leadership.outbound.can_save_snapshot = can_save_snapshot;
-            // If a crash lost the entry with a new cluster ID, the next leader would generate
-            // another ID, which a learner that has the entry would reject.
-            let fork = leadership.outbound.cluster_id.fork;
-            let is_id_final = self.log.durable().max(self.log.committed()) > fork.index;
-            for replicator in leadership.replicators.values_mut() {
-                if is_id_final || !self.conf.is_learner(&replicator.peer) {
-                    leadership.outbound.fill_window(replicator, &mut self.log, step);
-                }
-            }
-            if let Some(snapshot_index) = snapshot_index {
-                leadership.queue_transfers(snapshot_index, step);
-            }
-            leadership.schedule_commit_broadcast(&self.log, step);
-        }
+        self.replicate(applied, step);
+
         self.advance_reads(step);
         self.advance_transfer(step);
         self.check_compaction(applied, step);
@@ -157,23 +190,47 @@ impl NodeState {
         self.update_progress(applied, step.now);
     }
 
-    /// Evicts entries from memory once they are applied and durable.
-    ///
-    /// Entries that a peer still lacks are retained, but only while the log uses less than a
-    /// quarter of the memory budget and less than [`MAX_BYTES_FOR_LAGGING_PEERS`]. Retention is
-    /// limited because the peer may be down for a long time.
+    /// On a leader, sends each peer what it needs next: a probe, as many entries as its window of
+    /// requests in flight allows, or a snapshot.
+    fn replicate(&mut self, applied: LogIndex, step: &mut Step) {
+        let state_diverged_at = self.repairable_divergence_index();
+        let can_save_snapshot = self.can_save_full_snapshot(step.now);
+        let snapshot_index = self.snapshot_to_send(applied, step);
+        let Some(leadership) = &mut self.leadership else { return };
+        leadership.outbound.state_diverged_at = state_diverged_at;
+        leadership.outbound.can_save_snapshot = can_save_snapshot;
+
+        // If a crash lost the entry with a new cluster ID, the next leader would generate another
+        // ID, which a learner that has the entry would reject.
+        let fork = leadership.outbound.cluster_id.fork;
+        let is_id_final = self.log.durable().max(self.log.committed()) > fork.index;
+        for replicator in leadership.replicators.values_mut() {
+            if is_id_final || !self.conf.is_learner(&replicator.peer) {
+                leadership.outbound.fill_window(replicator, &mut self.log, step);
+            }
+        }
+
+        if let Some(snapshot_index) = snapshot_index {
+            leadership.queue_transfers(snapshot_index, step);
+        }
+        leadership.schedule_commit_broadcast(&self.log, step);
+    }
+
+    /// Evicts entries from memory once they are applied and durable, unless they are retained for a
+    /// lagging peer.
     fn release_memory(&mut self, applied: LogIndex) {
         // A halted state machine applies no more entries, so treat committed entries as applied.
         let applied = if self.health.halt.is_some() { self.committed() } else { applied };
-        let budget = self.setup.options.raft.max_logs_in_memory_bytes;
-        let budget = usize::try_from(budget).unwrap_or(usize::MAX);
-        let limit = (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
-        let limit = self.health.retention_share.map_or(limit, |share| share.min(limit));
-        let has_spare_memory = self.log.bytes_in_memory() < limit;
-        let peers = self.leadership.as_ref().map(|leadership| leadership.replicators.values());
-        let min_matched = peers.and_then(|peers| peers.map(Replicator::matched).min());
-        let evictable_index = min_matched.filter(|_| has_spare_memory).unwrap_or(applied);
-        self.log.evict_from_memory(evictable_index.min(applied));
+        let mut evictable_index = applied;
+        if self.log.bytes_in_memory() < self.max_bytes_for_lagging_peers()
+            && let Some(leadership) = &self.leadership
+            && let Some(min_matched) =
+                leadership.replicators.values().map(Replicator::matched).min()
+        {
+            evictable_index = applied.min(min_matched);
+        }
+        self.log.evict_from_memory(evictable_index);
+
         // A follower whose memory is full of uncommitted entries must still accept more. Otherwise
         // it could never receive the first entry of a new leader's term, without which nothing
         // commits. The follower therefore evicts its durable entries, which can be read back from
@@ -184,5 +241,14 @@ impl NodeState {
         if waits_for_commit && self.is_log_full() {
             self.log.evict_from_memory(self.log.durable());
         }
+    }
+
+    /// Returns the size of the in-memory log below which a leader retains the entries that a peer
+    /// still lacks. Retention is limited because the peer may be down for a long time.
+    fn max_bytes_for_lagging_peers(&self) -> usize {
+        let budget = self.setup.options.raft.max_logs_in_memory_bytes;
+        let budget = usize::try_from(budget).unwrap_or(usize::MAX);
+        let limit = (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
+        self.health.retention_share.map_or(limit, |share| share.min(limit))
     }
 }

@@ -1,4 +1,8 @@
-//! Effects: actions requested by the Raft handlers. The node driver executes them in order.
+//! Effects: the outputs of the Raft core.
+//!
+//! A handler performs no I/O. It adds an [`Effect`] to the current [`Step`] instead, and the node
+//! driver executes the effects in that order once it has released the node's lock. An effect that
+//! takes time reports its result with an [`Event`](crate::event::Event).
 
 use std::time::Duration;
 
@@ -27,12 +31,14 @@ use crate::completion::{AcceptedTask, ProposedTask, Reader};
 /// not happen under the node lock. Handlers must therefore move it into an effect.
 pub type ReplyTo = Replier<RaftResponse>;
 
-/// The context of one state transition: its time, and the effects that it has produced.
+/// The time of one step of the node driver, and the effects that its handlers have produced.
 #[derive(Debug)]
 pub struct Step {
+    /// The monotonic time, which is the same for all handlers of the step.
     pub now: MonoTime,
     /// The wall clock time, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
+    /// The effects so far, in the order in which they must be executed.
     pub effects: Vec<Effect>,
 }
 
@@ -67,21 +73,80 @@ impl Step {
 #[derive(Debug)]
 #[must_use]
 pub enum Effect {
-    /// Persists `write` after all earlier writes. Completes with `Event::Durable`.
-    Write { write: Write, write_id: WriteId },
-    /// Reads entries from disk for a lagging peer. Completes with `Event::LogRead`. `version` is
-    /// the generation of the peer's replicator, and is used to detect a stale result.
-    ReadLog { peer: PeerId, version: Version, from: LogIndex, limit: ReadLimit },
+    // The log on disk.
+    /// Persists a change after all earlier ones. Completes with `Event::Durable`.
+    Write {
+        /// The change to the metadata or to the log.
+        write: Write,
+        /// Identifies this write in `Event::Durable` and `Event::DiskFull`.
+        write_id: WriteId,
+    },
+    /// Reads entries that are no longer in memory. Completes with `Event::LogRead` or
+    /// `Event::RetryLogRead`.
+    ReadLog {
+        /// The lagging peer that needs the entries.
+        peer: PeerId,
+        /// The version of the peer's replicator, which the event repeats so that a stale result
+        /// can be detected.
+        version: Version,
+        /// The index of the first entry to read.
+        from: LogIndex,
+        /// The size of one AppendEntries request to that peer.
+        limit: ReadLimit,
+    },
+    /// Compacts the log on disk.
+    Compact {
+        /// The entries before this index are removed. A snapshot covers them.
+        first_kept: LogIndex,
+    },
+
+    // The network.
     /// Sends a request. Completes with `Event::Response`.
-    Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: SentRequest },
-    /// Queues a snapshot transfer. Completes with `Event::Response`. `reserves_slot` is unset for a
-    /// peer that may run SOFAJRaft, which does not know reservations.
-    SendSnapshot { sent: SentRequest, cluster_id: ClusterId, reserves_slot: bool },
-    /// Reserves a slot for a download from this leader, and then sends the response.
-    ReserveFetchSlot { leader: Endpoint, reply: ReplyTo, response: InstallSnapshotResponse },
-    /// Makes the state machine save a snapshot. Completes with `Event::Snapshot`.
+    Send {
+        /// The recipient.
+        to: PeerId,
+        /// RequestVote, AppendEntries, TimeoutNow or ReadIndex.
+        request: RaftRequest,
+        /// The request fails if no response has arrived within this time.
+        timeout: Duration,
+        /// Is returned with the response, so that the handler knows what it answers.
+        sent: SentRequest,
+    },
+    /// Responds to an RPC.
+    Reply {
+        /// The reply channel of the request.
+        to: ReplyTo,
+        /// The response, or the reason for an error response.
+        result: Result<RaftResponse, Reason>,
+    },
+    /// Responds to a heartbeat.
+    ReplyHeartbeat {
+        /// The reply channel of the heartbeat.
+        to: ReplyTo,
+        /// The response, to which the node driver adds the progress of the state machine.
+        response: AppendEntriesResponse,
+    },
+
+    // The state machine.
+    /// Passes newly committed entries to the state machine: first `from_disk`, then `slices`.
+    Commit {
+        /// The first and the last index of the entries that are not in memory, if there are any.
+        from_disk: Option<(LogIndex, LogIndex)>,
+        /// The entries that are in memory.
+        slices: EntrySlices,
+        /// The index of the last entry to apply.
+        upto: LogIndex,
+    },
+    /// Invokes a state machine callback, after the entries of all earlier `Commit` effects.
+    Fsm(FsmNotice),
+
+    // Snapshots.
+    /// Makes the state machine save a snapshot, once the runtime has a slot for it. Slots limit how
+    /// many snapshots a process saves, sends and downloads at a time. Completes with
+    /// `Event::Snapshot`.
     SaveSnapshot(JobId, SnapshotKind),
-    /// Saves a full snapshot, or a checkpoint meanwhile, in the slot that a transfer holds.
+    /// Like `SaveSnapshot`, but uses the slot that a transfer already holds. Saves either the full
+    /// snapshot for that transfer, or a checkpoint that has become due meanwhile.
     SaveSnapshotForTransfer(JobId, SnapshotKind),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
@@ -90,48 +155,98 @@ pub enum Effect {
     CancelSnapshot(JobId),
     /// Runs work on the snapshot worker, which reports progress with `Event::Snapshot`.
     Snapshot(JobId, SnapshotWork),
-    /// Completes a snapshot request.
-    RespondSnapshot { responder: SnapshotResponder, result: Result<LogId, Reason> },
-    /// Completes an admin request that returns no value.
-    Respond { responder: Responder, result: Result<(), Reason> },
-    /// Completes a membership change.
-    RespondChange { responder: ChangeResponder, result: Result<Configuration, ChangeError> },
-    /// Returns the read index to readers.
-    RespondReads { responders: Vec<ReadResponder>, result: Result<LogIndex, Reason> },
-    /// Compacts the log on disk: removes the entries before `first_kept`.
-    Compact { first_kept: LogIndex },
-    /// Responds to an RPC.
-    Reply { to: ReplyTo, result: Result<RaftResponse, Reason> },
-    /// Responds to a heartbeat, adding the wall clock time, which handlers cannot read.
-    ReplyHeartbeat { to: ReplyTo, response: AppendEntriesResponse },
-    /// Applies the committed entries up to index `upto`: first the range `from_disk`, then the
-    /// in-memory `slices`.
-    Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: EntrySlices, upto: LogIndex },
-    /// Invokes a state machine callback.
-    Fsm(FsmNotice),
+    /// Queues a snapshot transfer to a peer. Once the transfer has its slots, it requests the
+    /// snapshot with `Event::SaveSnapshot`. Completes with `Event::Response`.
+    SendSnapshot {
+        /// Names the peer and identifies the transfer. Is returned with the response.
+        sent: SentRequest,
+        /// The leader's cluster ID, for the InstallSnapshot request.
+        cluster_id: ClusterId,
+        /// Whether to ask the peer for a download slot first. `false` for a peer that may run
+        /// SOFAJRaft, which does not support reservations.
+        reserves_slot: bool,
+    },
+    /// Reserves a slot for the download of a snapshot, and then responds to the leader.
+    ReserveFetchSlot {
+        /// The address from which the snapshot will be downloaded.
+        leader: Endpoint,
+        /// The reply channel of the leader's reservation request.
+        reply: ReplyTo,
+        /// The response to send once the slot is reserved.
+        response: InstallSnapshotResponse,
+    },
+
+    // Proposals.
     /// Registers tasks (proposals) that were appended to the log. Each is completed when its entry
     /// is applied.
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
-    Rejected { task: ProposedTask, reason: Reason },
+    Rejected {
+        /// The whole task, so that the application's destructors run outside the node lock.
+        task: ProposedTask,
+        /// Why this node did not accept it.
+        reason: Reason,
+    },
     /// Registers a batch that was appended to the log. It gets its response when it commits.
     BatchAppended(AppendedBatch),
-    /// Rejects a batch that was not appended.
-    BatchRejected { responder: BatchResponder, reason: Reason },
+    /// Rejects a batch of which no entry was appended.
+    BatchRejected {
+        /// Passes the rejection to the member that sent the batch.
+        responder: BatchResponder,
+        /// Why this node did not accept it.
+        reason: Reason,
+    },
     /// Reports that this node has stepped down. The pending tasks that are not known to be
     /// committed become *orphans*: whether they commit now depends on the next leader.
-    OrphanPendingTasks { reason: Reason },
-    /// Drops these effects without executing them. Dropping them runs application destructors, so
-    /// it is left to the node driver, which does it outside the node lock.
-    DropUnexecutedEffects(Vec<Self>),
-    /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout. The
-    /// delay grows with `rank`, so that members of higher priority campaign first.
-    CampaignEarly { rank: u32 },
-    /// Starts, stops or restarts a timer.
+    OrphanPendingTasks {
+        /// The error for the tasks whose outcome remains unknown.
+        reason: Reason,
+    },
+
+    // Results for other callers.
+    /// Completes reads.
+    RespondReads {
+        /// The readers, which all get the same result.
+        responders: Vec<ReadResponder>,
+        /// The read index. A read may run once its node has applied that index.
+        result: Result<LogIndex, Reason>,
+    },
+    /// Completes a snapshot request.
+    RespondSnapshot {
+        /// The sender of `Event::SaveSnapshot`.
+        responder: SnapshotResponder,
+        /// The ID of the last entry that the snapshot covers.
+        result: Result<LogId, Reason>,
+    },
+    /// Completes a membership change.
+    RespondChange {
+        /// The sender of `Event::ChangeMembers`.
+        responder: ChangeResponder,
+        /// The configuration that results from the change.
+        result: Result<Configuration, ChangeError>,
+    },
+    /// Completes an admin request that returns no value.
+    Respond {
+        /// The sender of `Event::Transfer`, `Event::CancelChange` or `Event::ResetPeers`.
+        responder: Responder,
+        /// Success, or the reason for the failure.
+        result: Result<(), Reason>,
+    },
+
+    // Timers and diagnostics.
+    /// Stops or restarts a timer. A running timer sends `Event::Timer` periodically.
     Timer(TimerKind, TimerAction),
+    /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout.
+    CampaignEarly {
+        /// The delay grows with this number, so that members of higher priority campaign first.
+        rank: u32,
+    },
     /// Adds an event to the flight recorder and, depending on the event's severity, to the
     /// diagnostic log.
     LogEvent(MonoTime, LogEvent),
+    /// Drops these effects without executing them, after an invariant violation. Dropping them runs
+    /// application destructors, which must not happen under the node lock.
+    DropUnexecutedEffects(Vec<Self>),
 }
 
 impl Effect {
@@ -173,10 +288,31 @@ impl Effect {
 /// A state machine callback, invoked between batches of entries.
 #[derive(Debug)]
 pub enum FsmNotice {
+    /// This node is the leader in this term, and the state machine has applied all entries of
+    /// earlier terms. Is sent again after a failed leadership transfer.
     LeaderStart(Term),
+    /// This node no longer accepts proposals, because it has stepped down or is transferring its
+    /// leadership.
     LeaderStop(Reason),
-    StartFollowing { leader: PeerId, term: Term, reason: Reason },
-    StopFollowing { leader: PeerId, term: Term, reason: Reason },
+    /// This node has accepted a request from a leader that it did not follow before.
+    StartFollowing {
+        /// The sender of that request.
+        leader: PeerId,
+        /// The term of that leader.
+        term: Term,
+        /// Always [`Reason::NewLeader`].
+        reason: Reason,
+    },
+    /// This node no longer follows its leader.
+    StopFollowing {
+        /// The former leader.
+        leader: PeerId,
+        /// The term of that leader.
+        term: Term,
+        /// For example, an election timeout or a higher term.
+        reason: Reason,
+    },
+    /// A fatal error has stopped this node.
     Error(Status),
 }
 
@@ -198,6 +334,7 @@ impl FsmNotice {
 pub enum Write {
     /// The term, the vote and the other metadata.
     Meta(RaftMeta),
+    /// An append, a truncation or a reset of the log.
     Log(LogChange),
 }
 
@@ -221,7 +358,12 @@ impl Write {
         matches!((previous, self), (Self::Meta(_), Self::Meta(_)))
     }
 
-    /// Removes the first `entries` entries from an append, because they are already written.
+    /// Removes the first `entries` entries from an append, because they are already written. Does
+    /// nothing to any other write.
+    ///
+    /// # Panics
+    ///
+    /// Panics if no entry would remain.
     pub fn skip_entries(&mut self, entries: usize) {
         if let Self::Log(LogChange::Append(slice)) = self
             && entries > 0
@@ -237,13 +379,20 @@ impl Write {
 /// A potentially slow operation of the snapshot worker.
 #[derive(Debug)]
 pub enum SnapshotWork {
-    /// Downloads a snapshot into a draft (an unpublished snapshot). `last` holds the ID of the
-    /// snapshot's last entry and the configuration at that entry.
-    Fetch { last: Box<ConfigurationEntry>, uri: SnapshotUri },
-    /// Publishes the draft as the latest snapshot. `is_from_leader` means that the draft came from
-    /// the leader. In that case the worker first writes a file, the *install marker*. If crash
-    /// recovery finds the marker, it accepts that the snapshot may be ahead of the local log.
-    Publish { is_from_leader: bool },
+    /// Downloads a snapshot into a *draft*, which is a snapshot that is not published yet.
+    Fetch {
+        /// The ID of the snapshot's last entry, and the configuration at that entry.
+        last: Box<ConfigurationEntry>,
+        /// Where the leader serves the files.
+        uri: SnapshotUri,
+    },
+    /// Publishes the draft as the latest snapshot.
+    Publish {
+        /// Whether the draft came from the leader. In that case the worker first writes a file, the
+        /// *install marker*. If crash recovery finds the marker, it accepts that the snapshot may
+        /// be ahead of the local log.
+        is_from_leader: bool,
+    },
     /// Deletes the draft.
     Discard,
     /// Removes the install marker, because the log on disk now continues from the snapshot.
@@ -265,7 +414,12 @@ pub enum SnapshotEvent {
     /// covers.
     Written(LogIndex),
     /// The draft is now the latest snapshot.
-    Published { last: ConfigurationEntry, bytes: u64 },
+    Published {
+        /// The ID of the snapshot's last entry, and the configuration at that entry.
+        last: ConfigurationEntry,
+        /// The total size of its files.
+        bytes: u64,
+    },
     /// The state machine has loaded the latest snapshot.
     Loaded,
     /// The job failed. Existing snapshots are unaffected.
@@ -317,39 +471,51 @@ pub enum ChangeError {
 /// staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SentRequest {
+    /// The recipient.
     pub peer: PeerId,
+    /// This node's term when it sent the request.
     pub term: Term,
+    /// When the request was sent.
     pub(crate) at: MonoTime,
+    /// The type of the request, which determines the handler of the response.
     pub kind: RequestKind,
 }
 
 /// The type of a [`SentRequest`].
-///
-/// - `round` numbers the pre-vote rounds.
-/// - `seq` numbers the AppendEntries requests.
-/// - `number` numbers the ReadIndex requests.
-/// - `version` is the generation of the peer's replicator when the request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
+    /// RequestVote in a pre-vote.
     PreVote {
+        /// The number of the pre-vote round. Several rounds can have the same term.
         round: u64,
     },
+    /// RequestVote in an election.
     Vote,
+    /// AppendEntries as a heartbeat.
     Heartbeat {
+        /// The version of the peer's replicator when the request was sent.
         version: Version,
     },
+    /// AppendEntries with entries, or as a probe for the last entry that the logs share.
     Append {
+        /// The version of the peer's replicator when the request was sent.
         version: Version,
+        /// Distinguishes the requests that are in flight to the peer.
         seq: u64,
     },
+    /// TimeoutNow, which ends a leadership transfer.
     TimeoutNow,
+    /// ReadIndex, from a follower to its leader.
     ReadIndex {
+        /// Distinguishes the ReadIndex requests that are in flight.
         number: u64,
     },
-    /// InstallSnapshot. The node driver sets `last` to the last index of the snapshot that it
-    /// actually sends.
+    /// InstallSnapshot.
     Snapshot {
+        /// Identifies the transfer.
         version: Version,
+        /// The last index of the snapshot. The node driver updates it once the snapshot that is
+        /// actually sent has been chosen.
         last: LogIndex,
     },
 }
@@ -370,9 +536,11 @@ pub enum TimerKind {
 }
 
 impl TimerKind {
+    /// Every timer, in the order of declaration.
     pub const ALL: [Self; 5] =
         [Self::Election, Self::Vote, Self::StepDown, Self::Heartbeat, Self::CommitBroadcast];
 
+    /// Returns the name of the timer in log lines.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Election => "election",
@@ -387,7 +555,9 @@ impl TimerKind {
 /// An operation on a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimerAction {
+    /// Stops the timer, if it is running.
     Stop,
+    /// Starts a full period, whether or not the timer is running.
     Restart,
     /// Restarts the timer as if it had started this long ago.
     RestartWithElapsed(Duration),

@@ -1,4 +1,9 @@
 //! Events: the inputs of the Raft core.
+//!
+//! Timers, RPCs, workers and API calls all send an [`Event`] to the node driver, which passes it to
+//! [`NodeState::handle_event`](crate::node_state::NodeState::handle_event). Many events report the
+//! completion of an [`Effect`](crate::effect::Effect). Such an event may be stale by the time it
+//! arrives, so it carries an [ID](crate::ids) that its handler checks.
 
 use std::time::Duration;
 
@@ -20,91 +25,139 @@ use super::replication::batch::CommandBatch;
 use super::snapshot::SnapshotPurpose;
 use crate::node_status::Halted;
 
-/// An input that the node driver handles in its next iteration.
+/// An input that the node driver handles in its next step.
 #[derive(Debug)]
 pub enum Event {
-    /// Starts the node.
+    // The life cycle and the timers.
+    /// Starts the node as a follower. If it is the only voter, it campaigns at once.
     Start,
-    /// Begins the shutdown.
+    /// Begins the shutdown: the node steps down, and rejects further requests.
     Shutdown,
-    /// A fatal error occurred outside the Raft core.
+    /// A fatal error occurred outside the Raft core, such as a failed fsync. The node stops
+    /// participating until it is restarted.
     Failed(Status),
-    /// The state machine has halted.
-    Halted(Halted),
-    /// The state machine worker reports a running hash of the applied entries. The leader compares
-    /// the members' hashes to detect diverging logs.
-    Applied(AppliedHash),
     /// A timer has fired.
     Timer(TimerKind),
-    /// The proposal queue is not empty.
+
+    // Proposals.
+    /// Wakes the node driver because it can take tasks from the proposal queue. The driver passes
+    /// them to [`NodeState::on_proposals`](crate::node_state::NodeState::on_proposals).
     Tasks,
     /// A batch of commands from a member of a forwarding group, which may be this node.
     Batch(Box<CommandBatch>),
     /// The leader has committed a batch of this node, which ends with this entry.
     BatchConfirmed(LogId),
 
-    /// An RPC from another member. `arrived_at` is the time at which it was received, which may be
-    /// well before this event is handled.
-    Request { request: RaftRequest, reply: ReplyTo, arrived_at: MonoTime },
+    // The network.
+    /// An RPC from another member.
+    Request {
+        /// RequestVote, AppendEntries, InstallSnapshot, TimeoutNow or ReadIndex. All other requests
+        /// are handled outside the Raft core.
+        request: RaftRequest,
+        /// Receives the response, possibly in a later step.
+        reply: ReplyTo,
+        /// When the request was received, which may be well before this event is handled.
+        arrived_at: MonoTime,
+    },
     /// The response to a request from this node, or its failure.
     Response(SentRequest, Result<RaftResponse, RpcError>),
     /// A connection to the leader's endpoint was refused at the given time. This means that the
-    /// leader's process has exited.
+    /// leader's process has probably exited.
     LeaderExited(Endpoint, MonoTime),
-    /// Starts an election before the election timeout, after `LeaderExited`. Ignored if a request
-    /// from a leader has arrived since the given time.
+    /// Starts a pre-vote before the election timeout, as `Effect::CampaignEarly` has requested.
+    /// Ignored if a request from a leader has arrived since the given time.
     EarlyCampaign(MonoTime),
 
+    // The log on disk.
     /// The write with this ID and all earlier writes are durable.
     Durable(WriteId),
     /// This write failed because the disk is full, and will be retried. The string is the error
     /// message.
     DiskFull(WriteId, String),
-    /// The log that this group shares with others has exceeded its budget, or is within it again.
+    /// The log that this group shares with others has exceeded its budget, and the group is limited
+    /// to this share. `None` means that the log is within its budget again.
     LogShare(Option<LogShare>),
-    /// Whether the disk of the database is almost full.
-    LowSpace(bool),
-    /// The database can delete stored replies once a checkpoint covers this index.
-    CheckpointNeeded(LogIndex),
-    /// The backup is needed for this much longer.
-    KeepBackupFor(Duration),
-    /// The log engine has found this entry to be corrupt.
+    /// The log engine has found the entry at this index to be corrupt.
     LogCorrupt(LogIndex),
-    /// Entries were read from disk for a lagging peer. `version` is the generation of the
-    /// replicator that requested them, and is used to detect a stale result.
-    LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
-    /// Replaces `LogRead` if the read has failed temporarily.
-    RetryLogRead { peer: PeerId, version: Version },
+    /// The result of `Effect::ReadLog`.
+    LogRead {
+        /// The lagging peer for which the entries were read.
+        peer: PeerId,
+        /// The version of the peer's replicator when it requested the entries. If that version has
+        /// changed, the result is stale.
+        version: Version,
+        /// The entries from the requested index on, or the reason why they are unreadable.
+        entries: Result<Vec<LogEntry>, Status>,
+    },
+    /// `Effect::ReadLog` has failed temporarily, so the leader must request the entries again.
+    RetryLogRead {
+        /// The lagging peer that needs the entries.
+        peer: PeerId,
+        /// The version of the peer's replicator when it requested the entries.
+        version: Version,
+    },
+
+    // Snapshots.
+    /// A request for a snapshot, with the applied index at that time.
+    SaveSnapshot(SnapshotPurpose, SnapshotResponder, LogIndex),
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
     /// A peer could not download the snapshot that ends at this index, because a local file is
     /// corrupt or unreadable. The text names the file and the problem.
     SnapshotCorrupt(LogIndex, String),
+    /// Requests a checkpoint that covers this index, after which the database can delete the
+    /// replies that it stores up to there.
+    CheckpointNeeded(LogIndex),
+    /// Keeps the snapshot that serves as the backup for this long from now, and then releases it.
+    KeepBackupFor(Duration),
+
+    // The state machine.
+    /// The state machine has failed to apply an entry, and applies no more until a restart.
+    Halted(Halted),
+    /// The state machine worker reports a running hash of the applied entries. The leader compares
+    /// the members' hashes to detect diverging logs.
+    Applied(AppliedHash),
     /// The watchdog reports that the named state machine method has been running for the given
     /// duration. An empty name with a duration of zero means that the reported call has returned.
     StuckCall(&'static str, Duration),
-
-    /// Local readers need a read index.
-    Reads(Vec<ReadResponder>),
-    /// A request for a snapshot, with the applied index at that time.
-    SaveSnapshot(SnapshotPurpose, SnapshotResponder, LogIndex),
-    /// A request to transfer leadership to `target`, or to the best successor.
-    Transfer { target: Option<PeerId>, timeout: Duration, cause: Cause, responder: Responder },
-    /// A request for a membership change.
-    ChangeMembers(ConfigurationChange, ChangeResponder),
-    /// A request to cancel the current membership change.
-    CancelChange(Responder),
-    /// A request to force a configuration.
-    ResetPeers(Configuration, Responder),
+    /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
+    LowSpace(bool),
     /// A comparison of the members' state hashes found a mismatch at this index.
     StateDiverged(LogIndex),
-    /// The state machine has applied all entries before `term`, in which this node is leader.
-    /// `time_ms` is the highest group time in them.
-    LogTimeKnown { term: Term, time_ms: u64 },
+    /// The state machine of a new leader has applied all entries of earlier terms. The group time
+    /// must not continue from below the times in those entries.
+    LogTimeKnown {
+        /// The term in which this node became the leader.
+        term: Term,
+        /// The highest group time in those entries, in milliseconds.
+        time_ms: u64,
+    },
+
+    // Requests from the application or an operator.
+    /// Local readers need a read index.
+    Reads(Vec<ReadResponder>),
+    /// A request to transfer leadership.
+    Transfer {
+        /// The voter that should take over, or `None` to let the leader choose the best one.
+        target: Option<PeerId>,
+        /// How long the transfer may take before the leader aborts it and resumes serving.
+        timeout: Duration,
+        /// Why leadership is transferred. Both nodes record it as the cause of the leader change.
+        cause: Cause,
+        /// Receives success once this node has stepped down, or the reason for the failure.
+        responder: Responder,
+    },
+    /// A request for a membership change.
+    ChangeMembers(ConfigurationChange, ChangeResponder),
+    /// A request to cancel the current membership change, if it is not in the log yet.
+    CancelChange(Responder),
+    /// A request to force a configuration without consensus, after the quorum was lost for good.
+    ResetPeers(Configuration, Responder),
 }
 
 impl Event {
     /// Merges `next` into this event if both are `Reads`. Otherwise returns `next`.
+    #[inline]
     pub fn merge(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (Self::Reads(responders), Self::Reads(more)) => {

@@ -4,6 +4,8 @@
 use jraft_spi::Term;
 
 /// The sequence number of a write. Writes become durable in this order.
+///
+/// The first write has the ID 1, so the default ID always counts as durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u64);
 

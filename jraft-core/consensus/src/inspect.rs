@@ -139,6 +139,8 @@ impl NodeView for Inspector<'_> {
     }
 
     fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {
-        self.peers().for_each(visit);
+        for progress in self.peers() {
+            visit(progress);
+        }
     }
 }

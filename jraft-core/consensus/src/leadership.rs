@@ -1,5 +1,9 @@
 //! The state that exists only while a node is the leader.
 //!
+//! `Leadership` has a *replicator* for each peer, which tracks how far that peer's log matches, and
+//! a *ballot box*, which computes the commit index from the peers' acknowledgements. It also holds
+//! the reads, the membership change and the leadership transfer that are in progress.
+//!
 //! In SOFAJRaft, a replicator has its own lock and can outlive its term, so it must check its term
 //! before each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped
 //! as soon as the node steps down.
@@ -15,6 +19,7 @@ use super::health::log_hash_check::LogHashCheck;
 use super::health::{PeerHealth, PeerHealthSummary};
 use super::ids::Version;
 use super::log::{BatchLimit, Log};
+use super::membership::{is_member, list_members};
 use super::peer_reports::PeerReports;
 use super::recovery::incarnation::Incarnations;
 use super::replication::ballot_box::BallotBox;
@@ -49,6 +54,7 @@ pub(crate) struct Leadership {
     pub(crate) pending_commit_broadcast: Option<LogIndex>,
     /// Reads that wait for confirmation by a quorum, in arrival order.
     pub(crate) reads: VecDeque<ReadBatch>,
+    /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
     /// The membership change in progress.
     pub(crate) change: Option<Box<Change>>,
@@ -136,7 +142,7 @@ impl Leadership {
         last_index: LogIndex,
         now: MonoTime,
     ) {
-        self.add_replicators([conf.list_peers(), conf.list_learners()].concat(), last_index, now);
+        self.add_replicators(list_members(conf), last_index, now);
     }
 
     /// Adds a replicator for each of `peers` that has none.
@@ -163,11 +169,10 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) {
-        let is_member = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
-        for replicator in
-            self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer))
-        {
-            self.outbound.send_heartbeat(replicator, log, step);
+        for replicator in self.replicators.values_mut() {
+            if !is_member(conf, &replicator.peer) {
+                self.outbound.send_heartbeat(replicator, log, step);
+            }
         }
     }
 
@@ -177,7 +182,7 @@ impl Leadership {
         self.replicators.retain(|peer, _| {
             let is_joining = new_conf
                 .is_some_and(|new_conf| new_conf.contains(peer) || new_conf.is_learner(peer));
-            is_joining || conf.contains(peer) || conf.is_learner(peer)
+            is_joining || is_member(conf, peer)
         });
         self.reports.retain(|peer| self.replicators.contains_key(peer));
         self.log_hash_check.retain(|peer| self.replicators.contains_key(peer));
@@ -230,6 +235,11 @@ impl Leadership {
             timeout: self.outbound.setup.timing.leader_lease,
             peers: peers.collect(),
         }
+    }
+
+    /// Returns whether a membership change or a leadership transfer is in progress.
+    pub(crate) const fn is_changing_or_transferring(&self) -> bool {
+        self.change.is_some() || self.transfer.is_some()
     }
 
     pub(crate) fn has_pending_reads(&self) -> bool {

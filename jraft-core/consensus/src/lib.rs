@@ -20,17 +20,22 @@
 //!   disk, network, timers, state machine: each reports back with another Event
 //! ```
 //!
-//! The node driver in `jraft-core` holds the node's lock while it handles events, and executes the
-//! effects after it has released the lock. A *handler* is a method of `NodeState` that processes
-//! one kind of event. Handlers never wait, and they never return errors.
+//! The *node driver* in `jraft-core` works in *steps*. In each step it takes the node's lock,
+//! passes in all queued events and proposals, releases the lock, and executes the effects.
+//!
+//! A *handler* is a method of `NodeState` that processes one kind of event. A handler never waits:
+//! if it needs the disk or a peer, it emits an effect, and another handler continues when the
+//! result arrives. Handling an event cannot fail either, because a rejection is an effect too.
 //!
 //! Invariants are checked after every event, in release builds too. A violation stops the node, but
 //! not the process, and the driver discards the effects that it has not executed yet.
 //!
 //! # Reading order
 //!
-//! Each module starts with an explanation of its part of the protocol. Section numbers refer to
-//! Diego Ongaro's thesis, *Consensus: Bridging Theory and Practice*.
+//! Each module starts with an explanation of its part of the protocol, and a folder's module lists
+//! its files. Most handlers are private, so read them in the source, or build this documentation
+//! with `cargo doc -p jraft-consensus --document-private-items`. Section numbers refer to Diego
+//! Ongaro's thesis, *Consensus: Bridging Theory and Practice*.
 //!
 //! ## 1. The state machine
 //!
@@ -40,33 +45,45 @@
 //!
 //! ## 2. The core of Raft
 //!
-//! 1. [`election`] elects a leader (3.4), with a pre-vote (9.6). Read `campaign.rs` for the
-//!    candidate, `vote.rs` for the voter, and `become_leader.rs` for the winner.
-//! 2. [`role`] has the transitions back to follower, and those at startup and shutdown.
+//! 1. [`election`] elects a leader (3.4), with a pre-vote (9.6), and transfers leadership (3.10).
+//!    Read `campaign.rs` for the candidate, `vote.rs` for the voter, and `become_leader.rs` for the
+//!    winner.
+//! 2. [`role`] has the transition back to follower, and those at startup, failure and shutdown.
 //! 3. [`log`] holds the recent entries in memory, and tracks which of them are durable.
-//! 4. [`replication`] copies entries to the followers and commits them (3.5, 3.6). Follow one entry
-//!    through `propose.rs`, `sender.rs`, `append.rs` and `responses.rs`. [`leadership`] has the
-//!    state that only a leader keeps.
-//! 5. [`membership`] changes the set of voters, by joint consensus (4.3).
-//! 6. [`snapshot`] compacts the log, and sends snapshots to followers that lag (5.1).
-//! 7. [`read`] serves linearizable reads without a log entry (6.4).
+//! 4. [`leadership`] has the state that only a leader keeps.
+//! 5. [`replication`] copies entries to the followers and commits them (3.5, 3.6), and persists
+//!    the term, the vote and the log before the node responds (3.8). Follow one entry through
+//!    `propose.rs`, `sender.rs`, `append.rs` and `responses.rs`.
+//! 6. [`membership`] changes the set of voters, by joint consensus (4.3).
+//! 7. [`snapshot`] compacts the log, and sends snapshots to followers that lag (5.1). It also
+//!    supports state machines on disk (5.2).
+//! 8. [`read`] serves linearizable reads without a log entry (6.4), optionally with leases (6.4.1).
 //!
 //! ## 3. Extensions
 //!
-//! The thesis describes none of these, and the core can be understood without them.
+//! These go beyond the thesis, and the core can be understood without them.
 //!
 //! - [`election`] also has SOFAJRaft's election priorities, and an early campaign after the
-//!   connection to the leader has closed.
-//! - [`replication`] also accepts batches of commands that other members forward to the leader.
-//! - [`health`] handles full and stalled disks and halted state machines, and decides whether a
-//!   member is ready.
+//!   leader's process has exited.
+//! - [`replication`] also accepts batches of commands that other members forward to the leader. A
+//!   group that works this way is a *forwarding group*.
+//! - [`health`] handles full and stalled disks, and state machines that have *halted* because they
+//!   cannot apply an entry. It also decides whether a member is ready.
 //! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and
-//!   detects members of another cluster.
-//! - [`peer_reports`] adds application versions and a replicated clock to heartbeats.
+//!   detects members of another cluster. The handlers of the core use two of its IDs: an
+//!   *incarnation* identifies a member's data, and a *cluster ID* the history of a group.
+//! - [`peer_reports`] adds application versions and a shared clock to heartbeats and votes.
 //!
 //! The remaining modules contain plain data. [`setup`] has the settings that the protocol derives
 //! from the options, and [`completion`] the callbacks of proposals and reads. [`reason`] and
-//! [`log_event`] describe rejections and log lines, and [`ids`] pairs requests with responses.
+//! [`log_event`] describe rejections and log lines, and [`ids`] pairs effects with the events that
+//! complete them.
+//!
+//! # Tests
+//!
+//! The tests in `src/tests` run whole groups of `NodeState`s, with a network, disks and a clock
+//! that the test controls. After every event, `tests/invariants.rs` checks Raft's safety
+//! properties. The modules name the tests of their other rules, relative to that folder.
 
 #![warn(missing_debug_implementations)]
 

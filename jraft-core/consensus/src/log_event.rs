@@ -20,7 +20,11 @@ use super::recovery::cluster_id::HistoryMismatch;
 use crate::node_status::{Halted, Role};
 
 /// An entry for the flight recorder and the log.
+///
+/// The `#[error]` attribute of each variant has its message, and [`Self::fields`] returns the
+/// values that are logged with it.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the message and the logged fields of a variant describe it")]
 pub enum LogEvent {
     /// An admin request from the caller `by`. If the request makes the leader step down,
     /// `step_down_cause` is reported as the cause.
@@ -63,7 +67,11 @@ pub enum LogEvent {
     /// leader's log.
     #[error(
         "truncating conflicting entries {} to {} of terms {} to {} for leader {leader}{}",
-        .first.index, .last.index, .first.term, .last.term, if is_large_truncation(first, last) { STALE_COPY_ADVICE } else { "" }
+        .first.index,
+        .last.index,
+        .first.term,
+        .last.term,
+        if is_large_truncation(first, last) { STALE_COPY_ADVICE } else { "" }
     )]
     LogTruncated { first: LogId, last: LogId, leader: PeerId },
     /// A follower lacks entries that it had acknowledged.
@@ -171,17 +179,23 @@ pub enum LogEvent {
 pub enum Level {
     /// Kept in the flight recorder only.
     RecorderOnly,
-    /// This level and the higher ones are also logged.
+    /// Part of normal operation, such as a role change. This level and the higher ones are also
+    /// logged.
     Info,
+    /// A problem that the group tolerates, but that may need the operator's attention.
     Warning,
+    /// The node has failed, its state machine has halted, or members have applied different
+    /// entries.
     Error,
 }
 
 /// The value of a field of a [`LogEvent`].
 #[derive(Debug, thiserror::Error)]
 pub enum Field {
+    /// An integer, which a structured logger keeps as a number.
     #[error("{0}")]
     Number(u64),
+    /// Any other value, formatted with `Display`.
     #[error("{0}")]
     Text(String),
 }
@@ -267,11 +281,13 @@ impl LogEvent {
     pub fn describe(&self) -> String {
         let mut line = self.to_string();
         for (position, (key, value)) in self.fields().into_iter().enumerate() {
-            line += &format!("{} {key}={value}", if position == 0 { ";" } else { "" });
+            let separator = if position == 0 { "; " } else { " " };
+            line += &format!("{separator}{key}={value}");
         }
         line
     }
 
+    /// Returns the severity, which determines whether the event is logged.
     pub const fn level(&self) -> Level {
         match self {
             Self::LogTruncated { first, last, .. } if !is_large_truncation(first, last) => {

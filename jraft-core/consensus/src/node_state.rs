@@ -1,8 +1,11 @@
 //! The complete Raft state of a node, and the operations that all handlers share.
 //!
-//! Corresponds to the fields of `NodeImpl` in SOFAJRaft. Each handler is an `impl NodeState` block
-//! in this crate. A *step* is the handling of one event; [`Step`] holds its time and collects its
-//! effects, such as messages to send.
+//! [`NodeState`] corresponds to the fields of `NodeImpl` in SOFAJRaft. Its first fields are those
+//! of the Raft paper: the role, the term, the vote and the log. Each of the others belongs to one
+//! topic module, whose `impl NodeState` blocks contain the handlers of that topic.
+//!
+//! Every handler receives a [`Step`], which holds the current time and collects the effects, such
+//! as messages to send.
 
 use std::sync::Arc;
 
@@ -30,10 +33,14 @@ use crate::node_status::{Halted, Role, SnapshotProgress};
 /// The durable state that a node recovers at startup.
 #[derive(Debug)]
 pub struct RecoveredState {
+    /// The term, the vote and the other persistent metadata.
     pub meta: RaftMeta,
     /// A summary of the recovered log.
     pub recovered: Recovered,
+    /// The configuration to use while the log and the snapshot contain none. Empty for a node that
+    /// waits to be added to a group.
     pub initial_conf: Configuration,
+    /// The latest snapshot, and the state of the database if there is one.
     pub snapshot: OpenedSnapshot,
 }
 
@@ -42,8 +49,10 @@ pub struct RecoveredState {
 pub struct NodeState {
     pub(super) setup: Arc<Setup>,
     pub(super) role: Role,
+    /// The current term. Only `set_term_and_vote` changes it and `voted_for`.
     pub(super) term: Term,
     pub(super) voted_for: Option<PeerId>,
+    /// The leader of the current term, as far as this node knows. It may be this node.
     pub(super) leader: Option<PeerId>,
     pub(super) log: Log,
     /// The active configuration. This is normally the latest one in the log, or the initial one if
@@ -71,16 +80,19 @@ impl NodeState {
         // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
         let lost_database = snapshot.lost_database();
+
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
         let mut persist = PersistState::default();
         if !recovered.continues(snapshot.last.id) {
+            // The log on disk does not follow the snapshot, so it must be reset.
             recovered = Recovered::empty_after(snapshot.last.id.index);
             match &mut interrupted_install {
                 Some(install) => *install = InterruptedInstall::LogNeedsReset,
                 None => persist.pending_log_reset = Some(recovered.first),
             }
         }
+
         let log = Log::new(&recovered, &snapshot.last);
         let retention = Retention::new(&recovered, now);
         let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
@@ -104,6 +116,8 @@ impl NodeState {
         }
     }
 
+    /// Returns the configuration in effect: a forced one, or else the latest one in the log, or
+    /// else the initial one.
     fn active_conf(
         log: &Log,
         initial_conf: &Configuration,
@@ -112,8 +126,8 @@ impl NodeState {
         let last_conf = log.last_conf();
         // A forced configuration records no incarnations, so every member counts toward the quorum
         // even if its data directory was replaced.
-        if let Some(forced_conf) =
-            forced_conf.filter(|forced_conf| is_forced_conf_active(forced_conf, log))
+        if let Some(forced_conf) = forced_conf
+            && is_forced_conf_active(forced_conf, log)
         {
             let conf = forced_conf.members.clone();
             let old_conf = Configuration::default();
@@ -147,12 +161,15 @@ impl NodeState {
 
     /// Updates timers, priorities and replicators after a configuration change.
     fn on_conf_changed(&mut self, old_conf: &ConfigurationEntry, step: &mut Step) {
-        match (old_conf.is_learner(self.me()), self.conf.is_learner(self.me())) {
+        let was_learner = old_conf.is_learner(self.me());
+        let is_learner = self.conf.is_learner(self.me());
+        if was_learner && !is_learner && self.role == Role::Follower {
             // A learner was promoted, and has no election timer yet.
-            (true, false) if self.role == Role::Follower => self.restart_election_timer(step),
-            (false, true) => step.update_timer(TimerKind::Election, TimerAction::Stop),
-            _ => {}
+            self.restart_election_timer(step);
+        } else if !was_learner && is_learner {
+            step.update_timer(TimerKind::Election, TimerAction::Stop);
         }
+
         self.election.priority =
             Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         let last = self.log.last().index;
@@ -169,14 +186,18 @@ impl NodeState {
         self.reload_conf(step);
     }
 
+    /// Returns the Raft role, or the stage of the life cycle if the node is not active.
     pub const fn role(&self) -> Role {
         self.role
     }
 
+    /// Returns the current term, which may not be durable yet.
     pub const fn term(&self) -> Term {
         self.term
     }
 
+    /// Returns the name of the group and this node's peer ID.
+    #[inline]
     pub fn id(&self) -> &NodeId {
         &self.setup.id
     }
@@ -189,14 +210,20 @@ impl NodeState {
         &self.setup.timing
     }
 
+    /// Returns the leader that this node knows, which may be the node itself.
     pub const fn leader(&self) -> Option<&PeerId> {
         self.leader.as_ref()
     }
 
+    /// Returns the active configuration, which may be joint and need not be committed. The `Arc` is
+    /// replaced with every change, so a pointer comparison detects one.
     pub const fn conf(&self) -> &Arc<ConfigurationEntry> {
         &self.conf
     }
 
+    /// Returns the ID of the last entry, whether or not it is durable. If the log is empty, this is
+    /// the last entry of the snapshot, or `LogId::NONE`.
+    #[inline]
     pub fn last_log(&self) -> LogId {
         self.log.last()
     }
@@ -206,6 +233,8 @@ impl NodeState {
         self.log.first()
     }
 
+    /// Returns the first index whose entry is in memory, or the last index plus one if there is
+    /// none. Earlier entries must be read from disk.
     pub fn first_index_in_memory(&self) -> LogIndex {
         self.log.first_in_memory()
     }
@@ -215,16 +244,20 @@ impl NodeState {
         self.log.slices(index, index).first().map(|slice| slice.entries()[0].clone())
     }
 
+    /// Returns the commit index. It is not persisted, so it can be lower after a restart.
+    #[inline]
     pub const fn committed(&self) -> LogIndex {
         self.log.committed()
     }
 
     /// Returns the progress of the running snapshot job, if there is one.
+    #[inline]
     pub fn snapshot_progress(&self) -> Option<SnapshotProgress> {
         self.snapshots.progress()
     }
 
     /// Returns the priority that a member currently needs to campaign.
+    #[inline]
     pub fn target_priority(&self) -> i32 {
         self.election.priority.target()
     }
@@ -235,6 +268,7 @@ impl NodeState {
     }
 
     /// Returns whether the state machine keeps its state in a database.
+    #[inline]
     pub const fn is_state_on_disk(&self) -> bool {
         self.snapshots.checkpoints.is_some()
     }
@@ -251,11 +285,13 @@ impl NodeState {
         if self.is_state_on_disk() { index.min(self.log.durable()) } else { index }
     }
 
+    /// Returns the fatal error that stopped this node, if there was one.
     pub const fn error(&self) -> Option<&Status> {
         self.error.as_ref()
     }
 
     /// Returns where and why the state machine halted, if it did.
+    #[inline]
     pub fn halted(&self) -> Option<&Halted> {
         self.health.halt.as_ref().map(|halt| &halt.halted)
     }
@@ -271,6 +307,7 @@ impl NodeState {
     }
 
     /// If this node has had no leader for a long time, returns the likely cause.
+    #[inline]
     pub const fn no_leader_diagnosis(&self) -> Option<&Status> {
         self.election.no_leader.diagnosis()
     }
@@ -324,22 +361,30 @@ impl NodeState {
         !self.has_log() || self.has_forced_conf()
     }
 
-    /// Ends a step: persists the metadata if it changed, and checks the invariants.
+    /// Persists the metadata if it changed, and checks the invariants. The node driver calls this
+    /// after every handler.
+    ///
+    /// # Panics
+    ///
+    /// Panics if an invariant is violated.
+    #[inline]
     pub fn finish_step(&mut self, step: &mut Step) {
         self.persist_meta(step);
         self.check_invariants();
     }
 
-    /// Checks the invariants that are cheap enough to check after every step, even in release
+    /// Checks the invariants that are cheap enough to check after every event, even in release
     /// builds. Skips an inactive node: after a failure the invariants may not hold, and a panic
     /// here would prevent it from shutting down.
     fn check_invariants(&self) {
         if !self.role.is_active() {
             return;
         }
+
         let last = self.log.last();
         assert!(self.committed() <= last.index, "commit index must not exceed the last index");
         assert!(last.term <= self.term, "last log term must not exceed the current term");
+
         let is_leader = self.role.is_leader_like();
         assert!(
             !is_leader || self.leader.as_ref() == Some(self.me()),
@@ -349,6 +394,7 @@ impl NodeState {
             is_leader == self.leadership.is_some(),
             "leadership must exist exactly in the leader roles"
         );
+
         let is_candidate = self.role == Role::Candidate;
         assert!(
             !is_candidate || self.voted_for.as_ref() == Some(self.me()),
@@ -371,6 +417,7 @@ impl NodeState {
         self.log.commit(upto);
         let conf_index = self.conf.id.index;
         let commits_conf = from <= conf_index && conf_index <= upto;
+
         let leader_first_index = self
             .leadership
             .as_mut()
@@ -381,6 +428,7 @@ impl NodeState {
             from = leader_first_index.next();
         }
         self.commit_range(from, upto, step);
+
         if commits_conf {
             self.adopt_committed_cluster_id();
             self.clear_lost_data_if_readmitted(step);

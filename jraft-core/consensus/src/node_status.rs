@@ -37,11 +37,13 @@ impl Role {
     }
 
     /// Returns whether the node participates in the protocol.
+    #[inline]
     pub fn is_active(self) -> bool {
         self < Self::Error
     }
 
     /// Returns whether the role is `Leader` or `Transferring`.
+    #[inline]
     pub fn is_leader_like(self) -> bool {
         self <= Self::Transferring
     }
@@ -143,6 +145,7 @@ impl NodeStatus {
     }
 
     /// Returns whether the node considers itself the leader.
+    #[inline]
     pub fn is_leader(&self) -> bool {
         self.leader.as_ref() == Some(&self.id)
     }

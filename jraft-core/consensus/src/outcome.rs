@@ -32,6 +32,7 @@ pub struct Committed {
 
 impl Outcome {
     /// Returns the SOFAJRaft status of this outcome, which is OK if the task was committed.
+    #[inline]
     pub fn status(&self) -> &Status {
         const OK: &Status = &Status::ok();
         match self {
@@ -61,8 +62,8 @@ impl Reply {
     pub fn take<T: 'static>(&mut self) -> Option<T> {
         match self.0.take()?.downcast() {
             Ok(value) => Some(*value),
-            Err(other) => {
-                self.0 = Some(other);
+            Err(value_of_other_type) => {
+                self.0 = Some(value_of_other_type);
                 None
             }
         }

@@ -23,7 +23,11 @@ use crate::node_status::Role;
 pub(super) const CLUSTER_ID_MISMATCH: RaftError = RaftError::ESTALE;
 
 /// Why a role changed, or why an operation failed.
+///
+/// The `#[error]` attribute of each variant has its message, and [`Self::status`] adds the error
+/// code.
 #[derive(Clone, Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the message of a variant describes it and its fields")]
 pub enum Reason {
     // Startup, campaigns and elections.
     #[error("started")]
@@ -346,7 +350,7 @@ impl Reason {
             Self::SnapshotFailed(status) | Self::LeaderRejected(status) | Self::Halted(status) => {
                 status.clone()
             }
-            other => Status::new(other.error_code(), other.to_string()),
+            _ => Status::new(self.error_code(), self.to_string()),
         }
     }
 }

@@ -1,5 +1,10 @@
 //! Role transitions: startup, following, step down, failure and shutdown.
 //!
+//! A node starts as a follower, and `step_down` makes it one again: when it sees a higher term,
+//! when its campaign times out, or when it can no longer lead. The transitions to candidate and to
+//! leader are in [`election`](crate::election). A node that has failed or begun to shut down never
+//! becomes active again.
+//!
 //! Corresponds to `NodeImpl#init`, `stepDown`, `onError` and `shutdown` in SOFAJRaft.
 
 use std::sync::Arc;
@@ -15,10 +20,9 @@ use super::node_state::NodeState;
 use super::reason::Reason;
 use crate::node_status::Role;
 
-// In these handlers, `step` holds the current time and collects the effects that the node driver
-// executes afterwards. `self.conf` is the latest configuration entry, and `self.conf.conf` is its
-// (new) configuration.
 impl NodeState {
+    /// Sets the role, and logs the transition. `term` is the term in which the node has the new
+    /// role. It is only logged: `set_term_and_vote` changes the term itself.
     pub(super) fn change_role(&mut self, role: Role, term: Term, reason: Reason, step: &mut Step) {
         self.change_role_with_peer_health(role, term, reason, None, step);
     }
@@ -52,31 +56,22 @@ impl NodeState {
         if let Some(checkpoints) = &self.snapshots.checkpoints {
             self.commit_as_follower(checkpoints.committed_at_start, step);
         }
+
         // Stay inactive if, before the restart, a leader sent an entry that conflicts with one that
         // this node had committed.
         if self.report_if_log_diverged(step) {
             return;
         }
         self.report_if_database_lost(step);
+
         // A node without a configuration needs the timer too: it can become a voter in this term.
         self.restart_election_timer(step);
         if self.conf.conf.is_empty() {
             step.record(LogEvent::AwaitingMembership);
             return;
         }
-        let conf = &self.conf;
-        let initial_conf = &self.membership.initial_conf;
-        if conf.id != LogId::NONE
-            && !initial_conf.is_empty()
-            && !conf.conf.has_same_members(initial_conf)
-        {
-            step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
-        }
-        // The configuration may record this node's data directory under another member's ID, for
-        // example because two directories were swapped. `incarnation` is the directory's ID.
-        if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
-            step.record(LogEvent::ForeignDirectory(owner));
-        }
+        self.warn_about_unexpected_conf(step);
+
         let is_single_voter =
             self.conf.is_stable() && self.conf.conf.peers() == [self.me().clone()];
         if is_single_voter {
@@ -86,8 +81,25 @@ impl NodeState {
             // up, without waiting for an election timeout. If the group already has a leader, the
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
-            self.election.early_campaign_term = self.term;
+            self.election.early_campaign_term = Some(self.term);
             step.push(Effect::CampaignEarly { rank: 0 });
+        }
+    }
+
+    /// Logs a warning if the recovered configuration suggests a mistake of the operator.
+    fn warn_about_unexpected_conf(&self, step: &mut Step) {
+        let conf = &self.conf;
+        let initial_conf = &self.membership.initial_conf;
+        if conf.id != LogId::NONE
+            && !initial_conf.is_empty()
+            && !conf.conf.has_same_members(initial_conf)
+        {
+            step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
+        }
+        // The configuration may record this node's data directory under another member's ID, for
+        // example because two directories were swapped.
+        if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
+            step.record(LogEvent::ForeignDirectory(owner));
         }
     }
 
@@ -102,23 +114,24 @@ impl NodeState {
         if self.role == Role::Candidate {
             step.update_timer(TimerKind::Vote, TimerAction::Stop);
         }
+
         // A vote request delays a follower's campaign only if it is granted (Raft thesis 3.4).
         // Otherwise a candidate with an outdated log could prevent all elections by retrying.
         let keeps_election_timer =
             self.role == Role::Follower && matches!(reason, Reason::HigherTermVote(_));
+
         let last = self.log.last().index;
         let peer_health = self
             .leadership
             .as_ref()
             .map(|leadership| Box::new(leadership.peer_health(last, step.now)));
-        // The leader-like roles are `Leader` and `Transferring` (a leader that is transferring
-        // leadership).
         if self.role.is_leader_like() {
             self.end_leadership(&reason, step);
         }
         self.forget_leader(&reason, step);
         self.election.candidacy = None;
         self.election.pre_vote = None;
+
         self.change_role_with_peer_health(
             Role::Follower,
             term.max(self.term),
@@ -139,22 +152,25 @@ impl NodeState {
     /// Clears the known leader. Notifies the state machine if this node was following it.
     pub(super) fn forget_leader(&mut self, reason: &Reason, step: &mut Step) {
         self.reject_reads(reason, step);
-        if let Some(leader) = self.leader.take().filter(|_| !self.role.is_leader_like()) {
-            let lost_leader = Some(&leader);
-            self.election.priority = Priority::new(&self.setup, &self.conf, lost_leader);
-            let term = self.term;
-            let reason = reason.clone();
-            let since_contact = step.now.since(self.election.last_leader_contact);
-            step.record(LogEvent::StopFollowing {
-                leader: leader.clone(),
-                term,
-                since_contact,
-                reason: reason.clone(),
-            });
-            step.notify_fsm(FsmNotice::StopFollowing { leader, term, reason });
+        let Some(leader) = self.leader.take() else { return };
+        if self.role.is_leader_like() {
+            return;
         }
+
+        let lost_leader = Some(&leader);
+        self.election.priority = Priority::new(&self.setup, &self.conf, lost_leader);
+        let term = self.term;
+        let since_contact = step.now.since(self.election.last_leader_contact);
+        step.record(LogEvent::StopFollowing {
+            leader: leader.clone(),
+            term,
+            since_contact,
+            reason: reason.clone(),
+        });
+        step.notify_fsm(FsmNotice::StopFollowing { leader, term, reason: reason.clone() });
     }
 
+    /// Records `leader` as the leader of the current term, and notifies the state machine.
     pub(super) fn follow_leader(&mut self, leader: PeerId, step: &mut Step) {
         let term = self.term;
         let reason = Reason::NewLeader(leader.clone());
@@ -202,6 +218,7 @@ impl NodeState {
         let reason = Reason::InvariantViolated(description.to_owned());
         let from = (self.role, self.term);
         self.role = Role::Error;
+
         let mut readers = self.read.pending.take_responders();
         if let Some(leadership) = &mut self.leadership {
             readers.append(&mut leadership.take_responders());
@@ -213,13 +230,16 @@ impl NodeState {
         self.cancel_deferred_messages(step);
         self.abandon_snapshot_job(step);
         self.discard_unwritten_changes();
+
         let abandoned_effects = std::mem::take(&mut step.effects);
         step.push(Effect::DropUnexecutedEffects(abandoned_effects));
         step.push(Effect::RespondReads { responders: readers, result: Err(reason.clone()) });
+
         let status = reason.status();
         let to = (self.role, self.term);
         step.record(LogEvent::Role { from, to, reason: reason.clone(), peer_health: None });
         step.record(LogEvent::NodeFailed(status.clone()));
+
         for timer in TimerKind::ALL {
             step.update_timer(timer, TimerAction::Stop);
         }

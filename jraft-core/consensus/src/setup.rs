@@ -12,11 +12,16 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// The identity and options of a node.
 #[derive(Debug)]
 pub struct Setup {
+    /// The name of the group, and this node's peer ID.
     pub id: NodeId,
+    /// The options with which the node was started.
     pub options: Arc<NodeOptions>,
+    /// The timeouts and intervals that follow from `options`.
     pub timing: Timing,
     /// The highest application version that this member supports.
     pub app_version: u32,
+    /// How the application started the node. It determines the format of the entries, so a node
+    /// rejects a leader with another method.
     pub start_method: StartMethod,
     /// A hash of the group's name. Breaks ties that would otherwise favor one peer in all groups.
     pub group_hash: u64,
@@ -25,6 +30,8 @@ pub struct Setup {
 }
 
 impl Setup {
+    /// Derives the settings of a plain group, with application version 1 and a group hash of 0. The
+    /// caller overrides the fields that differ.
     pub fn new(id: NodeId, options: Arc<NodeOptions>) -> Self {
         // A request contains the group name and two peer IDs. This estimate counts the group name
         // twice, and assumes that the other peer's ID is as long as this node's.
@@ -56,9 +63,14 @@ impl Setup {
 /// Durations derived from the options.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
+    /// How long a follower waits for its leader before it campaigns. The timer adds a random delay.
     pub election_timeout: Duration,
+    /// The election timeout divided by `election_heartbeat_factor`, but at least 10 ms.
     pub heartbeat_interval: Duration,
+    /// How long a leader relies on a peer's response, both for its quorum check and for lease
+    /// reads: `leader_lease_time_ratio` percent of the election timeout.
     pub leader_lease: Duration,
+    /// Timeout for an AppendEntries request with entries, not counting the time to transmit them.
     pub(crate) rpc_timeout: Duration,
     /// Timeout for a linearizable read. It is the same as in SOFAJRaft.
     pub(crate) read_timeout: Duration,
@@ -67,6 +79,7 @@ pub struct Timing {
 }
 
 impl Timing {
+    /// Derives the durations from `options`.
     pub fn new(options: &NodeOptions) -> Self {
         let election_ms = options.election_timeout_ms;
         let heartbeat_ms =

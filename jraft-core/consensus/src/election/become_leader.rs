@@ -2,13 +2,9 @@
 
 use std::sync::Arc;
 
-use jraft_spi::LogEntry;
-use jraft_spi::message::EntryBatch;
-
 use super::no_leader::NoLeader;
 use crate::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
-use crate::leadership::{LeaderOnly, Leadership};
-use crate::log::EntrySlice;
+use crate::leadership::Leadership;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
@@ -28,6 +24,7 @@ impl NodeState {
         // Discard the diagnostics about the period without a leader.
         self.election.no_leader = NoLeader::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
+
         let last = self.log.last().index;
         let conf = Arc::clone(&self.conf);
         let setup = Arc::clone(&self.setup);
@@ -40,6 +37,7 @@ impl NodeState {
         leadership.outbound.cluster_id = self.cluster_id_for_leader(step.now);
         self.membership.leader_cluster_id = leadership.outbound.cluster_id;
         self.leadership = Some(Box::new(leadership));
+
         self.update_cluster_version();
         self.take_over_group_time(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
@@ -47,25 +45,8 @@ impl NodeState {
         step.update_timer(TimerKind::Heartbeat, TimerAction::Restart);
     }
 
-    /// Appends new entries to the leader's log and registers them with the ballot box. A
-    /// configuration entry must be appended alone.
-    pub(crate) fn append_as_leader(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
-        let slice = EntrySlice::new(EntryBatch::new(entries));
-        let last = slice.last();
-        self.log.append(slice);
-        self.activate_latest_conf(step);
-        let leadership = self.leadership.required_mut();
-        leadership.ballot_box.append_pending(last, &self.conf);
-    }
-
-    pub(crate) fn with_checksum(&self, entry: LogEntry) -> LogEntry {
-        if self.setup.options.raft.enable_log_entry_checksum {
-            entry.with_checksum()
-        } else {
-            entry
-        }
-    }
-
+    /// Drops the leader's state, and completes or fails everything that depends on it. The caller,
+    /// `step_down`, then changes the role.
     pub(crate) fn end_leadership(&mut self, reason: &Reason, step: &mut Step) {
         for timer in [TimerKind::StepDown, TimerKind::Heartbeat, TimerKind::CommitBroadcast] {
             step.update_timer(timer, TimerAction::Stop);
@@ -75,6 +56,7 @@ impl NodeState {
         self.reject_reads(reason, step);
         self.end_transfer(step);
         self.abandon_conf_change(step);
+
         // In some cases, such as a shutdown, the leader sends TimeoutNow to a follower so that
         // the group need not wait for an election timeout.
         if reason.sends_timeout_now()
@@ -87,6 +69,7 @@ impl NodeState {
             }
             self.send_timeout_now(successor, reason.cause(), step);
         }
+
         self.leadership = None;
         // Keep the cluster version that this leader computed until the next leader announces one.
         self.retain_cluster_version();

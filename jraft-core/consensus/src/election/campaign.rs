@@ -9,18 +9,18 @@ use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse, VoteRejection};
-use jraft_spi::{ConfigurationEntry, LogId, Term};
+use jraft_spi::rpc::RpcError;
+use jraft_spi::{ConfigurationEntry, LogId, PeerId, Term};
 
 use super::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
 use super::trace::ElectionEvent;
 use super::{Candidacy, PreVoteRound};
 use crate::effect::{Effect, RequestKind, SentRequest, Step, TimerAction, TimerKind};
 use crate::log_event::LogEvent;
+use crate::membership::is_member;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
-use crate::peer_reports::PeerReports;
 use crate::reason::Reason;
-use crate::recovery::incarnation::Incarnations;
 use crate::replication::deferred::Deferred;
 
 impl NodeState {
@@ -35,6 +35,7 @@ impl NodeState {
             self.restart_election_timer(step);
             return;
         }
+
         let since_contact = step.now.since(self.election.last_leader_contact);
         self.trace_election(ElectionEvent::ElectionTimeout { since_contact }, step);
         if let Some(leader) = self.leader.clone() {
@@ -44,10 +45,12 @@ impl NodeState {
         if self.conf.conf.is_empty() {
             return;
         }
+
         self.election.no_leader.on_election_timeout();
         if self.election.no_leader.is_prolonged() {
             self.diagnose_no_leader(step);
         }
+
         // Each election timeout is one round, and some rounds are reserved for members with a
         // higher election priority.
         if self.election.priority.may_campaign_and_advance_round() {
@@ -62,8 +65,7 @@ impl NodeState {
             && !self.election.no_leader.has_vote_results();
         // This is `Some` if this node runs on a data directory that belongs to another member.
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
-        // `contains` covers only voters.
-        let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
+        let is_member = is_member(&self.conf, self.me());
         let context = ElectionContext {
             me: self.me().clone(),
             is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
@@ -76,6 +78,7 @@ impl NodeState {
             directory_owner,
             candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
         };
+
         let reason = self.election.no_leader.diagnose(&context);
         if self.election.no_leader.should_log() {
             step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
@@ -140,6 +143,7 @@ impl NodeState {
         if !self.can_campaign(step.now) {
             return;
         }
+
         self.election.pre_vote_round += 1;
         let round = self.election.pre_vote_round;
         let mut ballot = self.new_election_ballot();
@@ -153,6 +157,7 @@ impl NodeState {
         // The node grants its pre-vote to itself, and rejects other candidates' pre-vote requests
         // until that grant expires.
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
+
         if has_won {
             self.elect_self(Reason::SingleVoter, step);
             return;
@@ -197,26 +202,15 @@ impl NodeState {
             self.step_down(response.term, reason, step);
             return;
         }
-        // A vote counts only if the voter still has the incarnation that the configuration records
-        // for it.
-        let has_same_incarnation = self.conf.matches_incarnation(&sent.peer, response.incarnation);
-        self.election.no_leader.record(
-            &sent.peer,
-            if !response.granted {
-                VoteResult::rejected(response.rejection)
-            } else if has_same_incarnation {
-                VoteResult::Granted
-            } else if let Some(owner) = self.directory_owner(&sent.peer, response.incarnation) {
-                VoteResult::GrantedWithDirectoryOf(owner)
-            } else {
-                VoteResult::LostData
-            },
-        );
-        let Some(pre_vote) =
-            self.election.pre_vote.as_mut().filter(|current| current.round == round)
-        else {
+
+        let result = self.pre_vote_result(&sent.peer, &response);
+        let counts = matches!(result, VoteResult::Granted);
+        self.election.no_leader.record(&sent.peer, result);
+
+        let Some(pre_vote) = &mut self.election.pre_vote else { return };
+        if pre_vote.round != round {
             return;
-        };
+        }
         let voter = sent.peer.clone();
         if !response.granted {
             // This node granted its pre-vote to itself, which makes it reject other candidates.
@@ -224,13 +218,27 @@ impl NodeState {
             self.election.pre_vote_grant.withdraw();
             let reason = response.rejection;
             self.trace_election(ElectionEvent::PreVoteRejected { voter, reason }, step);
-        } else if has_same_incarnation {
+        } else if counts {
             let has_won = pre_vote.ballot.grant(&voter);
             let ballot = pre_vote.ballot.clone();
             self.trace_election(ElectionEvent::ReceivedPreVote { voter, ballot }, step);
             if has_won {
                 self.elect_self(Reason::PreVoteWon, step);
             }
+        }
+    }
+
+    /// Classifies the response to a pre-vote. A grant counts only if the voter still has the
+    /// incarnation that the configuration records for it.
+    fn pre_vote_result(&self, voter: &PeerId, response: &RequestVoteResponse) -> VoteResult {
+        if !response.granted {
+            VoteResult::rejected(response.rejection)
+        } else if self.conf.matches_incarnation(voter, response.incarnation) {
+            VoteResult::Granted
+        } else if let Some(owner) = self.directory_owner(voter, response.incarnation) {
+            VoteResult::GrantedWithDirectoryOf(owner)
+        } else {
+            VoteResult::LostData
         }
     }
 
@@ -246,22 +254,16 @@ impl NodeState {
         }
         self.forget_leader(&Reason::Campaigning, step);
         self.election.pre_vote = None;
+
         let term = self.next_term(step);
         self.change_role(Role::Candidate, term, reason, step);
         self.set_term_and_vote(term, Some(self.me().clone()));
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         step.update_timer(TimerKind::Vote, TimerAction::Restart);
+
         let own_vote_write_id = self.persist.writes.meta_write_id();
         let ballot = self.new_election_ballot();
-        let incarnations = Incarnations::default();
-        let reports = PeerReports::default();
-        self.election.candidacy = Some(Candidacy {
-            ballot,
-            own_vote_write_id,
-            incarnations,
-            reports,
-            is_log_stale: false,
-        });
+        self.election.candidacy = Some(Candidacy::new(ballot, own_vote_write_id));
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote_write_id, request_votes, step);
     }
@@ -317,6 +319,7 @@ impl NodeState {
             self.step_down(response.term, reason, step);
             return;
         }
+
         let Some(candidacy) = &mut self.election.candidacy else { return };
         let voter = sent.peer.clone();
         if !response.granted {
@@ -330,6 +333,7 @@ impl NodeState {
             step.record(LogEvent::DataLoss(sent.peer.clone()));
             return;
         }
+
         candidacy.incarnations.record(&sent.peer, response.incarnation);
         // The voter's report carries the versions that it supports and its clocks.
         candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
@@ -339,6 +343,13 @@ impl NodeState {
         if has_won {
             self.become_leader(step);
         }
+    }
+
+    /// Handles a failed vote or pre-vote request, which counts as a vote that was not granted. The
+    /// cause is kept to explain why the group has no leader. `error` is `None` for a response of an
+    /// unexpected type.
+    pub(crate) fn on_vote_request_failed(&mut self, voter: &PeerId, error: Option<RpcError>) {
+        self.election.no_leader.record(voter, VoteResult::failed(error));
     }
 
     /// Retries an election that reached no quorum in time.
@@ -358,9 +369,11 @@ impl NodeState {
             let ballot = candidacy.ballot.clone();
             self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
         }
+
         let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
         // Further terms would only disrupt the campaign of the voter with the newer log.
-        let is_log_stale = self.election.candidacy.as_ref().is_some_and(|it| it.is_log_stale);
+        let is_log_stale =
+            self.election.candidacy.as_ref().is_some_and(|candidacy| candidacy.is_log_stale);
         if self.setup.options.raft.step_down_when_vote_timedout || must_wait || is_log_stale {
             self.step_down(self.term, Reason::VoteTimeout, step);
             if !must_wait {

@@ -21,9 +21,8 @@ impl NodeState {
     /// Handles the refusal, at time `refused_at`, of an attempt to connect to the leader.
     ///
     /// Returns this node's rank by election priority, where rank 0 campaigns first. The higher the
-    /// rank, the longer the caller delays the campaign. Returns
-    /// `None` if the leader may be alive, for example because one of its requests arrived after
-    /// `refused_at`.
+    /// rank, the longer the caller delays the campaign. Returns `None` if the leader may be alive,
+    /// for example because one of its requests arrived after `refused_at`.
     pub(crate) fn on_leader_exited(
         &mut self,
         endpoint: &Endpoint,
@@ -34,10 +33,11 @@ impl NodeState {
         if self.role != Role::Follower || self.election.last_leader_request_arrival > refused_at {
             return None;
         }
+
         self.forget_leader(&Reason::LeaderExited(leader), step);
         // Forget the last pre-vote that this node granted, so that it does not delay a campaign.
         self.election.pre_vote_grant.withdraw();
-        self.election.early_campaign_term = self.term;
+        self.election.early_campaign_term = Some(self.term);
         Some(self.election.priority.campaign_rank())
     }
 
@@ -49,9 +49,10 @@ impl NodeState {
     pub(crate) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
         // A higher term means that an election has begun. It can take as long as the fsyncs of the
         // votes, so only the election timeout shows that it has failed.
-        if self.term != self.election.early_campaign_term {
+        if self.election.early_campaign_term != Some(self.term) {
             return;
         }
+
         // A rival is another member to which this node recently granted a pre-vote.
         let has_no_rival = self
             .election

@@ -1,20 +1,43 @@
 //! Leader election, step down and leadership transfer.
 //!
-//! `docs/election.md` follows one election through these modules, and `cargo run --bin
+//! `docs/election.md` follows one election through these files, and `cargo run --bin
 //! election-demo` shows it on real nodes.
+//!
+//! | file | topic |
+//! | --- | --- |
+//! | `campaign.rs` | the candidate: timeouts, the pre-vote, and counting votes |
+//! | `vote.rs` | the voter: granting or rejecting a vote |
+//! | `become_leader.rs` | entering and leaving the leader role |
+//! | `step_down.rs` | when a leader must give up its role |
+//! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
+//! | `priority.rs`, `priority_transfer.rs` | election priorities |
+//! | `early.rs` | campaigning at once when the leader's process has exited |
+//! | `no_leader.rs`, `trace.rs` | diagnostics: why there is no leader, and each step of an election |
 //!
 //! # Campaigns
 //!
-//! After an election timeout without leader contact, a voter runs a pre-vote. If a quorum grants
-//! it, the node increments its term and campaigns (module `campaign`). A voter decides on a vote
-//! request in a single step, because it keeps its last log ID in memory (module `vote`); SOFAJRaft
-//! instead releases its lock to read that ID from disk. A vote must be persisted before it is sent.
-//! Likewise, a candidate counts its own vote only after persisting it.
+//! 1. A voter that has had no leader contact for an election timeout starts a *pre-vote*: it asks
+//!    the other voters whether they would vote for it. No term changes, so a node that cannot win
+//!    does not disrupt the group (Raft thesis 9.6).
+//! 2. Once a quorum has granted the pre-vote, the node increments its term, votes for itself and
+//!    requests votes.
+//! 3. A voter grants one vote per term, and only to a candidate whose log is at least as up to date
+//!    as its own (Raft thesis 3.6.1). It decides at once, because it keeps its last log ID in
+//!    memory; SOFAJRaft instead releases its lock to read that ID from disk.
+//! 4. A candidate with the votes of a quorum becomes the leader.
 //!
-//! A node that granted a pre-vote rejects other candidates for a tenth of an election timeout,
-//! which avoids most split votes. A follower campaigns without waiting for the timeout if the
-//! leader's process is known to have exited (module `early`). After several timeouts without a
-//! leader, `no_leader` reports why none was elected.
+//! A vote must be persisted before it is sent. Likewise, a candidate counts its own vote only after
+//! persisting it (tests `votes::repeated_vote_request_is_granted_once_vote_is_persisted` and
+//! `elections::own_vote_counts_only_when_durable`).
+//!
+//! A node that granted a pre-vote rejects the pre-votes of other candidates for a tenth of an
+//! election timeout, which avoids most split votes.
+//!
+//! # Leadership
+//!
+//! All leader-only state is in [`leadership`](crate::leadership). It is created in `become_leader`
+//! and dropped on step down, so none of it carries over to a later term. A leader steps down when
+//! it sees a higher term, when no quorum responds to it, or when its disk stalls.
 //!
 //! # Bootstrap
 //!
@@ -22,7 +45,8 @@
 //! (`NodeState::new_election_ballot`), and sets `needs_all_votes` in its request. A voter only
 //! votes for a log at least as up to date as its own, so each such vote proves that the voter's log
 //! is empty too. If a majority were enough, two of three members could lose their disks and then
-//! bootstrap a new, empty group, although the third still has the data.
+//! bootstrap a new, empty group, although the third still has the data (test
+//! `data_loss::wiped_majority_does_not_bootstrap_second_group`).
 //!
 //! The candidate also sends its initial configuration, and a voter with a different one rejects it.
 //! The same holds after a restore from a backup.
@@ -33,18 +57,12 @@
 //!
 //! After an operator forces a configuration with `reset_peers`, the first leader also needs all
 //! votes. Some members may have lost data, and unanimity ensures that the member with the most
-//! complete log wins. Members with `lost_data` vote only in such unanimous elections.
+//! complete log wins. Members that know that they have [lost data](crate::recovery) vote only in
+//! such unanimous elections.
 //!
 //! SOFAJRaft nodes bootstrap with only a majority, and do not set `needs_all_votes`. Nodes of this
 //! library therefore reject a SOFAJRaft candidate with an empty log. It can still win if SOFAJRaft
 //! nodes form a majority by themselves.
-//!
-//! # Leadership
-//!
-//! All leader-only state is in `Leadership`, which is created in `become_leader` and dropped on
-//! step down, so none of it carries over to a later term. The module `step_down` decides when a
-//! leader must step down, `transfer` implements leadership transfer, and `successor` selects the
-//! transfer's target.
 
 pub(crate) mod become_leader;
 pub(crate) mod campaign;
@@ -80,13 +98,15 @@ pub(super) struct ElectionState {
     /// When the last request from the leader arrived, as opposed to when it was processed.
     pub(super) last_leader_request_arrival: MonoTime,
     /// The term in which this node may campaign early: the one in which it started, or in which
-    /// its leader exited.
-    pub(super) early_campaign_term: Term,
+    /// its leader exited. `None` once it has granted a vote.
+    pub(super) early_campaign_term: Option<Term>,
+    /// The pre-vote in progress. The node remains a follower meanwhile.
     pub(super) pre_vote: Option<PreVoteRound>,
     /// The number of the latest pre-vote round.
     pub(super) pre_vote_round: u64,
     /// The latest pre-vote that this node granted, to itself or to another candidate.
     pub(super) pre_vote_grant: PreVoteGrant,
+    /// The election in progress, while the node is a candidate.
     pub(super) candidacy: Option<Candidacy>,
     /// Tracks why this node has no leader, for diagnostics.
     pub(super) no_leader: NoLeader,
@@ -104,7 +124,7 @@ impl ElectionState {
         Self {
             last_leader_contact: now,
             last_leader_request_arrival: now,
-            early_campaign_term: Term::default(),
+            early_campaign_term: None,
             pre_vote: None,
             pre_vote_round: 0,
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
@@ -137,6 +157,18 @@ pub(super) struct Candidacy {
     pub(super) reports: PeerReports,
     /// Whether a voter has rejected the candidate because its own log is newer.
     pub(super) is_log_stale: bool,
+}
+
+impl Candidacy {
+    fn new(ballot: Ballot, own_vote_write_id: WriteId) -> Self {
+        Self {
+            ballot,
+            own_vote_write_id,
+            incarnations: Incarnations::default(),
+            reports: PeerReports::default(),
+            is_log_stale: false,
+        }
+    }
 }
 
 /// The latest pre-vote that this node granted. Until the grant expires, the node rejects pre-vote

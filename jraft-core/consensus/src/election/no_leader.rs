@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use jraft_spi::message::VoteRejection;
+use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
+
+use crate::reason::CLUSTER_ID_MISMATCH;
 
 /// The state of the current period without a leader.
 #[derive(Debug, Default)]
@@ -41,6 +44,21 @@ impl VoteResult {
         match reason {
             Some(VoteRejection::DataLoss) => Self::LostData,
             reason => Self::Rejected(reason),
+        }
+    }
+
+    /// Classifies a failed request. `error` is `None` for a response of an unexpected type.
+    pub(crate) fn failed(error: Option<RpcError>) -> Self {
+        match error {
+            Some(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
+                Self::Error(format!("not a member of this group: {}", status.message()))
+            }
+            Some(RpcError::Remote(status)) if status.is(CLUSTER_ID_MISMATCH) => {
+                Self::ClusterIdMismatch(status.message().to_owned())
+            }
+            Some(RpcError::Remote(status)) => Self::Error(status.message().to_owned()),
+            Some(error) => Self::Unreachable(error.to_string()),
+            None => Self::Error("unexpected response type".to_owned()),
         }
     }
 }
@@ -161,22 +179,26 @@ impl NoLeader {
         if let Some(blocker) = context.blocker {
             return blocker.cause();
         }
-        let count_voters = |predicate: fn(Option<&VoteResult>) -> bool| {
-            context.other_voters.iter().filter(|peer| predicate(self.results.get(*peer))).count()
-        };
-        let unresponsive_voters = count_voters(|result| {
-            matches!(
-                result,
-                None | Some(
+
+        let mut unresponsive_voters = 0;
+        let mut voters_without_data = 0;
+        let mut rejections = Vec::new();
+        for voter in &context.other_voters {
+            match self.results.get(voter) {
+                None
+                | Some(
                     VoteResult::Unreachable(_)
-                        | VoteResult::Error(_)
-                        | VoteResult::ClusterIdMismatch(_)
-                )
-            )
-        });
-        let voters_without_data = count_voters(|result| {
-            matches!(result, Some(VoteResult::LostData | VoteResult::GrantedWithDirectoryOf(_)))
-        });
+                    | VoteResult::Error(_)
+                    | VoteResult::ClusterIdMismatch(_),
+                ) => unresponsive_voters += 1,
+                Some(VoteResult::LostData | VoteResult::GrantedWithDirectoryOf(_)) => {
+                    voters_without_data += 1;
+                }
+                Some(VoteResult::Rejected(Some(reason))) => rejections.push(*reason),
+                Some(VoteResult::Granted | VoteResult::Rejected(None)) => {}
+            }
+        }
+
         let voters = context.other_voters.len() + 1;
         // The first election of a new group, or of a forced configuration, needs every voter's
         // vote.
@@ -185,18 +207,14 @@ impl NoLeader {
         if voters - unresponsive_voters - voters_without_data < votes_needed {
             return if unresponsive_voters > 0 { Cause::NoQuorum } else { Cause::DataLoss };
         }
-        let is_rejected_for = |reasons: &[VoteRejection]| {
-            let results = context.other_voters.iter().filter_map(|peer| self.results.get(peer));
-            results.into_iter().any(|result| match result {
-                VoteResult::Rejected(Some(reason)) => reasons.contains(reason),
-                _ => false,
-            })
-        };
-        if is_rejected_for(&[VoteRejection::NewerLog, VoteRejection::BootstrapDenied]) {
+
+        if rejections.contains(&VoteRejection::NewerLog)
+            || rejections.contains(&VoteRejection::BootstrapDenied)
+        {
             Cause::StaleLog
-        } else if is_rejected_for(&[VoteRejection::LeaseActive]) {
+        } else if rejections.contains(&VoteRejection::LeaseActive) {
             Cause::WaitingForLease
-        } else if is_rejected_for(&[VoteRejection::AlreadyVoted]) {
+        } else if rejections.contains(&VoteRejection::AlreadyVoted) {
             Cause::SplitVote
         } else {
             Cause::Unknown
@@ -224,51 +242,60 @@ impl NoLeader {
         self.voter_that_rejected(VoteRejection::NotMember).is_some()
     }
 
+    /// Lists what prevents an election, followed by advice for the operator.
     fn explain(&self, context: &ElectionContext) -> String {
         let mut parts = vec![format!("no leader for {} election timeouts", self.timeouts)];
         match context.blocker {
             Some(blocker) => {
                 parts.push(format!("{} cannot campaign: {}", context.me, blocker.description()));
             }
-            None => parts
-                .extend(context.other_voters.iter().filter_map(|peer| self.describe_result(peer))),
+            None => {
+                let voters = context.other_voters.iter();
+                parts.extend(voters.filter_map(|voter| self.describe_result(voter)));
+            }
         }
         if let Some(owner) = &context.directory_owner {
             parts.push(format!("this node's data directory belongs to {owner}"));
         }
-        let has_lost_data = |result: &VoteResult| matches!(result, VoteResult::LostData);
-        let has_swapped_directory =
-            |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
-        let is_other_cluster =
-            |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
+
+        let problems = parts.join("; ");
         if !context.has_log && context.blocker != Some(CampaignBlocker::DataLoss) {
-            return format!("{}. {}", parts.join("; "), self.bootstrap_advice(context));
+            return format!("{problems}. {}", self.bootstrap_advice(context));
         }
+        problems + self.advice(context).unwrap_or_default()
+    }
+
+    /// Returns advice for a node that has data, or knows that it has lost some.
+    fn advice(&self, context: &ElectionContext) -> Option<&'static str> {
+        let results = || self.results.values();
+        let has_lost_data = results().any(|result| matches!(result, VoteResult::LostData))
+            || context.blocker == Some(CampaignBlocker::DataLoss);
+        let has_swapped_directory = context.directory_owner.is_some()
+            || results().any(|result| matches!(result, VoteResult::GrantedWithDirectoryOf(_)));
+        let has_other_cluster =
+            results().any(|result| matches!(result, VoteResult::ClusterIdMismatch(_)));
         let has_stale_log = self.voter_that_rejected(VoteRejection::NewerLog).is_some();
+
         let advice = if context.blocker == Some(CampaignBlocker::DatabaseLost) {
             DATABASE_ADVICE
-        } else if context.has_forced_conf && self.results.values().any(is_other_cluster) {
+        } else if context.has_forced_conf && has_other_cluster {
             OTHER_BACKUP_ADVICE
         } else if context.has_forced_conf && has_stale_log {
             STALE_LOG_ADVICE
         } else if context.has_forced_conf {
             FORCED_CONF_ADVICE
-        } else if context.directory_owner.is_some()
-            || self.results.values().any(has_swapped_directory)
-        {
+        } else if has_swapped_directory {
             SWAP_ADVICE
-        } else if self.results.values().any(has_lost_data)
-            || context.blocker == Some(CampaignBlocker::DataLoss)
-        {
+        } else if has_lost_data {
             DATA_LOSS_ADVICE
         } else if self.is_rejected_as_non_member() {
             REMOVED_ADVICE
-        } else if self.results.values().any(is_other_cluster) {
+        } else if has_other_cluster {
             CLUSTER_ID_ADVICE
         } else {
-            ""
+            return None;
         };
-        parts.join("; ") + advice
+        Some(advice)
     }
 
     /// Describes a voter's last result. Returns `None` if it granted a valid vote.

@@ -106,14 +106,15 @@ impl Priority {
 
 /// Returns the target of each round, for a member with priority `own_priority`.
 fn targets(own_priority: i32, peers: &[PeerId], lost_leader: Option<&PeerId>) -> Vec<i32> {
-    let may_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
-    let eligible_peers = peers.iter().filter(may_lead).filter(|peer| Some(*peer) != lost_leader);
+    let candidates = peers.iter().filter(|peer| !has_priority_zero(peer));
+    let eligible_peers = candidates.clone().filter(|peer| Some(*peer) != lost_leader);
     let mut targets: Vec<i32> = eligible_peers.map(PeerId::priority).collect();
     targets.sort_unstable();
     targets.dedup();
     targets.reverse();
+
     if own_priority == PeerId::PRIORITY_NEVER {
-        if let Some(lowest_priority) = peers.iter().filter(may_lead).map(PeerId::priority).min() {
+        if let Some(lowest_priority) = candidates.map(PeerId::priority).min() {
             targets.extend([lowest_priority; PRIORITY_ZERO_DELAY]);
         }
         targets.push(own_priority);
@@ -122,6 +123,11 @@ fn targets(own_priority: i32, peers: &[PeerId], lost_leader: Option<&PeerId>) ->
         targets.push(own_priority);
     }
     targets
+}
+
+/// Returns whether `peer` is listed with priority 0, and so leads only if no other member can.
+pub(crate) fn has_priority_zero(peer: &PeerId) -> bool {
+    peer.priority() == PeerId::PRIORITY_NEVER
 }
 
 /// Returns a sort key for priorities. Priority 0 sorts lowest, even below the negative values,

@@ -15,7 +15,6 @@ use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Halted;
 use crate::reason::Reason;
-use crate::replication::replicator::Replicator;
 
 /// The number of election timeouts after which a leader with a stalled disk steps down even if the
 /// group is not committing entries.
@@ -36,6 +35,7 @@ impl NodeState {
         if self.log.durable() < self.log.last().index && self.does_quorum_wait_for_disk(step.now) {
             self.health.disk.record_lag(step.now);
         }
+
         if self.is_disk_stalled(step.now) {
             self.step_down_for_disk(step);
             return;
@@ -44,10 +44,12 @@ impl NodeState {
             self.step_down(self.term, reason, step);
             return;
         }
+
         self.transfer_if_halted(step);
         self.transfer_if_over_share(step);
         self.transfer_if_low_on_space(step);
         self.maybe_transfer_to_higher_priority(step);
+
         // A member's *incarnation* is the random ID of its data directory. A voter whose
         // incarnation has changed has lost its data, and counts toward the quorum again only after
         // it has caught up and the leader has *readmitted* it.
@@ -64,6 +66,7 @@ impl NodeState {
         if let Some(elapsed) = self.health.disk.detect_stalled_write(limit, step.now) {
             step.record(LogEvent::DiskStalled(elapsed));
         }
+
         let Some(leadership) = &mut self.leadership else { return };
         for replicator in leadership.replicators.values_mut() {
             if let Some(since_contact) = replicator.contact.detect_unresponsive(limit, step.now) {
@@ -79,12 +82,14 @@ impl NodeState {
 
     /// Returns the reason to step down if no quorum responded within the leader lease.
     pub(crate) fn detect_quorum_loss(&self, now: MonoTime) -> Option<Reason> {
-        [&self.conf.conf, &self.conf.old_conf].into_iter().find_map(|voters| {
+        for voters in [&self.conf.conf, &self.conf.old_conf] {
             let alive_count = voters.peers().iter().filter(|peer| self.is_alive(peer, now)).count();
             let total = voters.peers().len();
-            let is_lost = total > 0 && alive_count < voters.quorum();
-            is_lost.then(|| Reason::QuorumLost { dead: total - alive_count, total })
-        })
+            if total > 0 && alive_count < voters.quorum() {
+                return Some(Reason::QuorumLost { dead: total - alive_count, total });
+            }
+        }
+        None
     }
 
     /// Handles a state machine call that has run for `elapsed`; zero means that the call has
@@ -100,19 +105,17 @@ impl NodeState {
         elapsed: Duration,
         step: &mut Step,
     ) -> bool {
-        // `observe` returns `n` if the `n`-th warning about this call is now due, and 0 otherwise.
-        let warning_number = self.health.fsm.observe(elapsed);
+        let Some(warning_number) = self.health.fsm.observe(elapsed) else { return false };
         if warning_number > 1 {
             self.transfer_to_best_successor(Cause::StateMachineFailed, step);
         }
-        warning_number > 0
+        true
     }
 
     /// Starts a leadership transfer, if this node is the leader and another member can lead.
     pub(crate) fn transfer_to_best_successor(&mut self, cause: Cause, step: &mut Step) {
         if let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) {
-            let (timeout, responder) = (self.timing().election_timeout, None);
-            self.start_transfer(successor, timeout, cause, responder, step);
+            self.start_own_transfer(successor, cause, step);
         }
     }
 
@@ -126,7 +129,9 @@ impl NodeState {
     /// Starts a leadership transfer if the state machine has halted and the next attempt is due. A
     /// halted leader cannot apply commands, so it remains leader only if no other member can lead.
     fn transfer_if_halted(&mut self, step: &mut Step) {
-        if self.health.halt.as_mut().is_some_and(|halt| halt.begin_attempt_if_due(step.now)) {
+        if let Some(halt) = &mut self.health.halt
+            && halt.begin_attempt_if_due(step.now)
+        {
             self.attempt_transfer_after_halt(step);
         }
     }
@@ -136,10 +141,9 @@ impl NodeState {
         let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) else {
             return;
         };
-        let (timeout, responder) = (self.timing().election_timeout, None);
         let Some(halt) = &mut self.health.halt else { return };
-        halt.record_attempt(step.now, timeout);
-        self.start_transfer(successor, timeout, Cause::StateMachineFailed, responder, step);
+        halt.record_attempt(step.now, self.setup.timing.election_timeout);
+        self.start_own_transfer(successor, Cause::StateMachineFailed, step);
     }
 
     /// Tries the next successor after `peer` rejected a transfer from this halted leader. The
@@ -154,15 +158,14 @@ impl NodeState {
     /// Returns whether `peer` counts toward the quorum check: it is this node, or it responded
     /// within the leader lease and is not awaiting readmission after a data loss.
     pub(crate) fn is_alive(&self, peer: &PeerId, now: MonoTime) -> bool {
-        let replicator =
-            self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(peer));
-        let lease = self.timing().leader_lease;
-        let is_alive = |replicator: &Replicator| {
-            // A peer has a pending incarnation (nonzero) while it awaits readmission.
-            replicator.pending_incarnation() == 0
-                && replicator.contact.has_responded_within(lease, now)
-        };
-        peer == self.me() || replicator.is_some_and(is_alive)
+        if peer == self.me() {
+            return true;
+        }
+        let Some(leadership) = &self.leadership else { return false };
+        leadership.replicators.get(peer).is_some_and(|replicator| {
+            !replicator.is_awaiting_readmission()
+                && replicator.contact.has_responded_within(self.timing().leader_lease, now)
+        })
     }
 
     /// Returns whether the leader must step down because its disk is stalled.
@@ -182,19 +185,21 @@ impl NodeState {
         if stalled_for < timeout {
             return false;
         }
+
         let last = self.log.last().index;
+        let group_kept_committing = self.health.disk.time_group_kept_committing() >= timeout;
         if self.committed() == last {
-            return self.is_log_full() || self.health.disk.time_group_kept_committing() >= timeout;
+            return self.is_log_full() || group_kept_committing;
         }
         let quorum_index = self.leadership.as_ref().map(|leader| leader.ballot_box.committed());
-        if quorum_index > Some(self.committed()) {
+        if quorum_index > Some(self.committed()) || group_kept_committing {
             return true;
         }
+
         let successor_has_all =
             self.best_successor(now).is_some_and(|successor| successor.matched() == last);
-        self.health.disk.time_group_kept_committing() >= timeout
-            || stalled_for >= timeout * MAX_STALLED_TIMEOUTS
-                && (successor_has_all || self.does_quorum_wait_for_disk(now))
+        stalled_for >= timeout * MAX_STALLED_TIMEOUTS
+            && (successor_has_all || self.does_quorum_wait_for_disk(now))
     }
 
     /// Returns whether the other live voters could elect a leader, and one of them needs entries

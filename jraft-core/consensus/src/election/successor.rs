@@ -4,12 +4,22 @@
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, TimeoutNowRequest};
-use jraft_spi::{Cause, PeerId};
+use jraft_spi::{Cause, LogIndex, PeerId};
 
-use super::priority::priority_sort_key;
+use super::priority::{has_priority_zero, priority_sort_key};
 use crate::effect::{Effect, RequestKind, SentRequest, Step};
+use crate::leadership::LeaderOnly;
 use crate::node_state::NodeState;
 use crate::replication::replicator::Replicator;
+
+/// How suitable a voter is as the next leader. Fields are compared in the order of declaration.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Suitability {
+    has_space: bool,
+    can_campaign_at_once: bool,
+    matched: LogIndex,
+    priority: i32,
+}
 
 impl NodeState {
     /// Returns the voter with the highest match index, breaking ties by priority and then by the
@@ -21,40 +31,44 @@ impl NodeState {
     pub(crate) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
-        let may_lead = |peer: &&PeerId| peer.priority() != PeerId::PRIORITY_NEVER;
-        let all_priority_zero = !voters.iter().any(|peer| may_lead(&peer));
-        let candidates = voters
-            .iter()
-            .filter(|peer| (all_priority_zero || may_lead(peer)) && self.is_alive(peer, now))
-            .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
-            .filter(|(successor, _)| successor.contact.is_reachable())
-            .filter(|(successor, _)| !self.cannot_apply(successor));
+        let all_priority_zero = voters.iter().all(has_priority_zero);
+        let mut candidates = Vec::new();
+        for voter in &voters {
+            if let Some(replicator) = leadership.replicators.get(voter)
+                && (all_priority_zero || !has_priority_zero(voter))
+                && self.is_alive(voter, now)
+                && replicator.contact.is_reachable()
+                && !self.cannot_apply(replicator)
+            {
+                candidates.push((replicator, self.suitability(replicator, voter.priority())));
+            }
+        }
+
+        let best = candidates.iter().map(|&(_, suitability)| suitability).max()?;
+        candidates.retain(|&(_, suitability)| suitability == best);
+        let choice = self.setup.group_hash % candidates.len() as u64;
+        candidates.into_iter().nth_back(choice as usize).map(|(successor, _)| successor)
+    }
+
+    fn suitability(&self, successor: &Replicator, priority: i32) -> Suitability {
         // Leases can delay a voter's campaign only if this leader requests them.
-        let can_campaign_at_once = |successor: &Replicator| {
-            !leadership.is_requesting_lease() || successor.contact.can_campaign()
-        };
-        let rank = |(successor, priority): &(&Replicator, i32)| {
-            let has_space = !self.is_low_on_space(&successor.peer);
-            (has_space, can_campaign_at_once(successor), successor.matched(), *priority)
-        };
-        let best_rank = candidates.clone().map(|candidate| rank(&candidate)).max()?;
-        let mut best = candidates.filter(|candidate| rank(candidate) == best_rank);
-        let choice = self.setup.group_hash % best.clone().count() as u64;
-        best.nth_back(choice as usize).map(|(successor, _)| successor)
+        let requests_lease = self.leadership.required().is_requesting_lease();
+        Suitability {
+            has_space: !self.is_low_on_space(&successor.peer),
+            can_campaign_at_once: !requests_lease || successor.contact.can_campaign(),
+            matched: successor.matched(),
+            priority,
+        }
     }
 
     /// Returns whether the peer is known to have halted or to have lost its database, either from
     /// its heartbeat responses or from its rejection of a leadership transfer.
     fn cannot_apply(&self, replicator: &Replicator) -> bool {
-        let reports = self.leadership.as_ref().map(|leadership| &leadership.reports);
-        reports.is_some_and(|reports| reports.cannot_apply(&replicator.peer))
-            // `health.halt` is set if this leader's own state machine has halted. It lists the
-            // peers that have rejected a transfer since the current attempt began.
-            || self
-                .health
-                .halt
-                .as_ref()
-                .is_some_and(|halt| halt.was_transfer_rejected_by(&replicator.peer))
+        let peer = &replicator.peer;
+        // Only a leader that has halted itself records which peers rejected its transfer.
+        let has_rejected_transfer =
+            self.health.halt.as_ref().is_some_and(|halt| halt.was_transfer_rejected_by(peer));
+        self.leadership.required().reports.cannot_apply(peer) || has_rejected_transfer
     }
 
     /// Transfers leadership to the caught-up voter with the highest priority, if its priority is
@@ -64,35 +78,36 @@ impl NodeState {
         let is_enabled = self.setup.options.raft.prefer_higher_priority
             || self.election.priority.has_priority_zero();
         let timeout = self.timing().election_timeout;
-        let Some(leadership) = &self.leadership else { return };
         if !is_enabled || !self.election.priority_transfer.is_due(step.now, timeout) {
             return;
         }
-        let last = self.log.last().index;
-        let is_ready = |peer: &&PeerId| {
-            let replicator = leadership.replicators.get(peer);
-            replicator.is_some_and(|replicator| {
-                replicator.has_been_sent_up_to(last) && !self.cannot_apply(replicator)
-            }) && self.is_alive(peer, step.now)
-                && !self.is_low_on_space(peer)
-        };
-        let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
-        let best_peer = ready_peers.max_by_key(|peer| priority_sort_key(peer.priority()));
-        let own_key = priority_sort_key(self.election.priority.own_priority());
-        let Some(target) = best_peer
-            .filter(|best_peer| priority_sort_key(best_peer.priority()) > own_key)
-            .cloned()
-        else {
+
+        let voters = self.conf.conf.peers().iter();
+        let ready_voters = voters.filter(|voter| self.is_ready_to_lead(voter, step.now));
+        let best_voter = ready_voters.max_by_key(|voter| priority_sort_key(voter.priority()));
+        let Some(target) = best_voter.cloned() else { return };
+        let own_priority = self.election.priority.own_priority();
+        if priority_sort_key(target.priority()) <= priority_sort_key(own_priority) {
             return;
-        };
+        }
+
         let can_start_transfer =
             self.resolve_transfer_target(Some(target.clone()), step.now).is_ok();
         if can_start_transfer {
             self.election.priority_transfer.record_attempt(step.now, timeout);
-            // No caller is waiting for the result of this transfer.
-            let responder = None;
-            self.start_transfer(target, timeout, Cause::Priority, responder, step);
+            self.start_own_transfer(target, Cause::Priority, step);
         }
+    }
+
+    /// Returns whether this leader has sent its whole log to `peer`, and knows of nothing that
+    /// would keep that peer from serving as the leader.
+    fn is_ready_to_lead(&self, peer: &PeerId, now: MonoTime) -> bool {
+        let Some(leadership) = &self.leadership else { return false };
+        let Some(replicator) = leadership.replicators.get(peer) else { return false };
+        replicator.has_been_sent_up_to(self.log.last().index)
+            && !self.cannot_apply(replicator)
+            && self.is_alive(peer, now)
+            && !self.is_low_on_space(peer)
     }
 
     /// Sends TimeoutNow, which makes `peer` campaign immediately.

@@ -14,6 +14,7 @@ use crate::node_state::NodeState;
 
 /// One step of an election. In a pre-vote, `term` is the term that the node would campaign in.
 #[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the message and the logged fields of a variant describe it")]
 pub enum ElectionEvent {
     #[error("started {} timer", .0.name())]
     TimerStarted(TimerKind),

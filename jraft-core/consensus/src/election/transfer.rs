@@ -71,7 +71,14 @@ impl NodeState {
         }
     }
 
-    pub(crate) fn start_transfer(
+    /// Starts a transfer that this leader has decided on itself, so that no caller waits for the
+    /// result. It is aborted after one election timeout.
+    pub(crate) fn start_own_transfer(&mut self, target: PeerId, cause: Cause, step: &mut Step) {
+        let timeout = self.timing().election_timeout;
+        self.start_transfer(target, timeout, cause, /* responder */ None, step);
+    }
+
+    fn start_transfer(
         &mut self,
         target: PeerId,
         timeout: Duration,
@@ -94,24 +101,23 @@ impl NodeState {
         let Some(transfer) = &leadership.transfer else { return };
         let target = transfer.target.clone();
         let cause = transfer.cause;
-        let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
         if step.now >= transfer.deadline {
             let elapsed = step.now.since(transfer.started);
             let successor = leadership.replicators.get(&target);
-            let error =
-                successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
-            self.abort_transfer(
-                Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent },
-                step,
-            );
+            let error = successor.and_then(|successor| successor.contact.last_error());
+            let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
+            let reason = Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent };
+            self.abort_transfer(reason, step);
             return;
         }
+
         match transfer.stage {
             TransferStage::CatchingUp if self.can_stop_serving(leadership, transfer) => {
                 let drain_deadline = step.now + self.timing().election_timeout;
                 let transfer = self.transfer_mut();
                 transfer.stage = TransferStage::Draining;
                 transfer.deadline = transfer.deadline.min(drain_deadline);
+
                 let reason = Reason::TransferringTo(target, cause);
                 self.change_role(Role::Transferring, self.term, reason.clone(), step);
                 step.notify_fsm(FsmNotice::LeaderStop(reason));
@@ -204,6 +210,7 @@ impl NodeState {
         {
             return;
         }
+
         let target = sent.peer.clone();
         match result {
             // A leader that was removed from the group receives no vote request, so it steps down
@@ -223,8 +230,9 @@ impl NodeState {
                 | RpcError::ConnectionLost { .. }
                 | RpcError::Certificate { maybe_sent: true, .. },
             ) => {}
-            other => {
-                self.abort_transfer(Reason::TimeoutNowRejected(target.clone(), other.err()), step);
+            failure => {
+                let reason = Reason::TimeoutNowRejected(target.clone(), failure.err());
+                self.abort_transfer(reason, step);
                 // If this leader started the transfer because its own state machine halted, it now
                 // tries another successor.
                 self.try_next_successor_if_halted(target, step);

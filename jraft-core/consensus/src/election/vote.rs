@@ -39,37 +39,25 @@ impl NodeState {
             step.reject(reply, reason);
             return;
         }
+
         if request.pre_vote {
-            let rejection = self.check_pre_vote(request, step.now);
-            match rejection {
-                None => self.grant_pre_vote(request, step),
-                Some(VoteRejection::NewerLog) => {
-                    // The local log is newer, so this node cannot vote for the candidate. Deferring
-                    // its own campaign to members with a higher election priority may then be
-                    // futile, because they may be unable to win.
-                    self.election.priority.stop_deferring_to_higher_priorities()
-                }
-                Some(_) => {}
-            }
-            return match rejection {
-                None => self.respond_to_vote(reply, None, step),
-                Some(reason) => self.reject_vote(request, reason, reply, step),
-            };
+            self.decide_pre_vote(request, reply, step);
+        } else {
+            self.decide_vote(request, reply, step);
         }
-        self.decide_vote(request, reply, step);
     }
 
     /// Fails if this node and the candidate would both bootstrap or both restore the group, but
     /// with different members. The first leader would otherwise impose its list on all others.
     fn check_initial_conf(&self, request: &RequestVoteRequest) -> Result<(), Reason> {
-        let (Some(own), Some(other)) = (self.bootstrap_conf(), &request.initial_conf) else {
-            return Ok(());
-        };
+        let Some(own_conf) = self.bootstrap_conf() else { return Ok(()) };
+        let Some(candidate_conf) = &request.initial_conf else { return Ok(()) };
         // If only one of the two has data, the comparison of the logs decides.
-        if own.has_same_members(other) || self.has_log() != (request.last_log != LogId::NONE) {
+        let candidate_has_log = request.last_log != LogId::NONE;
+        if own_conf.has_same_members(candidate_conf) || self.has_log() != candidate_has_log {
             return Ok(());
         }
-        Err(Reason::InitialConfMismatch(Box::new([own.clone(), other.clone()])))
+        Err(Reason::InitialConfMismatch(Box::new([own_conf.clone(), candidate_conf.clone()])))
     }
 
     fn reject_vote(
@@ -88,11 +76,25 @@ impl NodeState {
         let term = self.term;
         let incarnation = self.membership.incarnation;
         let granted = rejection.is_none();
-        // `incarnation` is a random ID that changes when this node loses its data. `report`
-        // describes this member, for example the versions that it supports.
         let report = self.member_report(step);
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
+    }
+
+    /// Grants or rejects a pre-vote. Neither changes the term or the vote, so the response does not
+    /// wait for the disk.
+    fn decide_pre_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
+        let Some(rejection) = self.check_pre_vote(request, step.now) else {
+            self.grant_pre_vote(request, step);
+            self.respond_to_vote(reply, /* rejection */ None, step);
+            return;
+        };
+        if rejection == VoteRejection::NewerLog {
+            // This node cannot vote for the candidate. Deferring its own campaign to members with a
+            // higher election priority may then be futile, because they may be unable to win.
+            self.election.priority.stop_deferring_to_higher_priorities();
+        }
+        self.reject_vote(request, rejection, reply, step);
     }
 
     /// Returns the reason to reject a pre-vote, or `None` to grant it.
@@ -114,9 +116,10 @@ impl NodeState {
             // `AlreadyVoted` is also the reason for a stale term.
             return Some(VoteRejection::AlreadyVoted);
         }
-        self.check_candidate_log(request, now).or_else(|| {
-            self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted)
-        })
+        if let Some(rejection) = self.check_candidate_log(request, now) {
+            return Some(rejection);
+        }
+        self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted)
     }
 
     /// Grants a pre-vote, and abandons this node's own pre-vote round.
@@ -135,11 +138,10 @@ impl NodeState {
     /// logs are equal and this node has the smaller address.
     fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
-        self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
-            let takes_precedence = self.role == Role::Candidate
-                || (request.last_log == self.log.last() && granted_to < candidate);
-            granted_to != candidate && (granted_to != self.me() || takes_precedence)
-        })
+        let Some(granted_to) = self.election.pre_vote_grant.candidate(now) else { return false };
+        let takes_precedence = self.role == Role::Candidate
+            || (request.last_log == self.log.last() && granted_to < candidate);
+        granted_to != candidate && (granted_to != self.me() || takes_precedence)
     }
 
     /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
@@ -186,12 +188,14 @@ impl NodeState {
             let reason = Reason::HigherTermVote(request.server.clone());
             self.step_down(request.term, reason, step);
         }
+
         // Check the log even if this node has already voted for this candidate: SOFAJRaft 1.3.14
         // can request a vote twice in one term, the second time with a shorter log.
         if let Some(rejection) = self.check_candidate_log(request, step.now) {
             self.reject_vote(request, rejection, reply, step);
             return;
         }
+
         if self.voted_for.is_none() {
             let candidate = request.server.clone();
             // Stepping down within the same term ends any campaign of this node.
@@ -199,13 +203,14 @@ impl NodeState {
             self.set_term_and_vote(self.term, Some(candidate.clone()));
             self.election.pre_vote_grant.grant(&candidate, step.now);
             // An election has begun, even if the term has not changed.
-            self.election.early_campaign_term = Term::ZERO;
+            self.election.early_campaign_term = None;
             step.record(LogEvent::VoteGranted { candidate, term: self.term });
         }
         if self.voted_for.as_ref() != Some(&request.server) {
             self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
             return;
         }
+
         let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
         self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
     }
@@ -244,6 +249,7 @@ impl NodeState {
             reject_timeout_now(reply, self.term, step);
             return;
         }
+
         // A node with an empty log must not campaign here, because winning would bootstrap a new
         // group. Such a node could win as follows: a SOFAJRaft member votes for it, the node loses
         // its data, and the node campaigns in the same term again. That member then repeats its
@@ -256,6 +262,7 @@ impl NodeState {
             reject_timeout_now(reply, self.term, step);
             return;
         }
+
         let response = TimeoutNowResponse { term: self.term.next(), success: true };
         step.reply(reply, RaftResponse::TimeoutNow(response));
         step.record(LogEvent::TimeoutNowReceived {

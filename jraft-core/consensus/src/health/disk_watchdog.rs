@@ -74,8 +74,8 @@ impl DiskWatchdog {
 
     /// Records the commit of entries that are not durable locally.
     pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
-        self.record_lag(now);
-        self.lag = self.lag.map(|lag| DiskLag { last_commit_at: now, ..lag });
+        let started_at = self.lag.map_or(now, |lag| lag.started_at);
+        self.lag = Some(DiskLag { started_at, last_commit_at: now });
     }
 
     /// Starts timing a write, unless one is already being timed.
@@ -102,15 +102,18 @@ impl DiskWatchdog {
         limit: Duration,
         now: MonoTime,
     ) -> Option<Duration> {
-        let timed_write =
-            self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
+        let timed_write = self.timed_write.as_mut()?;
         let elapsed = now.since(timed_write.started_at);
-        timed_write.is_reported = elapsed > limit;
-        timed_write.is_reported.then_some(elapsed)
+        if timed_write.is_reported || elapsed <= limit {
+            return None;
+        }
+        timed_write.is_reported = true;
+        Some(elapsed)
     }
 
     pub(crate) const fn on_write_completed(&mut self) {
-        (self.lag, self.is_stalled) = (None, false);
+        self.lag = None;
+        self.is_stalled = false;
     }
 
     /// Returns how long a follower has been ahead or waiting while no local write completed.

@@ -47,12 +47,8 @@ impl NodeState {
 
     /// Clears the disk-full condition if the blocked write has become durable.
     pub(crate) fn clear_disk_full_if_unblocked(&mut self, step: &mut Step) {
-        if self
-            .health
-            .disk
-            .full
-            .as_ref()
-            .is_some_and(|full_disk| self.persist.writes.is_durable(full_disk.blocked_write))
+        if let Some(full_disk) = &self.health.disk.full
+            && self.persist.writes.is_durable(full_disk.blocked_write)
         {
             self.health.disk.full = None;
             step.record(LogEvent::DiskSpaceAvailable);
@@ -107,13 +103,16 @@ impl NodeState {
         }
         let covered = self.snapshots.covered().min(applied).max(self.log.first().prev());
         let retention = &self.snapshots.retention;
-        // A node without its database commits nothing, and gets its snapshot from the leader.
-        let leader = self.health.leader_commit.filter(|_| self.membership.lost_database.is_some());
-        let committed = leader.map_or_else(|| self.committed(), |commit| commit.index);
+        let committed = match self.health.leader_commit {
+            // A node without its database commits nothing, and gets its snapshot from the leader.
+            Some(leader_commit) if self.membership.lost_database.is_some() => leader_commit.index,
+            _ => self.committed(),
+        };
         retention.bytes_after(covered).saturating_sub(retention.bytes_after(committed))
     }
 
     /// Returns the error if the disk is currently full, or this group has used up its share of it.
+    #[inline]
     pub fn disk_full_status(&self) -> Option<&Status> {
         let disk = &self.health.disk;
         let over_share = disk.over_share.as_ref().map(|over_share| &over_share.reason);
@@ -122,7 +121,9 @@ impl NodeState {
 
     /// Returns the reason for rejecting new entries: a full disk, or an exhausted memory budget.
     pub(crate) fn log_full_reason(&self) -> Reason {
-        let disk_reason = self.disk_full_status().cloned().map(Reason::DiskFull);
-        disk_reason.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
+        match self.disk_full_status() {
+            Some(status) => Reason::DiskFull(status.clone()),
+            None => Reason::LogFull(self.id().clone()),
+        }
     }
 }

@@ -18,9 +18,10 @@ pub(crate) struct LogHashCheck(BTreeMap<PeerId, Comparison>);
 
 #[derive(Debug)]
 struct Comparison {
-    /// For the leader's sum and the member's sum, in that order: the index just before the first
-    /// entry that the sum includes.
-    start_indexes: (LogIndex, LogIndex),
+    /// The index just before the first entry that the leader's sum includes.
+    leader_after: LogIndex,
+    /// The same for the member's sum.
+    peer_after: LogIndex,
     /// The member's sum minus the leader's. The sums differ if they start at different indexes, but
     /// the difference stays constant while both nodes apply the same entries.
     offset: u64,
@@ -50,10 +51,11 @@ impl LogHashCheck {
         // evicted the hash. Skipping is safe: sums are cumulative, so the member's next hash covers
         // these entries too.
         let leader_hash = leader_hashes.hash_at(peer_hash.last)?;
-        let start_indexes = (leader_hash.after, peer_hash.after);
         let offset = peer_hash.hash.wrapping_sub(leader_hash.hash);
         let previous = self.0.get(peer);
-        let comparable = previous.filter(|previous| previous.start_indexes == start_indexes);
+        let comparable = previous.filter(|previous| {
+            previous.leader_after == leader_hash.after && previous.peer_after == peer_hash.after
+        });
         let (expected, after) = match comparable {
             Some(previous) if previous.equal_upto < peer_hash.last => {
                 (previous.offset, previous.equal_upto)
@@ -64,14 +66,21 @@ impl LogHashCheck {
             // The sums start at different indexes, so this hash only establishes the offset.
             None => (offset, peer_hash.last),
         };
-        let old_mismatch = previous.and_then(|previous| previous.mismatch);
+
         let is_equal = offset == expected;
-        let mismatch = old_mismatch
-            .or_else(|| (!is_equal).then_some(HashMismatch { after, upto: peer_hash.last }));
-        let equal_upto = if is_equal { peer_hash.last } else { after };
-        let comparison = Comparison { start_indexes, offset: expected, equal_upto, mismatch };
+        let old_mismatch = previous.and_then(|previous| previous.mismatch);
+        let is_first_mismatch = !is_equal && old_mismatch.is_none();
+        let new_mismatch =
+            is_first_mismatch.then_some(HashMismatch { after, upto: peer_hash.last });
+        let comparison = Comparison {
+            leader_after: leader_hash.after,
+            peer_after: peer_hash.after,
+            offset: expected,
+            equal_upto: if is_equal { peer_hash.last } else { after },
+            mismatch: old_mismatch.or(new_mismatch),
+        };
         self.0.insert(peer.clone(), comparison);
-        mismatch.filter(|_| old_mismatch.is_none())
+        new_mismatch
     }
 
     /// Describes all mismatches, or returns `None` if there are none.

@@ -15,10 +15,14 @@ use crate::node_state::NodeState;
 
 impl NodeState {
     pub(crate) fn on_low_space(&mut self, is_low: bool, step: &mut Step) {
-        if std::mem::replace(&mut self.health.disk.is_low_on_space, is_low) != is_low {
-            let warning = self.low_space_warning();
-            step.record(warning.map_or(LogEvent::DiskSpaceAvailable, LogEvent::DiskFull));
+        if self.health.disk.is_low_on_space == is_low {
+            return;
         }
+        self.health.disk.is_low_on_space = is_low;
+        step.record(match self.low_space_warning() {
+            Some(warning) => LogEvent::DiskFull(warning),
+            None => LogEvent::DiskSpaceAvailable,
+        });
     }
 
     pub(super) fn low_space_warning(&self) -> Option<Status> {
@@ -41,13 +45,14 @@ impl NodeState {
         let low = voters.peers().iter().find(|peer| self.is_low_on_space(peer))?;
         let has_space = |peer: &&PeerId| self.is_alive(peer, now) && !self.is_low_on_space(peer);
         let has_quorum = voters.peers().iter().filter(has_space).count() >= voters.quorum();
-        (self.leadership.is_some() && !has_quorum).then(|| {
-            let message = format!(
-                "the disk of {low} is almost full (option `min_free_disk_bytes`), so the group \
-                 accepts only commands that free space"
-            );
-            Status::new(RaftError::ENOSPC, message)
-        })
+        if self.leadership.is_none() || has_quorum {
+            return None;
+        }
+        let message = format!(
+            "the disk of {low} is almost full (option `min_free_disk_bytes`), so the group accepts \
+             only commands that free space"
+        );
+        Some(Status::new(RaftError::ENOSPC, message))
     }
 
     /// Transfers leadership if the group continues to fill this leader's disk.
@@ -56,7 +61,8 @@ impl NodeState {
         if self.health.disk.is_low_on_space
             && !self.snapshots.has_copy_for_peers()
             && self.space_shortage(step.now).is_none()
-            && self.best_successor(step.now).is_some_and(|it| !self.is_low_on_space(&it.peer))
+            && let Some(successor) = self.best_successor(step.now)
+            && !self.is_low_on_space(&successor.peer)
         {
             self.transfer_to_best_successor(Cause::DiskFull, step);
         }

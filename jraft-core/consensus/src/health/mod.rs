@@ -1,4 +1,17 @@
-//! Failure detection and health reporting. `readiness` defines when a member is healthy.
+//! Failure detection and health reporting.
+//!
+//! Raft assumes that a node either works or has crashed. A real node can also keep running while
+//! its disk is full or stalled, or while its state machine cannot apply an entry. This module
+//! detects those conditions, so that such a node gives up leadership and is reported as unhealthy.
+//!
+//! | file | topic |
+//! | --- | --- |
+//! | `readiness.rs`, `progress.rs` | when a member counts as healthy, and how far it may lag |
+//! | `disk_watchdog.rs` | a slow or stalled disk |
+//! | `full_disk.rs`, `low_space.rs` | a disk that is full, or almost full |
+//! | `halt.rs` | a halted state machine |
+//! | `applied_hashes.rs`, `log_hash_check.rs` | members that have applied different entries |
+//! | `report.rs` | the node's report and metrics |
 //!
 //! # Peers
 //!
@@ -6,8 +19,8 @@
 //! alive when a response of the current term arrives, however long ago the request was sent,
 //! because on a slow link even a healthy peer responds seconds late. An RPC error does not prove
 //! that a peer is down. Heartbeats use their own connection, so they never queue behind entries.
-//! `election::early` detects a leader process that has exited, and `election::step_down` detects
-//! quorum loss.
+//! `election/early.rs` detects a leader process that has exited, and `election/step_down.rs`
+//! detects quorum loss.
 //!
 //! # Disks
 //!
@@ -16,7 +29,7 @@
 //! completes for an election timeout while the quorum makes progress, the leader steps down and
 //! sends TimeoutNow to the most up-to-date follower. If all disks stall, nothing commits and the
 //! leader does not step down, unless a lagging voter has waited for its disk for several timeouts.
-//! A node keeps running when its disk is full (see `full_disk`).
+//! A node keeps running when its disk is full, and rejects new entries until there is space.
 //!
 //! # State machines
 //!
@@ -24,7 +37,7 @@
 //! restarted. The node still stores entries, stores the leader's snapshots without loading them,
 //! and votes, because the quorum may depend on this node. It rejects reads, saves no snapshots of
 //! its own, and campaigns only after 10 election timeouts without a leader. A leader whose state
-//! machine has halted transfers its leadership.
+//! machine has halted transfers its leadership (tests in `tests/halted.rs`).
 //!
 //! # Log hash check
 //!
@@ -32,8 +45,8 @@
 //! Each member therefore sums the checksums of the entries that it applies. It records the sum at
 //! every 4,096th entry, and reports it in its heartbeat responses. Members start summing at
 //! different indexes, so their sums differ, but the difference between a member's sum and the
-//! leader's must stay constant. The leader logs an error if the difference changes
-//! (`log_hash_check`). The cost is one addition per entry.
+//! leader's must stay constant. The leader logs an error if the difference changes. The cost is one
+//! addition per entry.
 
 pub mod applied_hashes;
 pub(crate) mod disk_watchdog;
@@ -47,8 +60,9 @@ pub mod report;
 
 use std::time::Duration;
 
+use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{LogIndex, PeerId};
+use jraft_spi::{LogIndex, PeerId, Term};
 
 use self::applied_hashes::AppliedHashes;
 use self::disk_watchdog::DiskWatchdog;
@@ -71,15 +85,25 @@ pub(super) struct HealthState {
     pub(super) state_diverged_at: LogIndex,
     /// How far this node has persisted and applied the leader's log.
     pub(super) progress: Progress,
-    /// The applied index at the end of the last event loop iteration.
+    /// The applied index at the end of the last step.
     pub(super) applied: LogIndex,
     /// The commit index in the last heartbeat from a leader.
     pub(super) leader_commit: Option<Target>,
-    /// Whether that heartbeat reported this node as unhealthy.
-    pub(super) leader_reports_unhealthy: bool,
-    /// The term and time at which this node last was the leader, or was reported as healthy by one.
-    /// `None` if a leader has reported it as unhealthy since.
-    pub(super) last_healthy: Option<(jraft_spi::Term, jraft_spi::env::MonoTime)>,
+    /// The leader's view of this node.
+    pub(super) reported: ReportedHealth,
+}
+
+/// What a leader last reported about this node in a heartbeat. A leader counts itself as healthy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ReportedHealth {
+    /// No leader has reported anything since this node started.
+    #[default]
+    Unknown,
+    Healthy {
+        term: Term,
+        at: MonoTime,
+    },
+    Unhealthy,
 }
 
 /// How long a call may run before the first warning. A further warning is due each time the elapsed
@@ -100,30 +124,32 @@ impl FsmWatchdog {
         self.warnings > 0
     }
 
-    /// Records that the current call has run for `elapsed`. Returns `n` if the call's `n`-th
-    /// warning is now due, or 0 if no warning is due.
-    pub(crate) fn observe(&mut self, elapsed: Duration) -> u32 {
+    /// Records that the current call has run for `elapsed`. If a warning about it is now due,
+    /// returns the number of that warning, starting at 1.
+    pub(crate) fn observe(&mut self, elapsed: Duration) -> Option<u32> {
         if elapsed < LONG_CALL_THRESHOLD {
             self.warnings = 0;
         } else if elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
             self.warnings += 1;
-            return self.warnings;
+            return Some(self.warnings);
         }
-        0
+        None
     }
 }
 
-/// The health of all peers, for the flight recorder.
+/// What a leader knew about its peers when it stepped down, for the flight recorder.
 #[derive(Debug)]
 pub struct PeerHealthSummary {
     /// A peer is unresponsive after this long without a response.
     pub timeout: Duration,
+    /// One item for each peer to which the leader replicated, including learners.
     pub peers: Vec<PeerHealth>,
 }
 
 /// The health of one peer.
 #[derive(Debug)]
 pub struct PeerHealth {
+    /// The member that this item describes.
     pub peer: PeerId,
     /// The time since the peer's last response.
     pub since_contact: Duration,

@@ -24,8 +24,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::AppendEntriesRequest;
 use jraft_spi::{LogIndex, PeerId};
 
+use super::ReportedHealth;
 use super::progress::Target;
-use crate::health::report::{READINESS_CHECKS, spare_voters};
+use super::report::{READINESS_CHECKS, spare_voters};
+use crate::membership::is_member;
 use crate::node_state::NodeState;
 use crate::report::Check;
 
@@ -74,12 +76,13 @@ impl NodeState {
     /// it replays while it catches up, and a member that was down during its removal is still in
     /// its own.
     pub(super) fn is_removed(&self, now: MonoTime) -> bool {
-        let (me, incarnation) = (self.me(), self.membership.incarnation);
+        let me = self.me();
+        let incarnation = self.membership.incarnation;
         let has_intact_log = self.has_log() && !self.has_lost_data();
         if !self.role.is_active() || !has_intact_log || self.has_forced_conf() {
             return false;
         }
-        if self.conf.contains(me) || self.conf.is_learner(me) {
+        if is_member(&self.conf, me) {
             // The rejections may be from before this node was added again.
             return self.election.no_leader.is_rejected_as_non_member()
                 && !self.is_leader_alive(now);
@@ -98,12 +101,15 @@ impl NodeState {
         if let Some(reason) = self.lost_database_reason() {
             return Some(reason.to_string());
         }
-        let (conf, me) = (&self.conf, self.me());
-        let problem = if !self.role.is_active() {
+        if !self.role.is_active() {
             return Some(format!("node is in state {}", self.role));
-        } else if self.is_removed(now) {
+        }
+
+        let conf = &self.conf;
+        let me = self.me();
+        let problem = if self.is_removed(now) {
             "node was removed from the group: destroy the group on this process, or add it again"
-        } else if !conf.contains(me) && !conf.is_learner(me) {
+        } else if !is_member(conf, me) {
             "node is waiting to be added to a group"
         } else if self.has_lost_data() {
             if let Some(owner) = self.directory_owner(me, self.membership.incarnation) {
@@ -124,46 +130,56 @@ impl NodeState {
 
     /// Returns whether this node was healthy in an earlier term, within the last election timeout.
     fn was_healthy_before_leader_change(&self, now: MonoTime) -> bool {
-        self.health.last_healthy.is_some_and(|(term, at)| {
-            term < self.term && now.since(at) <= self.timing().election_timeout
-        })
+        let ReportedHealth::Healthy { term, at } = self.health.reported else { return false };
+        term < self.term && now.since(at) <= self.timing().election_timeout
     }
 
     fn leader_problem(&self, now: MonoTime) -> Option<String> {
         let Some(leader) = &self.leader else {
-            return (!self.was_healthy_before_leader_change(now))
-                .then(|| "no known leader".to_owned());
+            if self.was_healthy_before_leader_change(now) {
+                return None;
+            }
+            return Some("no known leader".to_owned());
         };
         let since_contact = now.since(self.election.last_leader_contact);
-        (self.leadership.is_none() && since_contact > self.timing().election_timeout).then(|| {
-            format!("no contact with leader {leader} for {} ms", since_contact.as_millis())
-        })
+        if self.leadership.is_some() || since_contact <= self.timing().election_timeout {
+            return None;
+        }
+        Some(format!("no contact with leader {leader} for {} ms", since_contact.as_millis()))
     }
 
     fn log_problem(&self, now: MonoTime, applied: LogIndex) -> Option<String> {
         if self.snapshot_progress().is_some_and(|progress| progress.is_install) {
             return Some("installing a snapshot from the leader".to_owned());
         }
-        let (position, target) = (self.position(applied), self.target(now));
+
+        let position = self.position(applied);
+        let target = self.target(now);
         // The state machine may have advanced since `update_progress` last ran.
         let mut progress = self.health.progress;
-        target.inspect(|target| progress.update(position, *target));
+        if let Some(target) = target {
+            progress.update(position, target);
+        }
         if !progress.is_caught_up(self.timing().election_timeout, now) {
             return Some(match target.filter(|target| target.index > position) {
                 Some(target) => format!("{} entries behind", target.index.0 - position.0),
                 None => "has not caught up with the leader's log".to_owned(),
             });
         }
-        (self.leadership.is_none() && self.health.leader_reports_unhealthy).then(|| {
-            "the leader receives no responses from this node, or lacks its acknowledgements"
-                .to_owned()
-        })
+
+        if self.leadership.is_none() && self.health.reported == ReportedHealth::Unhealthy {
+            let problem =
+                "the leader receives no responses from this node, or lacks its acknowledgements";
+            return Some(problem.to_owned());
+        }
+        None
     }
 
     /// A restarted node does not vote until any lease that it granted earlier has expired.
     fn vote_problem(&self, now: MonoTime) -> Option<String> {
-        (self.read.lease.is_active_from_before_restart(now) && !self.conf.is_learner(self.me()))
-            .then(|| "node has just started and cannot vote yet".to_owned())
+        let must_wait =
+            self.read.lease.is_active_from_before_restart(now) && !self.conf.is_learner(self.me());
+        must_wait.then(|| "node has just started and cannot vote yet".to_owned())
     }
 
     /// Returns the last entry that this node has both persisted and applied.
@@ -195,15 +211,11 @@ impl NodeState {
         now: MonoTime,
     ) {
         self.health.leader_commit = Some(Target { index: heartbeat.committed, at: now });
-        if heartbeat.is_peer_unhealthy && self.was_healthy_before_leader_change(now) {
-            return;
+        if !heartbeat.is_peer_unhealthy {
+            self.health.reported = ReportedHealth::Healthy { term: self.term, at: now };
+        } else if !self.was_healthy_before_leader_change(now) {
+            self.health.reported = ReportedHealth::Unhealthy;
         }
-        self.record_health(!heartbeat.is_peer_unhealthy, now);
-    }
-
-    fn record_health(&mut self, is_healthy: bool, now: MonoTime) {
-        self.health.leader_reports_unhealthy = !is_healthy;
-        self.health.last_healthy = is_healthy.then_some((self.term, now));
     }
 
     /// Updates the progress of this node and, on the leader, of its peers.
@@ -214,7 +226,9 @@ impl NodeState {
         }
         let Some(leadership) = &mut self.leadership else { return };
         let last = self.log.last().index;
-        leadership.replicators.values_mut().for_each(|peer| peer.update_progress(last, now));
-        self.record_health(/* is_healthy */ true, now);
+        for replicator in leadership.replicators.values_mut() {
+            replicator.update_progress(last, now);
+        }
+        self.health.reported = ReportedHealth::Healthy { term: self.term, at: now };
     }
 }

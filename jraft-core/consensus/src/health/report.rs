@@ -39,6 +39,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
 }
 
 /// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
+#[inline]
 pub fn in_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -54,11 +55,17 @@ impl NodeState {
     pub fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
         let halt_reason = self.halted().map(|halted| &halted.reason);
-        let warnings =
-            [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
+        let low_space_warning = self.low_space_warning();
+        let warnings = [
+            self.error(),
+            halt_reason,
+            self.disk_full_status(),
+            self.no_leader_diagnosis(),
+            low_space_warning.as_ref(),
+        ];
         report.warnings =
-            warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
-        report.warnings.extend(self.low_space_warning().map(|it| it.message().to_owned()));
+            warnings.into_iter().flatten().map(|warning| warning.message().to_owned()).collect();
+
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();
@@ -66,6 +73,7 @@ impl NodeState {
         report.removed = self.is_removed(now);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
+
         if let Some(leadership) = &self.leadership {
             for peer in leadership.replicators.values() {
                 let progress = peer_report(peer, self.last_log().index, self.timing(), now);
@@ -73,6 +81,7 @@ impl NodeState {
             }
             report.state_divergence = leadership.log_hash_check.describe_mismatches();
         }
+
         for check in READINESS_CHECKS {
             if let Some(reason) = self.run_check(check, now, applied) {
                 report.failed_checks.insert(check, reason);
@@ -86,6 +95,8 @@ impl NodeState {
         self.log.durable() < self.log.last().index
     }
 
+    /// Fills in the time since the last leader contact, and the gauges of the log and the
+    /// snapshots.
     pub fn add_to_metrics(&self, now: MonoTime, metrics: &mut NodeMetrics) {
         if self.leader.is_some() && self.leadership.is_none() {
             metrics.leader_last_contact_ms =

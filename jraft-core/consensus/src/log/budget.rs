@@ -26,6 +26,7 @@ pub struct LogBudget {
 /// The limit for one group while its log is over budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogShare {
+    /// The size to which the group must compact its entries.
     pub bytes: u64,
     /// Whether the limit also applies to the entries that are retained for lagging peers.
     pub limits_peers: bool,
@@ -34,6 +35,7 @@ pub struct LogShare {
 }
 
 impl LogBudget {
+    /// Takes the limits from a node's options.
     pub const fn new(options: &NodeOptions) -> Self {
         Self {
             dir_bytes: options.runtime.log_dir_bytes,
@@ -43,13 +45,18 @@ impl LogBudget {
 
     /// Returns a group's share of a log in which `groups` groups store `live_bytes` of entries, or
     /// `None` if the log is within the budget or has only one group.
+    #[inline]
     pub fn share(self, groups: usize, live_bytes: u64) -> Option<LogShare> {
-        (groups > 1 && live_bytes > self.dir_bytes).then(|| LogShare {
-            bytes: (self.dir_bytes / groups as u64)
-                .max(threshold("min_log_share_bytes", MIN_SHARE_BYTES)),
-            limits_peers: live_bytes - self.dir_bytes > self.peer_bytes,
-            is_exhausted: live_bytes - self.dir_bytes
-                > (self.dir_bytes / 4).max(threshold("min_log_margin_bytes", MIN_MARGIN_BYTES)),
+        if groups <= 1 || live_bytes <= self.dir_bytes {
+            return None;
+        }
+        let excess_bytes = live_bytes - self.dir_bytes;
+        let min_share = threshold("min_log_share_bytes", MIN_SHARE_BYTES);
+        let margin = (self.dir_bytes / 4).max(threshold("min_log_margin_bytes", MIN_MARGIN_BYTES));
+        Some(LogShare {
+            bytes: (self.dir_bytes / groups as u64).max(min_share),
+            limits_peers: excess_bytes > self.peer_bytes,
+            is_exhausted: excess_bytes > margin,
         })
     }
 }

@@ -24,13 +24,20 @@ pub struct EntrySlice {
 }
 
 impl EntrySlice {
-    /// Creates a slice that covers `batch`, which must not be empty.
+    /// Creates a slice that covers `batch`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `batch` is empty.
     pub fn new(batch: EntryBatch) -> Self {
         assert!(!batch.is_empty(), "a slice must not be empty");
-        let (first, end_offset) = (batch.entries()[0].id.index, batch.len());
+        let first = batch.entries()[0].id.index;
+        let end_offset = batch.len();
         Self { batch, first, start_offset: 0, end_offset }
     }
 
+    /// Returns the entries, which have consecutive indexes.
+    #[inline]
     pub fn entries(&self) -> &[LogEntry] {
         &self.batch.entries()[self.start_offset..self.end_offset]
     }
@@ -67,7 +74,7 @@ impl EntrySlice {
 
 /// The size limits of a batch. The first entry is always accepted.
 #[derive(Clone, Copy, Debug)]
-pub struct BatchLimit {
+pub(crate) struct BatchLimit {
     pub(crate) entries: usize,
     /// Soft limit on payload bytes: no entry is added once it is reached.
     pub(crate) bytes: usize,
@@ -81,7 +88,8 @@ pub struct BatchLimit {
 const MAX_BATCH_PEERS: usize = 1024;
 
 /// Tracks the size of a batch that is being built.
-pub struct BatchSizer {
+#[derive(Debug)]
+pub(crate) struct BatchSizer {
     limit: BatchLimit,
     count: usize,
     bytes: usize,
@@ -161,8 +169,9 @@ impl LogBuffer {
     /// Removes the entries after `last_kept`.
     pub(crate) fn truncate_suffix(&mut self, last_kept: LogIndex) {
         self.last_built = None;
-        while self.slices.back().is_some_and(|buffered| buffered.slice.last() > last_kept) {
-            let Some(BufferedSlice { slice, bytes, .. }) = self.slices.pop_back() else { return };
+        while let Some(BufferedSlice { slice, bytes, .. }) =
+            self.slices.pop_back_if(|buffered| buffered.slice.last() > last_kept)
+        {
             self.bytes -= bytes;
             if let Some(retained_slice) = slice.between(slice.first(), last_kept) {
                 self.push(retained_slice);
@@ -172,10 +181,8 @@ impl LogBuffer {
 
     /// Evicts the batches that end at or before `upto`.
     pub(crate) fn evict(&mut self, upto: LogIndex) {
-        while self.slices.front().is_some_and(|buffered| buffered.slice.last() <= upto) {
-            if let Some(buffered) = self.slices.pop_front() {
-                self.bytes -= buffered.bytes;
-            }
+        while let Some(evicted) = self.slices.pop_front_if(|oldest| oldest.slice.last() <= upto) {
+            self.bytes -= evicted.bytes;
         }
         if self.slices.is_empty() {
             self.last_built = None;
@@ -197,18 +204,21 @@ impl LogBuffer {
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> EntryBatch {
         let position = self.position(from);
         let count = self.count_fitting(position, from, limit);
+
         let BufferedSlice { slice, encoding, .. } = &mut self.slices[position];
-        if let Some(stored_batch) =
-            slice.as_batch().filter(|stored_batch| stored_batch.len() == count)
+        if let Some(stored_batch) = slice.as_batch()
+            && stored_batch.len() == count
             && slice.first() == from
         {
             return stored_batch.for_request(encoding);
         }
         if let Some((batch, encoding)) = &mut self.last_built
-            && (batch.entries()[0].id.index, batch.len()) == (from, count)
+            && batch.entries()[0].id.index == from
+            && batch.len() == count
         {
             return batch.for_request(encoding);
         }
+
         let entries = self.entries_from(position, from).take(count).cloned().collect();
         let (batch, encoding) =
             self.last_built.insert((EntryBatch::new(entries), SharedEncoding::default()));
@@ -224,7 +234,12 @@ impl LogBuffer {
     /// Returns how many entries, starting at `from`, fit into one batch.
     fn count_fitting(&self, position: usize, from: LogIndex, limit: BatchLimit) -> usize {
         let mut sizer = BatchSizer::new(limit);
-        self.entries_from(position, from).take_while(|entry| sizer.try_add(entry)).count()
+        for entry in self.entries_from(position, from) {
+            if !sizer.try_add(entry) {
+                break;
+            }
+        }
+        sizer.count
     }
 
     /// Returns the position in `slices` of the slice that contains `index`.

@@ -23,8 +23,10 @@ impl ConfigurationManager {
         entry.inherit_missing(self.last());
         let is_latest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);
         if is_latest {
-            // Most groups never have a second one.
-            self.entries.reserve_exact(usize::from(self.entries.is_empty()));
+            if self.entries.is_empty() {
+                // Most groups never have a second one.
+                self.entries.reserve_exact(1);
+            }
             self.entries.push_back(entry);
         }
         is_latest

@@ -1,7 +1,25 @@
 //! The in-memory view of the log: terms, recent entries, configurations and durability.
 //!
-//! Handlers never read the disk. Corresponds to the in-memory part of `LogManagerImpl` in
-//! SOFAJRaft.
+//! Handlers never read the disk. The log therefore keeps in memory what they need to decide: the
+//! term of every entry, the configurations, and the recent entries themselves. Older entries are
+//! read by the node driver when a lagging peer or the state machine needs them.
+//!
+//! A new entry is part of the log at once, and becomes *durable* when its write completes. It can
+//! be committed before that, if a quorum of other nodes has persisted it. `Log` asserts the rules
+//! that relate these positions:
+//!
+//! - The commit index never decreases, and a committed entry is never truncated.
+//! - Only entries that are both committed and durable are compacted.
+//!
+//! | file | topic |
+//! | --- | --- |
+//! | `terms.rs` | the term of each entry |
+//! | `buffer.rs` | the recent entries, and the batches in which they are sent |
+//! | `configurations.rs` | the configuration in effect at each index |
+//! | `retention.rs` | the size and age of the entries, for compaction |
+//! | `budget.rs` | the size limit of a log that several groups share |
+//!
+//! Corresponds to the in-memory part of `LogManagerImpl` in SOFAJRaft.
 
 mod budget;
 mod buffer;
@@ -17,7 +35,8 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 pub use self::budget::{LogBudget, LogShare};
 use self::buffer::LogBuffer;
-pub use self::buffer::{BatchLimit, BatchSizer, EntrySlice, EntrySlices};
+pub(crate) use self::buffer::{BatchLimit, BatchSizer};
+pub use self::buffer::{EntrySlice, EntrySlices};
 use self::configurations::ConfigurationManager;
 pub(crate) use self::retention::{Retention, RetentionLimit};
 use self::terms::TermIndex;
@@ -34,12 +53,20 @@ pub(crate) struct Log {
     committed: LogIndex,
     /// The last index for which a write has been issued.
     last_submitted: LogIndex,
-    /// The writes in flight, each with the index up to which the log is durable once it completes.
-    writes: VecDeque<(WriteId, LogIndex)>,
+    /// The writes in flight, in the order of their IDs.
+    writes: VecDeque<PendingWrite>,
     /// The last durable index.
     durable: LogIndex,
     /// The estimated bytes appended since startup.
     appended_bytes: u64,
+}
+
+/// A log write that has been issued, but is not durable yet.
+#[derive(Debug)]
+struct PendingWrite {
+    id: WriteId,
+    /// The index up to which the log is durable once the write completes.
+    last: LogIndex,
 }
 
 impl Log {
@@ -56,12 +83,16 @@ impl Log {
             recovered.last >= snapshot_id.index,
             "log must reach the last index of the snapshot"
         );
+
         let mut confs = ConfigurationManager::default();
         confs.set_snapshot(snapshot.clone());
-        for conf in recovered.configurations.iter().filter(|conf| conf.id.index > snapshot_id.index)
-        {
-            assert!(confs.add(conf.clone()), "recovered configurations must be in index order");
+        for conf in &recovered.configurations {
+            if conf.id.index > snapshot_id.index {
+                let is_in_order = confs.add(conf.clone());
+                assert!(is_in_order, "recovered configurations must be in index order");
+            }
         }
+
         Self {
             terms: Self::recovered_terms(recovered, snapshot_id),
             buffer: LogBuffer::default(),
@@ -97,6 +128,7 @@ impl Log {
         self.terms.base().index.next()
     }
 
+    #[inline]
     pub(crate) fn last(&self) -> LogId {
         self.terms.last()
     }
@@ -151,7 +183,8 @@ impl Log {
         for entry in slice.entries() {
             self.terms.push(entry.id.term, /* count */ 1);
             if let Some(conf) = ConfigurationEntry::from_entry(entry) {
-                assert!(self.confs.add(conf), "configurations must be appended in index order");
+                let is_in_order = self.confs.add(conf);
+                assert!(is_in_order, "configurations must be appended in index order");
             }
         }
         let bytes_before = self.buffer.bytes();
@@ -190,22 +223,25 @@ impl Log {
 
     /// Records that the log will be durable up to `last` when `write_id` completes.
     pub(crate) fn record_write(&mut self, write_id: WriteId, last: LogIndex) {
-        let is_latest = self.writes.back().is_none_or(|(previous, _)| *previous < write_id);
+        let is_latest = self.writes.back().is_none_or(|previous| previous.id < write_id);
         assert!(is_latest, "writes must be recorded in the order of their IDs");
-        self.writes.push_back((write_id, last));
+        self.writes.push_back(PendingWrite { id: write_id, last });
     }
 
     /// Returns the write that makes the log durable up to `index`. Returns the default ID, which
     /// requires no waiting, if `index` is already durable or no such write is in flight.
     pub(crate) fn write_id_for(&self, index: LogIndex) -> WriteId {
-        let write = self.writes.iter().find(|(_, last)| *last >= index);
-        write.filter(|_| index > self.durable).map(|&(write_id, _)| write_id).unwrap_or_default()
+        if index <= self.durable {
+            return WriteId::default();
+        }
+        let write = self.writes.iter().find(|write| write.last >= index);
+        write.map(|write| write.id).unwrap_or_default()
     }
 
     /// Records that all writes up to `write_id` are durable.
     pub(crate) fn on_durable(&mut self, write_id: WriteId) {
-        while let Some((_, last)) = self.writes.pop_front_if(|(write, _)| *write <= write_id) {
-            self.durable = self.durable.max(last);
+        while let Some(write) = self.writes.pop_front_if(|write| write.id <= write_id) {
+            self.durable = self.durable.max(write.last);
         }
         assert!(self.durable <= self.last().index, "durable index must not exceed the last index");
     }
@@ -221,8 +257,8 @@ impl Log {
         self.confs.truncate_suffix(last_kept);
         self.last_submitted = self.last_submitted.min(last_kept);
         self.durable = self.durable.min(last_kept);
-        for (_, last) in &mut self.writes {
-            *last = (*last).min(last_kept);
+        for write in &mut self.writes {
+            write.last = write.last.min(last_kept);
         }
     }
 
@@ -256,6 +292,7 @@ impl Log {
         if base.index <= self.committed {
             return true;
         }
+
         let is_match = self.matches(base);
         if is_match {
             self.terms.compact(base.index);
@@ -268,6 +305,7 @@ impl Log {
             self.writes.clear();
             self.last_submitted = base.index;
         }
+
         self.confs.set_snapshot(conf);
         self.committed = base.index;
         self.durable = if is_match { self.durable.max(base.index) } else { base.index };
@@ -282,8 +320,10 @@ impl Log {
 
     /// Returns a batch that starts at `from`, if that entry is in memory.
     pub(crate) fn batch(&mut self, from: LogIndex, limit: BatchLimit) -> Option<EntryBatch> {
-        let is_in_memory = from >= self.first_in_memory() && from <= self.last().index;
-        is_in_memory.then(|| self.buffer.batch(from, limit))
+        if from < self.first_in_memory() || from > self.last().index {
+            return None;
+        }
+        Some(self.buffer.batch(from, limit))
     }
 
     /// Returns the in-memory part of `first..=last`. Earlier entries must be read from disk.

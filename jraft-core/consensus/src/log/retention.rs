@@ -44,15 +44,17 @@ impl Retention {
         // There must be an entry between two samples, even if the entries exceed the spacing.
         let steps = (total_bytes / MAX_SAMPLE_SPACING_BYTES).min(last.0 - base.0);
         let steps = steps.clamp(1, MAX_RECOVERED_SAMPLES);
+        let entries_per_step = (last.0 - base.0) / steps;
+        let bytes_per_step = total_bytes / steps;
         let sample = |step| {
-            let index = base.0 + (last.0 - base.0) / steps * step;
-            let last = if step == steps { last } else { LogIndex(index) };
-            Sample { last, total_bytes: total_bytes / steps * step, at: now }
+            let last =
+                if step == steps { last } else { LogIndex(base.0 + entries_per_step * step) };
+            Sample { last, total_bytes: bytes_per_step * step, at: now }
         };
         Self {
             samples: (0..=steps).map(sample).collect(),
-            total_bytes: total_bytes / steps * steps,
-            recovered_bytes: total_bytes / steps * steps,
+            total_bytes: bytes_per_step * steps,
+            recovered_bytes: bytes_per_step * steps,
         }
     }
 
@@ -70,6 +72,7 @@ impl Retention {
         while self.samples.back().is_some_and(|sample| sample.last > last) {
             self.samples.pop_back();
         }
+
         let spacing = (limit.bytes / SAMPLES_PER_LIMIT).clamp(1, MAX_SAMPLE_SPACING_BYTES);
         let is_sample_due_after = |sample: &Sample| {
             sample.last < last

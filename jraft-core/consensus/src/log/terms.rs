@@ -27,6 +27,7 @@ impl TermIndex {
     }
 
     /// Returns the ID of the last entry, or `base` if the log is empty.
+    #[inline]
     pub(crate) fn last(&self) -> LogId {
         match self.starts.back() {
             Some(&(_, term)) => LogId::new(self.last, term),
@@ -47,7 +48,8 @@ impl TermIndex {
             return None;
         }
         let next_position = self.starts.partition_point(|&(start, _)| start <= index);
-        Some(self.starts[next_position - 1].1)
+        let (_, term) = self.starts[next_position - 1];
+        Some(term)
     }
 
     /// Appends `count` entries of one term.

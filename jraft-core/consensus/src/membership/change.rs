@@ -1,19 +1,14 @@
 //! Membership changes by joint consensus (Raft thesis 4.3; `NodeImpl.ConfigurationCtx` in
 //! SOFAJRaft).
 //!
-//! New voters catch up before they count toward the quorum. The leader then appends a joint
-//! configuration, which needs a majority of both the old and the new voters. Once that is
-//! committed, it appends the *stable* configuration, which has only the new members. If the leader
-//! fails in between, the next leader finds the joint entry in its log and completes the change. If
-//! only learners change, the joint configuration is skipped.
+//! The [parent module](super) describes the stages of a change.
 //!
-//! Catching up includes applying the log. Otherwise the group could move to members whose state
-//! machines cannot load its snapshot or apply its commands.
+//! For a new voter, catching up includes applying the log. Otherwise the group could move to
+//! members whose state machines cannot load its snapshot or apply its commands.
 //!
-//! A node uses the latest configuration in its log, committed or not, and reverts to the previous
-//! one if that entry is truncated. A removed voter still campaigns until it knows that its removal
-//! is committed. Otherwise the group could deadlock, because the removed voters may be the only
-//! ones with the latest log.
+//! A removed voter still campaigns until it knows that its removal is committed. Otherwise the
+//! group could deadlock, because the removed voters may be the only ones with the latest log (test
+//! `membership::removed_leader_campaigns_if_removal_is_unreplicated`).
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::ApplyProgress;
@@ -26,7 +21,6 @@ use crate::effect::{ChangeError, ChangeResponder, Effect, Step};
 use crate::leadership::{Change, ChangeStage, LeaderOnly, Leadership};
 use crate::node_state::NodeState;
 use crate::reason::Reason;
-use crate::replication::replicator::Replicator;
 
 /// The number of election timeouts for which a new voter may be unresponsive before the change is
 /// aborted.
@@ -48,7 +42,11 @@ impl Leadership {
 
 impl NodeState {
     /// Returns the members. If `only_alive` is set, omits those that have not responded within the
-    /// leader lease timeout. Fails unless this node is the leader.
+    /// leader lease timeout.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Reason::NotLeader`] unless this node is the leader.
     pub fn list_members(&self, only_alive: bool, now: MonoTime) -> Result<Configuration, Reason> {
         if self.leadership.is_none() {
             return Err(Reason::NotLeader);
@@ -78,7 +76,7 @@ impl NodeState {
             }
         };
         let last = self.log.last().index;
-        let (is_forced, apply_target) = (change.is_forced(), self.committed());
+        let apply_target = self.committed();
         let leadership = self.leadership.required_mut();
         // `Configuration` equality ignores election priorities, so compare the string forms too. A
         // change that alters nothing succeeds as soon as all voters that lost their data are
@@ -94,14 +92,16 @@ impl NodeState {
             }
             return;
         }
-        leadership.add_replicators(
-            [new_conf.peers(), new_conf.learners()].concat(),
-            last,
-            step.now,
-        );
-        let stage = ChangeStage::CatchingUp;
-        leadership.change =
-            Some(Box::new(Change { new_conf, stage, apply_target, forced: is_forced, responder }));
+
+        let new_members = [new_conf.peers(), new_conf.learners()].concat();
+        leadership.add_replicators(new_members, last, step.now);
+        leadership.change = Some(Box::new(Change {
+            new_conf,
+            stage: ChangeStage::CatchingUp,
+            apply_target,
+            forced: change.is_forced(),
+            responder,
+        }));
     }
 
     /// Returns the configuration that results from `change`, if the change can start now.
@@ -118,6 +118,7 @@ impl NodeState {
         if !self.is_stable_conf_committed_in_term() {
             return Err(Reason::ChangeInProgress(None));
         }
+
         let new_conf = change
             .apply(&self.conf.conf)
             .map_err(|error| Reason::InvalidChange(error.to_string()))?;
@@ -132,10 +133,8 @@ impl NodeState {
     /// Returns whether a new change is blocked only because this leader's first entry, or the entry
     /// of the previous change, is not committed yet. This condition is brief, so callers can retry.
     pub fn is_waiting_for_conf_commit(&self) -> bool {
-        let is_busy =
-            |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
-        let is_committed = self.is_stable_conf_committed_in_term();
-        self.leadership.as_deref().is_some_and(|leadership| !is_committed && !is_busy(leadership))
+        let Some(leadership) = &self.leadership else { return false };
+        !self.is_stable_conf_committed_in_term() && !leadership.is_changing_or_transferring()
     }
 
     /// Appends the new configuration once the new voters have caught up, or aborts the change.
@@ -147,48 +146,59 @@ impl NodeState {
         if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }
-        let last = self.log.last().index;
-        let margin = self.setup.options.catchup_margin;
-        let catch_up_index = LogIndex(last.0.saturating_sub(margin));
+
         let (added, removed) = change.new_conf.diff(&self.conf.conf);
-        let find_replicator = |peer: &PeerId| leadership.replicators.get(peer);
-        let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
-        let is_unresponsive =
-            |replicator: &Replicator| step.now.since(replicator.contact.last_response()) > timeout;
-        if let Some(peer) =
-            added.iter().find(|peer| find_replicator(peer).is_none_or(is_unresponsive))
-        {
-            let reason = Reason::NotCaughtUp(
-                peer.clone(),
-                find_replicator(peer)
-                    .and_then(|replicator: &Replicator| replicator.contact.last_error()),
-            );
-            self.abort_change(reason, step);
-            return;
-        }
-        match self.have_new_voters_applied_log(leadership, change, &added) {
+        match self.is_ready_to_log(leadership, change, &added, step.now) {
             Ok(true) => {}
             Ok(false) => return,
-            Err(reason) => return self.abort_change(reason, step),
+            Err(reason) => {
+                self.abort_change(reason, step);
+                return;
+            }
         }
-        if !added.iter().all(|peer| {
-            find_replicator(peer)
-                .is_some_and(|replicator| replicator.has_been_sent_up_to(catch_up_index))
-        }) {
-            return;
-        }
-        if !change.forced
-            && let Err(reason) = self.check_new_quorum(leadership, &change.new_conf, step.now)
-        {
-            self.abort_change(reason, step);
-            return;
-        }
+
         let new_conf = change.new_conf.clone();
         let is_joint = !(added.is_empty() && removed.is_empty());
         let old_conf = if is_joint { self.conf.conf.clone() } else { Configuration::default() };
         let change = self.leadership.as_mut().and_then(|leadership| leadership.change.as_mut());
         change.expect("a change must be in progress").stage = ChangeStage::Logged;
         self.append_conf(new_conf, old_conf, step);
+    }
+
+    /// Returns whether the `added` voters have caught up, so that `change` can be appended. Fails
+    /// if the change must be aborted.
+    fn is_ready_to_log(
+        &self,
+        leadership: &Leadership,
+        change: &Change,
+        added: &[PeerId],
+        now: MonoTime,
+    ) -> Result<bool, Reason> {
+        let timeout = self.timing().election_timeout * CATCH_UP_TIMEOUTS;
+        let mut have_log = true;
+        for peer in added {
+            let Some(replicator) = leadership.replicators.get(peer) else {
+                return Err(Reason::NotCaughtUp(peer.clone(), None));
+            };
+            if !replicator.contact.has_responded_within(timeout, now) {
+                return Err(Reason::NotCaughtUp(peer.clone(), replicator.contact.last_error()));
+            }
+            have_log &= replicator.has_been_sent_up_to(self.catch_up_index());
+        }
+
+        let have_applied_log = self.have_new_voters_applied_log(leadership, change, added)?;
+        if !have_log || !have_applied_log {
+            return Ok(false);
+        }
+        if !change.forced {
+            self.check_new_quorum(leadership, &change.new_conf, now)?;
+        }
+        Ok(true)
+    }
+
+    /// Returns the index up to which a peer must have been sent the log to count as caught up.
+    pub(crate) fn catch_up_index(&self) -> LogIndex {
+        LogIndex(self.log.last().index.0.saturating_sub(self.setup.options.catchup_margin))
     }
 
     /// Fails unless a quorum of the voters of `conf` responds and accepts entries. Without one, the
@@ -202,8 +212,10 @@ impl NodeState {
         let replicator = |peer: &PeerId| leadership.replicators.get(peer);
         let failure = |peer: &PeerId| {
             // An added voter has just caught up, and may still count as lagging.
-            let voter = replicator(peer).filter(|_| self.conf.contains(peer))?;
-            voter.lasting_error(self.timing(), now)
+            if !self.conf.contains(peer) {
+                return None;
+            }
+            replicator(peer)?.lasting_error(self.timing(), now)
         };
         let is_available = |peer: &&PeerId| self.is_alive(peer, now) && failure(peer).is_none();
         let voters = conf.peers();
@@ -211,6 +223,7 @@ impl NodeState {
         if available >= conf.quorum() {
             return Ok(());
         }
+
         let error =
             |peer| replicator(peer)?.contact.last_error().or_else(|| failure(peer).cloned());
         let errors = voters.iter().filter_map(error).collect();
@@ -232,6 +245,7 @@ impl NodeState {
         if change.forced || self.halted().is_some() {
             return Ok(true);
         }
+
         let progress = |peer: &PeerId| Some(&leadership.replicators.get(peer)?.state_machine);
         let reports = &leadership.reports;
         let halt = |peer: &PeerId| match progress(peer)? {
@@ -248,10 +262,13 @@ impl NodeState {
             let lost_database = || Reason::VoterLostDatabase(voters[0].clone());
             return Err(voters.iter().find_map(halt).unwrap_or_else(lost_database));
         }
+
         // Only forwarding groups, which are the ones with a group time, record versions in the log.
         let has_versions = self.setup.has_group_time();
         if has_versions {
-            added.iter().try_for_each(|peer| self.check_new_voter_version(reports, peer))?;
+            for peer in added {
+                self.check_new_voter_version(reports, peer)?;
+            }
         }
         let is_behind = |peer: &PeerId| match progress(peer) {
             Some(ApplyProgress::Applied(index)) => *index < change.apply_target,
@@ -316,6 +333,7 @@ impl NodeState {
             self.append_conf(conf, Configuration::default(), step);
             return;
         }
+
         self.finish_readmissions(step);
         let leadership = self.leadership.required_mut();
         if let Some(change) =
@@ -332,16 +350,7 @@ impl NodeState {
     /// outcome of pending entries unknown, whereas a transfer gives them time to commit.
     fn leave_group(&mut self, step: &mut Step) {
         match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
-            Some(successor) => {
-                let timeout = self.timing().election_timeout;
-                self.start_transfer(
-                    successor,
-                    timeout,
-                    Cause::Removed,
-                    /* responder */ None,
-                    step,
-                );
-            }
+            Some(successor) => self.start_own_transfer(successor, Cause::Removed, step),
             None => self.step_down(self.term, Reason::Removed, step),
         }
     }
@@ -369,7 +378,7 @@ impl NodeState {
             Some(_) => self.detect_quorum_loss(now).is_none(),
             None => self.is_leader_alive(now),
         };
-        self.leader.clone().filter(|_| is_alive)
+        if is_alive { self.leader.clone() } else { None }
     }
 
     /// Forces `conf` as the configuration without consensus, after permanent quorum loss. `conf` is
@@ -407,6 +416,7 @@ impl NodeState {
             // their data, and would not count toward the quorum of the configuration in the log.
             None => {}
         }
+
         // Forcing a configuration clears `divergence`, the record of a conflict between this node's
         // committed log and a leader's log. Whether or not there was a conflict, `fork_cluster_id`
         // then gives the node a new cluster ID, which makes it reject the former members.

@@ -1,13 +1,37 @@
 //! Membership: which nodes belong to the group.
 //!
-//! `change` implements joint consensus, and forces configurations without a quorum.
+//! A *configuration* lists the *voters*, which elect the leader and form the quorum, and the
+//! *learners*, which only receive the log. Configurations are log entries. A node uses the latest
+//! one in its log, committed or not, and reverts to the previous one if that entry is truncated
+//! (test `membership::truncated_configuration_is_reverted`).
+//!
+//! # Changes
+//!
+//! The leader changes the voters by joint consensus (Raft thesis 4.3), in `change.rs`:
+//!
+//! 1. The new voters catch up, while they do not count toward the quorum yet (Raft thesis 4.2.1).
+//! 2. The leader appends a *joint* configuration, in which every decision needs a majority of both
+//!    the old and the new voters (tests `membership::joint_commit_needs_both_majorities` and
+//!    `elections::joint_election_needs_both_majorities`).
+//! 3. Once that is committed, it appends the *stable* configuration, which has only the new
+//!    members.
+//!
+//! If the leader fails in between, the next leader finds the joint entry in its log and completes
+//! the change. If only learners change, the joint configuration is skipped.
+//!
+//! # Forced configurations
+//!
+//! A group that has lost its quorum for good cannot commit a change. An operator can then *force* a
+//! configuration on each surviving member, with `reset_peers`. This can lose committed entries, so
+//! the survivors start a new history, and reject the former members (see
+//! [`recovery`](crate::recovery)).
 
 pub(crate) mod change;
 
 use std::sync::Arc;
 
 use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
-use jraft_spi::{ClusterId, Configuration};
+use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, PeerId};
 
 use super::ids::WriteId;
 use super::peer_reports::group_clock::GroupTimeState;
@@ -50,6 +74,7 @@ pub(super) struct MembershipState {
     pub(super) announced_version: AnnouncedVersion,
     /// The cluster version, for other threads to read.
     pub(super) cluster_version: Arc<ClusterVersion>,
+    /// This node's estimate of the group time.
     pub(super) time: GroupTimeState,
 }
 
@@ -78,4 +103,15 @@ impl MembershipState {
             time: GroupTimeState::default(),
         }
     }
+}
+
+/// Returns whether `peer` is a voter or a learner. `ConfigurationEntry::contains` covers only the
+/// voters.
+pub(crate) fn is_member(conf: &ConfigurationEntry, peer: &PeerId) -> bool {
+    conf.contains(peer) || conf.is_learner(peer)
+}
+
+/// Returns the voters, followed by the learners.
+pub(crate) fn list_members(conf: &ConfigurationEntry) -> Vec<PeerId> {
+    [conf.list_peers(), conf.list_learners()].concat()
 }

@@ -1,5 +1,4 @@
-//! A member's estimate of the group time. The protocol is described in
-//! `peer_reports::group_time`.
+//! A member's estimate of the group time. `group_time.rs` describes the protocol.
 //!
 //! All times and offsets are in microseconds. A clock is stored as its *offset* from the local
 //! monotonic clock, so it advances without being updated.
@@ -60,6 +59,8 @@ impl GroupClock {
         Self { term, offset: offset_of(time, now), synced_at: now, disagrees_since: None }
     }
 
+    /// Returns the offset from the local monotonic clock, in microseconds. With [`time_at`],
+    /// another thread can compute the group time from it without taking the node lock.
     pub const fn offset(&self) -> i64 {
         self.offset
     }
@@ -81,9 +82,13 @@ impl GroupClock {
     pub(crate) fn follow(&mut self, term: Term, time: u64, now: MonoTime) {
         let is_delayed = term == self.term
             && time.saturating_add_signed(MAX_JITTER) < self.lower_bound(now).micros;
-        if !is_delayed || now.since(*self.disagrees_since.get_or_insert(now)) >= MAX_DISAGREEMENT {
-            *self = Self::new(term, time, now);
+        if is_delayed {
+            let disagrees_since = *self.disagrees_since.get_or_insert(now);
+            if now.since(disagrees_since) < MAX_DISAGREEMENT {
+                return;
+            }
         }
+        *self = Self::new(term, time, now);
     }
 
     /// Moves the clock forward to `time`. Does nothing if it is past that time.
@@ -118,7 +123,8 @@ impl WallClocks {
     pub(crate) fn new(offsets: impl ExactSizeIterator<Item = Option<i64>>) -> Self {
         let voter_count = offsets.len();
         let mut offsets: Vec<i64> = offsets.flatten().collect();
-        offsets.sort_unstable_by(|a, b| b.cmp(a));
+        offsets.sort_unstable();
+        offsets.reverse();
         Self { offsets, voter_count }
     }
 
@@ -149,6 +155,7 @@ pub(crate) fn wall_clock_offset(wall_ms: u64, now: MonoTime) -> i64 {
 
 /// Returns the time that a clock with `offset` shows at `now`. It is at least 1 ms, because the log
 /// and the wire use 0 for an unknown time.
+#[inline]
 pub fn time_at(offset: i64, now: MonoTime) -> u64 {
     (now.as_nanos() / 1000).saturating_add_signed(offset).max(1000)
 }

@@ -30,6 +30,7 @@ use crate::node_state::NodeState;
 
 impl NodeState {
     /// Records the offset of the local wall clock at the start of a step.
+    #[inline]
     pub fn record_wall_clock(&mut self, step: &Step) {
         if self.setup.has_group_time() {
             self.membership.time.wall_offset = wall_clock_offset(step.wall_ms, step.now);
@@ -106,11 +107,14 @@ impl NodeState {
         // Wait briefly for the remaining voters. One of them may have an estimate, and without
         // their reports a single wall clock that is behind could decide the result.
         let has_waited = now.since(state.elected_at) >= self.timing().election_timeout / 2;
-        let mut clock = self.clock_from_estimates(now).or_else(|| {
-            let offset = wall_clocks.reached_by_quorum().unwrap_or(state.wall_offset);
-            (wall_clocks.is_complete() || has_waited)
-                .then(|| GroupClock::new(self.term, time_at(offset, now), now))
-        })?;
+        let mut clock = match self.clock_from_estimates(now) {
+            Some(clock) => clock,
+            None if wall_clocks.is_complete() || has_waited => {
+                let offset = wall_clocks.reached_by_quorum().unwrap_or(state.wall_offset);
+                GroupClock::new(self.term, time_at(offset, now), now)
+            }
+            None => return None,
+        };
         clock.raise_to(log_time, now);
         Some(clock)
     }
@@ -140,8 +144,7 @@ impl NodeState {
 
     /// Returns a readiness problem if this member is still waiting for the group time.
     pub(crate) fn group_time_problem(&self) -> Option<String> {
-        let state = &self.membership.time;
-        (self.setup.has_group_time() && state.clock.is_none())
-            .then(|| "node has not received the group time yet".to_owned())
+        let is_waiting = self.setup.has_group_time() && self.group_clock().is_none();
+        is_waiting.then(|| "node has not received the group time yet".to_owned())
     }
 }

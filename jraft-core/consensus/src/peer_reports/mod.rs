@@ -1,5 +1,16 @@
 //! What each member last reported to the leader: the versions that it supports, its clocks, and
 //! whether its state machine has halted.
+//!
+//! A member attaches a report to its responses to vote requests and heartbeats. The leader derives
+//! two values from these reports, and announces them in its heartbeats:
+//!
+//! - The *cluster version* consists of the versions that all members support. It lets a group be
+//!   upgraded one member at a time ([`versions`]).
+//! - The *group time* is a clock that the members share, and that does not jump with any wall clock
+//!   (`group_time.rs` and [`group_clock`]).
+//!
+//! The leader also uses the reports to choose a successor that can apply entries and has disk
+//! space.
 
 pub mod group_clock;
 pub(crate) mod group_time;
@@ -33,14 +44,20 @@ struct Receipt {
     clock_offset: Option<i64>,
 }
 
+/// The versions that one member supports, or is assumed to support until it responds.
+struct MemberVersions<'a> {
+    peer: &'a PeerId,
+    versions: SupportedVersions,
+    has_responded: bool,
+}
+
 impl PeerReports {
     /// Creates the initial reports of a new leader. Each of `members` is assumed to support
     /// `versions`, which the previous leader announced as supported by all of them.
     pub(crate) fn inherited(members: Vec<PeerId>, versions: SupportedVersions) -> Self {
         let report = MemberReport { versions, ..MemberReport::default() };
-        Self(
-            members.into_iter().map(|peer| (peer, ReportEntry { report, receipt: None })).collect(),
-        )
+        let entry = ReportEntry { report, receipt: None };
+        Self(members.into_iter().map(|peer| (peer, entry)).collect())
     }
 
     /// Stores a member's report, which arrived in the response to a request sent at `sent_at`.
@@ -56,14 +73,16 @@ impl PeerReports {
         let read_at = sent_at + now.since(sent_at) / 2;
         let clock_offset =
             (report.wall_ms != 0).then(|| wall_clock_offset(report.wall_ms, read_at));
-        self.0
-            .insert(peer, ReportEntry { report, receipt: Some(Receipt { at: now, clock_offset }) });
+        let receipt = Receipt { at: now, clock_offset };
+        self.0.insert(peer, ReportEntry { report, receipt: Some(receipt) });
     }
 
     /// Adds `newer_reports`, replacing any existing reports of the same members. A new leader adds
     /// the reports from the vote responses of its election.
     pub(crate) fn merge(&mut self, newer_reports: Self) {
-        newer_reports.0.iter().for_each(|(peer, entry)| self.0.insert(peer.clone(), *entry));
+        for (peer, entry) in newer_reports.0.iter() {
+            self.0.insert(peer.clone(), *entry);
+        }
     }
 
     /// Returns the log index at which the member's state machine halted, if the member reported a
@@ -102,34 +121,41 @@ impl PeerReports {
         me: &PeerId,
         own_versions: SupportedVersions,
     ) -> ClusterVersion {
-        let member_versions = members.iter().map(|peer| {
-            let report = self.0.get(peer);
-            let has_responded = peer == me || report.is_some_and(|report| report.receipt.is_some());
-            let versions = report.map_or(SupportedVersions::MIN, |report| report.report.versions);
-            (if peer == me { own_versions } else { versions }, has_responded, peer)
+        let mut member_versions = Vec::new();
+        for peer in members {
+            member_versions.push(if peer == me {
+                MemberVersions { peer, versions: own_versions, has_responded: true }
+            } else {
+                self.member_versions(peer)
+            });
+        }
+        let all_versions = || member_versions.iter().map(|member| member.versions);
+        let min_versions = all_versions().fold(own_versions, SupportedVersions::min);
+        let mut cluster_version =
+            ClusterVersion::new(min_versions, /* limiting_member */ None);
+
+        let lowest = member_versions.iter().min_by_key(|member| {
+            (member.versions.app_version, member.versions.protocol_version, !member.has_responded)
         });
-        let member_versions: Vec<_> = member_versions.collect();
-        let min_versions = member_versions
-            .iter()
-            .fold(own_versions, |min_versions, (versions, ..)| min_versions.min(*versions));
-        let lowest_member = member_versions.iter().min_by_key(|(versions, has_responded, _)| {
-            (versions.app_version, versions.protocol_version, !has_responded)
-        });
-        // Name a member as limiting only once it has responded. Until then its versions are
-        // assumed, and it may support higher ones.
-        let limiting_member = lowest_member.filter(|(versions, has_responded, _)| {
-            // `min` is taken field by field, so this asks whether another member supports a higher
-            // protocol version or a higher application version.
-            let is_limiting =
-                member_versions.iter().any(|(other, ..)| other.min(*versions) != *other);
-            *has_responded && is_limiting
-        });
-        let unreported_member = lowest_member
-            .filter(|(_, has_responded, _)| !has_responded)
-            .map(|(.., peer)| (*peer).clone());
-        ClusterVersion {
-            unreported_member,
-            ..ClusterVersion::new(min_versions, limiting_member.map(|(.., peer)| (*peer).clone()))
+        let Some(lowest) = lowest else { return cluster_version };
+        // `min` is taken field by field, so this asks whether another member supports a higher
+        // protocol version or a higher application version.
+        let is_limiting = all_versions().any(|versions| versions.min(lowest.versions) != versions);
+        if !lowest.has_responded {
+            // Its versions are only assumed, and it may support higher ones.
+            cluster_version.unreported_member = Some(lowest.peer.clone());
+        } else if is_limiting {
+            cluster_version.limiting_member = Some(lowest.peer.clone());
+        }
+        cluster_version
+    }
+
+    fn member_versions<'a>(&self, peer: &'a PeerId) -> MemberVersions<'a> {
+        let entry = self.0.get(peer);
+        MemberVersions {
+            peer,
+            versions: entry.map_or(SupportedVersions::MIN, |entry| entry.report.versions),
+            has_responded: entry.is_some_and(|entry| entry.receipt.is_some()),
         }
     }
 

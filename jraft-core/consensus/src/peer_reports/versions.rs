@@ -11,7 +11,7 @@
 //! An unresponsive member prevents the cluster version from rising, however long it is down,
 //! because it may return and an increase cannot be undone. The operator must remove a dead member.
 //! Groups that use proposal forwarding write each new cluster version to the log
-//! (`command/versions.rs`), so that it stays in effect across restarts.
+//! (`command/versions.rs` in `jraft-core`), so that it stays in effect across restarts.
 
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use jraft_spi::{LogIndex, PeerId};
 use super::PeerReports;
 use crate::effect::{RequestKind, SentRequest, Step};
 use crate::log_event::LogEvent;
+use crate::membership::list_members;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
 
@@ -34,7 +35,9 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// responses, and followers learn it from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterVersion {
+    /// The lowest [`PROTOCOL_VERSION`] of any member, or 0 if one runs SOFAJRaft.
     pub protocol_version: u32,
+    /// The lowest application version of any member.
     pub app_version: u32,
     /// The member with the lowest version, or `None` if all members have the same version. Set only
     /// on the leader, and only once the limiting member has reported its versions.
@@ -108,8 +111,7 @@ impl NodeState {
         peer: &PeerId,
     ) -> Result<(), Reason> {
         let Some(versions) = reports.reported_versions(peer) else { return Ok(()) };
-        let members = [self.conf.list_peers(), self.conf.list_learners()].concat();
-        let required = members
+        let required = list_members(&self.conf)
             .iter()
             .filter(|member| reports.halted_at(member).is_none())
             .filter_map(|member| reports.reported_versions(member))
@@ -133,11 +135,9 @@ impl NodeState {
     /// Returns the reports that a new leader assumes for the members until they respond. The last
     /// announced cluster version applies only to the nodes that were members when it was announced.
     pub(crate) fn initial_peer_reports(&self) -> PeerReports {
-        // `committed` is the commit index at the time of the announcement.
-        let conf_at_announcement = self.log.conf_at(self.membership.announced_version.committed);
-        let members =
-            [conf_at_announcement.list_peers(), conf_at_announcement.list_learners()].concat();
-        PeerReports::inherited(members, self.membership.announced_version.versions)
+        let AnnouncedVersion { versions, committed } = self.membership.announced_version;
+        let members = list_members(self.log.conf_at(committed));
+        PeerReports::inherited(members, versions)
     }
 
     /// Stores the report that a member attached to its heartbeat response. Also runs the log hash
@@ -148,8 +148,8 @@ impl NodeState {
         response: &AppendEntriesResponse,
         step: &mut Step,
     ) {
-        let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
-        let Some(leadership) = self.leadership.as_mut().filter(|_| is_heartbeat) else { return };
+        let RequestKind::Heartbeat { .. } = sent.kind else { return };
+        let Some(leadership) = &mut self.leadership else { return };
         if let Some(applied_hash) = response.report.applied
             && let Some(range) = leadership.log_hash_check.record(
                 &sent.peer,
@@ -159,6 +159,7 @@ impl NodeState {
         {
             step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
+
         let reports = &mut leadership.reports;
         let has_changed = reports.reported_versions(&sent.peer) != Some(response.report.versions);
         reports.record(sent.peer.clone(), response.report, sent.at, step.now);
@@ -185,7 +186,7 @@ impl NodeState {
             /* limiting_member */ None,
         );
         if let Some(leadership) = &mut self.leadership {
-            let members = [self.conf.list_peers(), self.conf.list_learners()].concat();
+            let members = list_members(&self.conf);
             version = leadership.reports.cluster_version(&members, self.setup.me(), own_versions);
             // The leader announces these versions in its heartbeats.
             leadership.outbound.versions = version.versions();
@@ -195,6 +196,8 @@ impl NodeState {
         }
     }
 
+    /// Returns the versions that all members support, as far as this node knows. The `Arc` is
+    /// replaced only when the value changes, so a pointer comparison detects a change.
     pub const fn cluster_version(&self) -> &Arc<ClusterVersion> {
         &self.membership.cluster_version
     }

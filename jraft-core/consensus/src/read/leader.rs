@@ -8,12 +8,11 @@ use jraft_spi::message::ReadIndexRequest;
 use jraft_spi::{Configuration, ConfigurationEntry, LogIndex};
 
 use crate::effect::{Effect, ReadResponder, Step};
-use crate::leadership::Leadership;
-use crate::leadership::ReadBatch;
+use crate::leadership::{Leadership, ReadBatch};
 use crate::log::Log;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
-use crate::replication::replicator::Replicator;
+use crate::replication::contact::Contact;
 
 impl Leadership {
     /// Queues reads until a quorum confirms this node's leadership. The reads also wait for this
@@ -43,13 +42,14 @@ impl Leadership {
         request: &ReadIndexRequest,
         conf: &ConfigurationEntry,
     ) -> bool {
-        let (me, sender) = (self.outbound.setup.me(), &request.server);
+        let me = self.outbound.setup.me();
+        let sender = &request.server;
         let confirming = conf.conf.peers().iter().filter(|voter| [me, sender].contains(voter));
         request.term == self.outbound.term
             // A follower that has lost its data may have forgotten a later term.
             && conf.incarnation(sender) == Some(request.incarnation)
-            && self.replicators.get(sender).is_some_and(|peer| peer.pending_incarnation() == 0)
-            && self.first_own_index_if_uncommitted().is_none()
+            && self.replicators.get(sender).is_some_and(|peer| !peer.is_awaiting_readmission())
+            && self.is_first_entry_committed()
             && conf.is_stable()
             && confirming.count() >= conf.conf.quorum()
     }
@@ -62,9 +62,7 @@ impl Leadership {
     /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
     fn complete_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let confirmed_at =
-            self.time_reached_by_quorum(conf, step.now, |replicator: &Replicator| {
-                replicator.contact.leadership_confirmed_at()
-            });
+            self.time_reached_by_quorum(conf, step.now, Contact::leadership_confirmed_at);
         let is_confirmed = |batch: &mut ReadBatch| {
             Some(batch.at) <= confirmed_at && batch.index <= log.committed()
         };
@@ -72,6 +70,7 @@ impl Leadership {
         {
             self.respond_to_reads(responders, index, log, step);
         }
+
         let now = step.now;
         let read_timeout = self.outbound.setup.timing.read_timeout;
         let has_timed_out = |batch: &mut ReadBatch| now.since(batch.at) >= read_timeout;
@@ -105,7 +104,7 @@ impl Leadership {
         &self,
         conf: &ConfigurationEntry,
         now: MonoTime,
-        peer_time: fn(&Replicator) -> Option<MonoTime>,
+        peer_time: fn(&Contact) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
         let new_majority_time = self.majority_time(&conf.conf, now, peer_time);
         if conf.is_stable() {
@@ -119,44 +118,45 @@ impl Leadership {
         &self,
         voters: &Configuration,
         now: MonoTime,
-        peer_time: fn(&Replicator) -> Option<MonoTime>,
+        peer_time: fn(&Contact) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
         let voter_time = |peer| {
             if peer == self.outbound.setup.me() {
                 return Some(now);
             }
-            self.replicators.get(peer).and_then(peer_time)
+            peer_time(&self.replicators.get(peer)?.contact)
         };
         let mut times: Vec<Option<MonoTime>> = voters.peers().iter().map(voter_time).collect();
         times.sort_unstable();
-        times.get(times.len().checked_sub(voters.quorum())?).copied().flatten()
+        // In ascending order, the voters from this position on are a majority.
+        let position = times.len().checked_sub(voters.quorum())?;
+        times.get(position).copied().flatten()
     }
 
     /// Sends a heartbeat to each voter that has not been sent a request since the latest read
     /// arrived.
     fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let Some(last_read_at) = self.reads.back().map(|batch| batch.at) else { return };
-        let voters =
-            self.replicators.values_mut().filter(|replicator| conf.contains(&replicator.peer));
-        for replicator in
-            voters.filter(|replicator| !replicator.contact.was_request_sent_since(last_read_at))
-        {
-            self.outbound.send_heartbeat(replicator, log, step);
+        for replicator in self.replicators.values_mut() {
+            if conf.contains(&replicator.peer)
+                && !replicator.contact.was_request_sent_since(last_read_at)
+            {
+                self.outbound.send_heartbeat(replicator, log, step);
+            }
         }
     }
 }
 
 impl NodeState {
     /// Completes the reads that are confirmed, and requests confirmation for the others. Runs after
-    /// this event loop iteration's AppendEntries requests are sent, because their responses can
-    /// confirm the reads without an extra heartbeat.
+    /// this step's AppendEntries requests are sent, because their responses can confirm the reads
+    /// without an extra heartbeat.
     pub(crate) fn advance_reads(&mut self, step: &mut Step) {
-        let Some(leadership) =
-            self.leadership.as_mut().filter(|leadership| leadership.has_pending_reads())
-        else {
-            return;
-        };
-        leadership.complete_reads(&self.conf, &self.log, step);
-        leadership.confirm_leadership(&self.conf, &self.log, step);
+        if let Some(leadership) = &mut self.leadership
+            && leadership.has_pending_reads()
+        {
+            leadership.complete_reads(&self.conf, &self.log, step);
+            leadership.confirm_leadership(&self.conf, &self.log, step);
+        }
     }
 }

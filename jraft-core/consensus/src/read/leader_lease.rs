@@ -21,7 +21,7 @@ use crate::log::Log;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
-use crate::replication::replicator::Replicator;
+use crate::replication::contact::Contact;
 
 /// The leader logs a warning once [`NodeState::resume_lease_requests_and_warn_if_no_lease`] has
 /// run this many times without finding a valid lease. That function runs every half election
@@ -36,9 +36,9 @@ impl Leadership {
         let Some(lease) = &mut self.outbound.lease else { return };
         lease.number += 1;
         lease.ms = if is_wanted { self.outbound.setup.options.election_timeout_ms } else { 0 };
-        self.replicators
-            .values_mut()
-            .for_each(|replicator| replicator.contact.forget_lease_confirmation());
+        for replicator in self.replicators.values_mut() {
+            replicator.contact.forget_lease_confirmation();
+        }
     }
 
     /// Releases the lease, so that a successor need not wait for it to expire. Does nothing if
@@ -63,19 +63,12 @@ impl Leadership {
         conf: &ConfigurationEntry,
         now: MonoTime,
     ) -> bool {
-        let successor_confirmed = || {
-            self.replicators
-                .get(successor)
-                .and_then(|replicator: &Replicator| replicator.contact.lease_state_confirmed_at())
-                .is_some()
-        };
-        let quorum_confirmed = || {
-            self.time_reached_by_quorum(conf, now, |replicator: &Replicator| {
-                replicator.contact.lease_state_confirmed_at()
-            })
-            .is_some()
-        };
-        self.outbound.lease.is_none() || successor_confirmed() && quorum_confirmed()
+        if self.outbound.lease.is_none() {
+            return true;
+        }
+        let Some(successor) = self.replicators.get(successor) else { return false };
+        successor.contact.lease_state_confirmed_at().is_some()
+            && self.time_reached_by_quorum(conf, now, Contact::lease_state_confirmed_at).is_some()
     }
 
     /// Returns whether the leader's messages currently request a lease. A duration of 0 releases
@@ -86,25 +79,24 @@ impl Leadership {
 
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
-        // The latest time `t` such that a quorum of voters has granted the lease at or after `t`.
-        let granted_at = || {
-            self.time_reached_by_quorum(conf, now, |replicator: &Replicator| {
-                replicator.contact.lease_confirmed_at()
-            })
+        if !self.is_requesting_lease() {
+            return false;
+        }
+        let Some(granted_at) = self.time_reached_by_quorum(conf, now, Contact::lease_confirmed_at)
+        else {
+            return false;
         };
-        self.is_requesting_lease()
-            && granted_at().is_some_and(|granted_at| {
-                now.since(granted_at) < self.outbound.setup.timing.leader_lease
-            })
+        now.since(granted_at) < self.outbound.setup.timing.leader_lease
     }
 }
 
 impl NodeState {
     /// Returns the read index if this leader holds a valid lease.
     pub fn lease_read_index(&self, now: MonoTime) -> Option<LogIndex> {
-        let leadership = self.leadership.as_ref().filter(|_| self.role == Role::Leader)?;
-        let is_valid =
-            leadership.is_first_entry_committed() && leadership.has_lease(&self.conf, now);
+        let leadership = self.leadership.as_ref()?;
+        let is_valid = self.role == Role::Leader
+            && leadership.is_first_entry_committed()
+            && leadership.has_lease(&self.conf, now);
         is_valid.then(|| self.committed())
     }
 
@@ -112,17 +104,14 @@ impl NodeState {
     /// this leader but grants no lease.
     pub(crate) fn resume_lease_requests_and_warn_if_no_lease(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        let was_requesting = leadership.is_requesting_lease();
-        if !was_requesting
-            && leadership.transfer.is_none()
-            && leadership.earliest_lease_request_at <= step.now
-        {
-            leadership.set_lease_wanted(true);
+        if !leadership.is_requesting_lease() {
+            if leadership.transfer.is_none() && leadership.earliest_lease_request_at <= step.now {
+                leadership.set_lease_wanted(true);
+            }
+            return;
         }
-        if !was_requesting
-            || !leadership.is_first_entry_committed()
-            || leadership.has_lease(&self.conf, step.now)
-        {
+
+        if !leadership.is_first_entry_committed() || leadership.has_lease(&self.conf, step.now) {
             return;
         }
         leadership.checks_without_lease += 1;

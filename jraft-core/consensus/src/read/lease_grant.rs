@@ -22,9 +22,8 @@ use crate::node_state::NodeState;
 /// nor campaigns.
 #[derive(Debug)]
 pub(crate) struct GrantedLease {
-    /// The leader's term and the sequence number of the latest lease request, or zeros if there was
-    /// none. Older requests are ignored.
-    pub(crate) latest_request: (Term, u64),
+    /// The latest lease request, or the default if there was none. Older requests are ignored.
+    latest_request: LeaseRequestId,
     pub(crate) expires_at: MonoTime,
     /// The longest lease that this node has granted since its last restart, in milliseconds.
     pub(crate) longest_ms: u64,
@@ -34,13 +33,21 @@ pub(crate) struct GrantedLease {
     pre_restart_lease_expires_at: MonoTime,
 }
 
+/// Orders the lease requests of all leaders: by term, and then by number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct LeaseRequestId {
+    term: Term,
+    /// Starts at 1 in each term.
+    number: u64,
+}
+
 impl GrantedLease {
     /// Creates the state at startup. `longest_ms` is the persisted duration of the longest lease
     /// that was granted before the restart.
     pub(crate) fn new(longest_ms: u64, now: MonoTime) -> Self {
         let pre_restart_lease_expires_at = now + Duration::from_millis(longest_ms);
         Self {
-            latest_request: (Term(0), 0),
+            latest_request: LeaseRequestId::default(),
             expires_at: now,
             longest_ms: 0,
             pre_restart_lease_expires_at,
@@ -49,7 +56,7 @@ impl GrantedLease {
 
     /// Returns whether this node has received a lease request from the leader of `term`.
     pub(crate) fn is_requested_in_term(&self, term: Term) -> bool {
-        self.latest_request.0 == term && self.latest_request.1 > 0
+        self.latest_request.term == term && self.latest_request.number > 0
     }
 
     /// Returns whether this node must neither vote nor campaign.
@@ -65,28 +72,33 @@ impl GrantedLease {
 
 impl NodeState {
     /// Grants the lease that `request` asks for, or releases the current one if the requested
-    /// duration is zero. Returns the value for the response's `lease` field: `lease.number` to
-    /// confirm the request to the leader, or otherwise 0. The leader relies only on confirmed
-    /// requests. This node may record a lease without confirming it.
+    /// duration is zero. Returns the number of the request, if the response may confirm it. The
+    /// leader relies only on confirmed requests. This node may record a lease without confirming
+    /// it.
     ///
     /// A lease longer than this node's election timeout is declined. A running voter waits for an
     /// election timeout before it campaigns anyway, so a lease delays an election only if the voter
     /// has restarted.
-    pub(crate) fn grant_lease(&mut self, request: &AppendEntriesRequest, now: MonoTime) -> u64 {
-        let Some(lease) = request.lease else { return 0 };
+    pub(crate) fn grant_lease(
+        &mut self,
+        request: &AppendEntriesRequest,
+        now: MonoTime,
+    ) -> Option<u64> {
+        let lease = request.lease?;
         let duration = Duration::from_millis(lease.ms);
-        let this_request = (request.term, lease.number);
+        let this_request = LeaseRequestId { term: request.term, number: lease.number };
         if duration > self.timing().election_timeout
             || this_request < self.read.lease.latest_request
         {
-            return 0;
+            return None;
         }
+
         self.read.lease.latest_request = this_request;
         self.read.lease.expires_at = now + duration;
         self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
         self.persist_lease_duration(lease.ms);
         // A lease granted before this node restarted stays in force even if the leader now requests
         // a release. Until that lease expires, this node confirms no request.
-        if self.read.lease.is_active_from_before_restart(now) { 0 } else { lease.number }
+        if self.read.lease.is_active_from_before_restart(now) { None } else { Some(lease.number) }
     }
 }

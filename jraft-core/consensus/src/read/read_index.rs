@@ -11,6 +11,7 @@ use jraft_spi::{LogIndex, ReadOnlyOption};
 
 use crate::effect::{Effect, ReadResponder, ReplyTo, RequestKind, SentRequest, Step};
 use crate::leadership::LeaderOnly;
+use crate::membership::is_member;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
@@ -43,7 +44,6 @@ const MAX_READ_INDEX_IN_FLIGHT: usize = 4;
 impl NodeState {
     /// Determines the read index for local readers.
     pub(crate) fn on_read_index(&mut self, mut responders: Vec<ReadResponder>, step: &mut Step) {
-        // Fail the reads if the state machine has halted.
         if let Some(reason) = self.halt_reason() {
             step.push(Effect::RespondReads { responders, result: Err(reason) });
             return;
@@ -56,6 +56,7 @@ impl NodeState {
             self.read_as_leader(responders, ReadOnlyOption::Safe, step);
             return;
         }
+
         if self.role != Role::Follower || self.leader.is_none() {
             step.push(Effect::RespondReads { responders, result: Err(self.read_rejection()) });
             return;
@@ -69,16 +70,18 @@ impl NodeState {
         match self.role {
             Role::ShuttingDown | Role::Shutdown => Reason::ShuttingDown(self.id().clone()),
             Role::Follower | Role::Candidate => Reason::NoLeader(self.term),
-            other => Reason::CannotRead(other),
+            role => Reason::CannotRead(role),
         }
     }
 
+    /// Requests a read index for the waiting reads, unless too many requests are in flight.
     fn send_read_index(&mut self, step: &mut Step) {
         let Some(leader) = self.leader.clone() else { return };
         let pending = &mut self.read.pending;
         if pending.waiting.is_empty() || pending.in_flight.len() >= MAX_READ_INDEX_IN_FLIGHT {
             return;
         }
+
         pending.last_request_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
         // Allow a lease read only if the leader has explicitly requested a lease, which is a
@@ -87,6 +90,7 @@ impl NodeState {
         let allows_lease = self.read.lease.is_requested_in_term(self.term)
             && batch.iter().all(|responder| responder.read_mode() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last_request_number, batch);
+
         let kind = RequestKind::ReadIndex { number: pending.last_request_number };
         let request = RaftRequest::ReadIndex(ReadIndexRequest {
             group: self.id().group.clone(),
@@ -111,7 +115,7 @@ impl NodeState {
     ) {
         let Some(responders) = self.read.pending.in_flight.remove(&number) else { return };
         let result = match result {
-            Ok(RaftResponse::ReadIndex(result)) if result.success => Ok(result.index),
+            Ok(RaftResponse::ReadIndex(response)) if response.success => Ok(response.index),
             Ok(_) => Err(Reason::NotConfirmed),
             Err(RpcError::Remote(status)) => Err(Reason::LeaderRejected(status)),
             Err(error) => Err(Reason::LeaderUnreachable(error.to_string())),
@@ -143,13 +147,14 @@ impl NodeState {
             step.reject(reply, reason);
             return;
         }
-        // `contains` checks only the voters.
-        if !self.conf.contains(sender) && !self.conf.is_learner(sender) {
+        if !is_member(&self.conf, sender) {
             let reason = Reason::ReadFromNonMember(sender.clone(), Arc::clone(&self.conf));
             step.reject(reply, reason);
             return;
         }
-        let (responders, committed) = (vec![ReadResponder::Remote(reply)], self.committed());
+
+        let responders = vec![ReadResponder::Remote(reply)];
+        let committed = self.committed();
         let leadership = self.leadership.required_mut();
         if leadership.is_confirmed_by(request, &self.conf) {
             leadership.respond_to_reads(responders, committed, &self.log, step);
@@ -166,16 +171,16 @@ impl NodeState {
         option: ReadOnlyOption,
         step: &mut Step,
     ) {
+        if responders.is_empty() {
+            return;
+        }
         let allows_lease = option == ReadOnlyOption::LeaseBased;
         let lease_index = if allows_lease { self.lease_read_index(step.now) } else { None };
         let committed = self.committed();
-        match (&mut self.leadership, lease_index) {
-            _ if responders.is_empty() => {}
-            (Some(leadership), Some(index)) => {
-                leadership.respond_to_reads(responders, index, &self.log, step)
-            }
-            (Some(leadership), None) => leadership.add_reads(responders, committed, step.now),
-            (None, _) => unreachable!("only a leader can serve a read locally"),
+        let leadership = self.leadership.required_mut();
+        match lease_index {
+            Some(index) => leadership.respond_to_reads(responders, index, &self.log, step),
+            None => leadership.add_reads(responders, committed, step.now),
         }
     }
 
@@ -198,6 +203,7 @@ impl NodeState {
 
     /// Returns whether `applied` trails `index` by more than `max_lag`. A negative limit disables
     /// the check.
+    #[inline]
     pub fn exceeds_read_lag(max_lag: i64, index: LogIndex, applied: LogIndex) -> bool {
         u64::try_from(max_lag).is_ok_and(|max_lag| index.0.saturating_sub(applied.0) > max_lag)
     }

@@ -54,6 +54,7 @@ pub enum HistoryMismatch {
     /// This node's history forked from the sender's history, or from the parent of that history.
     #[error("was recovered from a backup or with reset-peers, separately from the sender")]
     Forked,
+    /// No relation between the two histories is known.
     #[error(
         "has the data directory or a backup of another group, or of this group before or after \
          another recovery"
@@ -123,6 +124,7 @@ impl NodeState {
         if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
             return Err(Reason::RenewingIncarnation);
         }
+
         let Err(mismatch) = self.check_sender_history(sender_id) else { return Ok(()) };
         self.membership.cluster_id_mismatches += 1;
         // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
@@ -166,8 +168,7 @@ impl NodeState {
         }
         // A snapshot that is being installed belongs to the last leader's history, which the ID in
         // the log does not reflect yet.
-        let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
-        if is_installing && leader_id.conflicts_with(sender_id) {
+        if self.snapshots.is_installing() && leader_id.conflicts_with(sender_id) {
             return Err(HistoryMismatch::Unrelated);
         }
         check_history(self.cluster_id(), self.log.last(), self.committed(), sender_id)
@@ -190,7 +191,8 @@ impl NodeState {
     /// Returns the cluster ID that this node sends in its requests, and against which it checks
     /// incoming requests.
     pub(crate) fn cluster_id(&self) -> ClusterId {
-        let (logged, stored) = (self.log.last_conf().cluster_id, self.membership.cluster_id);
+        let logged = self.log.last_conf().cluster_id;
+        let stored = self.membership.cluster_id;
         if supersedes(logged, stored) {
             return logged;
         }
@@ -225,14 +227,13 @@ impl NodeState {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.cluster_id;
         let term = committed_conf.id.term;
-        if self
-            .membership
-            .forced_conf
-            .take_if(|forced_conf| forced_conf.up_to_term < term)
-            .is_some()
+        if let Some(forced_conf) = &self.membership.forced_conf
+            && forced_conf.up_to_term < term
         {
+            self.membership.forced_conf = None;
             self.persist.membership_changed = true;
         }
+
         let stored = self.membership.cluster_id;
         if committed_id != stored && supersedes(committed_id, stored) {
             self.persist.membership_changed = true;

@@ -77,10 +77,12 @@ impl NodeState {
     /// unless that member is `node`. It belongs to another member if two data directories were
     /// swapped, or if a node's address changed.
     pub(crate) fn directory_owner(&self, node: &PeerId, incarnation: u64) -> Option<PeerId> {
-        let as_owner = |(peer, recorded): (&PeerId, &u64)| {
-            (*recorded == incarnation && peer != node).then(|| peer.clone())
-        };
-        self.conf.incarnations.iter().find_map(as_owner)
+        for (member, recorded) in self.conf.incarnations.iter() {
+            if *recorded == incarnation && member != node {
+                return Some(member.clone());
+            }
+        }
+        None
     }
 
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.

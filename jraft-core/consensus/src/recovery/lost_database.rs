@@ -52,6 +52,7 @@ impl NodeState {
             // A snapshot must be newer than the checkpoint that it replaces.
             self.append_no_op(step);
         }
+
         let Some(leadership) = &mut self.leadership else { return };
         let Some(replicator) = leadership.replicators.get_mut(&sent.peer) else { return };
         // A heartbeat with an older version may precede the end of the install.

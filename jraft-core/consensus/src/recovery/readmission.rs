@@ -43,6 +43,17 @@ use crate::replication::responses::AppendResult;
 /// Maximum number of times that the backoff doubles.
 const MAX_BACKOFF_DOUBLINGS: u32 = 10;
 
+/// How the leader must treat a response, given the incarnation of its sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IncarnationCheck {
+    /// The sender is not known to have lost data, so the response counts toward the quorum.
+    Current,
+    /// The sender is a voter that lost its data. The leader treats it like a learner.
+    AwaitingReadmission,
+    /// The response must be ignored, because the progress to which it refers has been discarded.
+    Stale,
+}
+
 /// The readmissions of each member. The history survives a step-down, but not a restart.
 #[derive(Debug, Default)]
 pub(crate) struct DataLossHistory(BTreeMap<PeerId, Readmissions>);
@@ -56,12 +67,9 @@ struct Readmissions {
 
 impl DataLossHistory {
     pub(crate) fn record_readmission(&mut self, peer: &PeerId, now: MonoTime) {
-        let past =
-            self.0.entry(peer.clone()).or_insert(Readmissions { doublings: 0, readmitted_at: now });
-        *past = Readmissions {
-            doublings: (past.doublings + 1).min(MAX_BACKOFF_DOUBLINGS),
-            readmitted_at: now,
-        };
+        let previous_doublings = self.0.get(peer).map_or(0, |past| past.doublings);
+        let doublings = (previous_doublings + 1).min(MAX_BACKOFF_DOUBLINGS);
+        self.0.insert(peer.clone(), Readmissions { doublings, readmitted_at: now });
     }
 
     /// Returns whether enough time has passed since the member's last readmission. The required
@@ -84,52 +92,53 @@ impl DataLossHistory {
 }
 
 impl NodeState {
-    /// Checks the incarnation in a response, and returns whether the response counts toward the
-    /// quorum. It does not count if the voter lost its data; the leader then treats that voter like
-    /// a learner.
+    /// Checks the incarnation in an AppendEntries response.
     ///
-    /// Returns `None` if the response must be ignored, which happens in two cases:
-    ///
-    /// - It is the first response with a new incarnation. This resets the voter's replication
-    ///   progress, and gives its replicator a new version number.
-    /// - Its request was sent before such a reset, and therefore has an older `version`.
+    /// The first response with a new incarnation excludes the voter from the quorum, and resets its
+    /// replication progress. That response is stale, as are those to all earlier requests.
     pub(crate) fn check_incarnation(
         &mut self,
         sent: &SentRequest,
         result: &AppendResult,
         step: &mut Step,
-    ) -> Option<bool> {
+    ) -> IncarnationCheck {
+        let peer = &sent.peer;
         let leadership = self.leadership.required_mut();
-        let replicator = leadership.replicators.get(&sent.peer)?;
+        let Some(replicator) = leadership.replicators.get(peer) else {
+            return IncarnationCheck::Stale;
+        };
         let (RequestKind::Heartbeat { version } | RequestKind::Append { version, .. }) = sent.kind
         else {
-            return Some(true);
+            return IncarnationCheck::Current;
         };
         if replicator.was_sent_to_previous_incarnation(version) {
-            return None;
+            return IncarnationCheck::Stale;
         }
-        // The pending incarnation is nonzero only while a voter awaits readmission. In a response,
-        // incarnation 0 means that the peer does not report one.
-        let Ok(response) = result else { return Some(replicator.pending_incarnation() == 0) };
-        let peer = &sent.peer;
-        let incarnation = response.incarnation;
-        if self.conf.contains(peer) {
-            let previous_incarnation =
-                leadership.incarnations.get(peer).filter(|_| incarnation != 0);
+        let incarnation = match result {
+            Ok(response) => response.incarnation,
+            Err(_) if replicator.is_awaiting_readmission() => {
+                return IncarnationCheck::AwaitingReadmission;
+            }
+            Err(_) => return IncarnationCheck::Current,
+        };
+
+        // Incarnation 0 means that the peer does not report one.
+        if incarnation != 0 && self.conf.contains(peer) {
+            let previous_incarnation = leadership.incarnations.get(peer);
             let has_changed = previous_incarnation.is_some_and(|previous| previous != incarnation);
             // If the recorded incarnation returns, it replaces the pending one. It must catch up
             // too, because it may be an old copy of the directory.
-            let is_pending = replicator.pending_incarnation() != 0 && incarnation != 0;
+            let is_pending = replicator.is_awaiting_readmission();
             if has_changed || is_pending || !self.conf.matches_incarnation(peer, incarnation) {
-                if replicator.pending_incarnation() != incarnation {
-                    self.exclude_voter(peer, incarnation, step);
-                    return None;
+                if replicator.pending_incarnation() == Some(incarnation) {
+                    return IncarnationCheck::AwaitingReadmission;
                 }
-                return Some(false);
+                self.exclude_voter(peer, incarnation, step);
+                return IncarnationCheck::Stale;
             }
         }
         leadership.incarnations.record(peer, incarnation);
-        Some(true)
+        IncarnationCheck::Current
     }
 
     /// Excludes a voter from the quorum until `incarnation` is readmitted, and resets its progress.
@@ -154,15 +163,15 @@ impl NodeState {
             .replicators
             .get_mut(&peer)
             .expect("the voter to readmit must have a replicator");
-        let incarnation = replicator.pending_incarnation();
-        replicator.readmit();
+        let incarnation = replicator.readmit();
         leadership.earliest_readmission_at = step.now + self.setup.timing.election_timeout;
         leadership.incarnations.record(&peer, incarnation);
         leadership.log_hash_check.forget(&peer);
         self.membership.data_losses.record_readmission(&peer, step.now);
+
         let conf = self.conf.conf.clone();
         let learners = self.conf.conf.learners().to_vec();
-        let other_voters = conf.peers().iter().filter(|other| **other != peer).cloned().collect();
+        let other_voters = conf.peers().iter().filter(|voter| **voter != peer).cloned().collect();
         let mut entry =
             ConfigurationEntry::new(LogId::NONE, conf, Configuration::new(other_voters, learners));
         entry.record_incarnation(&peer, incarnation);
@@ -174,38 +183,41 @@ impl NodeState {
     /// happen one at a time, at least an election timeout apart.
     fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
-        // An operator who replaces the member with itself does not wait for the backoff.
-        let is_requested = !leadership.readmission_waiters.is_empty();
-        let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled =
             self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
-        if !(is_idle && is_settled) || now < leadership.earliest_readmission_at {
+        if leadership.is_changing_or_transferring()
+            || !is_settled
+            || now < leadership.earliest_readmission_at
+        {
             return None;
         }
+        let mut replicators = leadership.replicators.values();
+        let voter = replicators.find(|replicator| self.can_readmit(replicator, now))?;
+        Some(voter.peer.clone())
+    }
+
+    /// Returns whether the peer is an excluded voter that has caught up, and whose backoff is over.
+    fn can_readmit(&self, replicator: &Replicator, now: MonoTime) -> bool {
+        let peer = &replicator.peer;
         let timing = self.timing();
-        let margin = self.setup.options.catchup_margin;
-        let catch_up_index = LogIndex(self.log.last().index.0.saturating_sub(margin));
-        // A member that could not load the snapshot has no copy of the database.
-        let lacks_database = |replicator: &Replicator| {
-            let progress = &replicator.state_machine;
-            let has_applied_nothing = *progress == ApplyProgress::Applied(LogIndex::ZERO);
-            self.is_state_on_disk()
-                && (has_applied_nothing || matches!(progress, ApplyProgress::Halted(_)))
-        };
-        let can_readmit = |replicator: &&Replicator| {
-            replicator.pending_incarnation() != 0
-                && self.can_commit_without(&replicator.peer)
-                && !lacks_database(replicator)
-                && replicator.contact.has_responded_within(timing.leader_lease, now)
-                && replicator.has_been_sent_up_to(catch_up_index)
-                && (is_requested
-                    || self.membership.data_losses.has_backoff_elapsed(
-                        &replicator.peer,
-                        now,
-                        timing.election_timeout,
-                    ))
-        };
-        leadership.replicators.values().find(can_readmit).map(|replicator| replicator.peer.clone())
+        // An operator who replaces the member with itself does not wait for the backoff.
+        let is_requested = !self.leadership.required().readmission_waiters.is_empty();
+        let data_losses = &self.membership.data_losses;
+        replicator.is_awaiting_readmission()
+            && self.can_commit_without(&replicator.peer)
+            && !self.lacks_database(replicator)
+            && replicator.contact.has_responded_within(timing.leader_lease, now)
+            && replicator.has_been_sent_up_to(self.catch_up_index())
+            && (is_requested || data_losses.has_backoff_elapsed(peer, now, timing.election_timeout))
+    }
+
+    /// Returns whether the peer has no copy of the database, because it has not loaded the
+    /// snapshot.
+    fn lacks_database(&self, replicator: &Replicator) -> bool {
+        let progress = &replicator.state_machine;
+        let has_applied_nothing = *progress == ApplyProgress::Applied(LogIndex::ZERO);
+        self.is_state_on_disk()
+            && (has_applied_nothing || matches!(progress, ApplyProgress::Halted(_)))
     }
 
     /// Returns whether a majority of the other voters has confirmed this leader since it excluded
@@ -215,15 +227,16 @@ impl NodeState {
         let has_confirmed = |replicator: &Replicator| {
             replicator.contact.leadership_confirmed_at() >= Some(leadership.last_exclusion_at)
         };
-        let others = self.conf.conf.peers().iter().filter(|other| *other != peer);
-        let confirmed = others.clone().filter(|other| {
-            *other == self.me() || leadership.replicators.get(other).is_some_and(has_confirmed)
+        let other_voters = self.conf.conf.peers().iter().filter(|voter| *voter != peer);
+        let confirmed = other_voters.clone().filter(|voter| {
+            *voter == self.me() || leadership.replicators.get(voter).is_some_and(has_confirmed)
         });
-        confirmed.count() > others.count() / 2
+        confirmed.count() > other_voters.count() / 2
     }
 
     /// Returns the voters that lost their data and are not readmitted yet. While there are any, the
     /// group tolerates fewer failures.
+    #[inline]
     pub fn awaiting_readmission(&self) -> &[PeerId] {
         self.leadership.as_ref().map_or(&[], |leadership| &leadership.awaiting_readmission)
     }
@@ -233,9 +246,9 @@ impl NodeState {
         self.membership.data_losses.retain(|peer| self.conf.contains(peer));
         let leadership = self.leadership.required_mut();
         let replicators = &leadership.replicators;
-        leadership.awaiting_readmission.retain(|peer| {
-            replicators.get(peer).is_some_and(|replicator| replicator.pending_incarnation() != 0)
-        });
+        leadership
+            .awaiting_readmission
+            .retain(|peer| replicators.get(peer).is_some_and(Replicator::is_awaiting_readmission));
         if leadership.awaiting_readmission.is_empty() {
             for responder in leadership.readmission_waiters.drain(..) {
                 respond_to_change(responder, Ok(self.conf.conf.clone()), step);
@@ -260,8 +273,8 @@ impl NodeState {
     /// that elected it.
     pub(crate) fn append_conf_if_incarnations_changed(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
-        let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
-        if !is_idle || !self.conf.is_stable() || self.committed() < self.conf.id.index {
+        let is_busy = leadership.is_changing_or_transferring();
+        if is_busy || !self.conf.is_stable() || self.committed() < self.conf.id.index {
             return;
         }
         let mut entry = ConfigurationEntry::clone(&self.conf);

@@ -17,8 +17,13 @@ use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
 
-/// Validates indexes, terms and checksums. Runs before the request is queued, so checksums are not
+/// Validates the entries of a request. Runs before the request is queued, so checksums are not
 /// computed under the node lock.
+///
+/// # Errors
+///
+/// Returns `EINVAL` if the indexes do not continue from `request.prev`, if a term decreases or
+/// exceeds the leader's, or if `verify_checksums` is set and a checksum is wrong.
 pub fn validate_append_entries(
     request: &AppendEntriesRequest,
     verify_checksums: bool,
@@ -44,8 +49,8 @@ pub fn validate_append_entries(
             ));
         }
         term = id.term;
-        if verify_checksums {
-            entry.verify_checksum().or_else(|mismatch| invalid_request(mismatch.to_string()))?;
+        if verify_checksums && let Err(mismatch) = entry.verify_checksum() {
+            return invalid_request(mismatch.to_string());
         }
     }
     Ok(())
@@ -73,6 +78,7 @@ impl NodeState {
             self.reject_append(request, reply, /* last_log_index */ None, step);
             return;
         }
+
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
@@ -81,6 +87,7 @@ impl NodeState {
             self.record_announced_cluster_version(request);
         }
         self.follow_group_time(request, step.now);
+
         if self.has_lost_acknowledged_entries(request) {
             // This node has lost data, so it generates a new incarnation. When the leader sees the
             // new ID, it excludes this node from quorums until the node is readmitted.
@@ -104,7 +111,8 @@ impl NodeState {
     /// Fails if this node could not apply the leader's entries. It must not store them either, so
     /// that it can be restarted with the right method.
     fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
-        let (own, leader) = (self.setup.start_method, request.start_method);
+        let own = self.setup.start_method;
+        let leader = request.start_method;
         if own == leader {
             return Ok(());
         }
@@ -127,11 +135,14 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let (prev, last, committed) = (request.prev.index, self.log.last().index, self.committed());
+        let prev = request.prev.index;
+        let last = self.log.last().index;
+        let committed = self.committed();
         if prev <= committed {
             self.on_log_divergence(&request.server, prev, reply, step);
             return;
         }
+
         let is_other_history = request.cluster_id.parent != 0
             && request.cluster_id.current != self.cluster_id().current;
         let hint = if is_other_history && prev <= last { committed } else { last };
@@ -165,8 +176,9 @@ impl NodeState {
     /// moves to the next term instead, which makes both leaders step down.
     pub(crate) fn check_step_down(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
         let is_newer_term = term > self.term;
-        if let Some(leader) =
-            self.leader.as_ref().filter(|leader| !is_newer_term && *leader != server)
+        if !is_newer_term
+            && let Some(leader) = &self.leader
+            && leader != server
         {
             let reason = Reason::LeaderConflict(leader.clone(), server.clone());
             self.step_down(term.next(), reason, step);
@@ -214,6 +226,7 @@ impl NodeState {
             self.on_log_divergence(&request.server, index, reply, step);
             return;
         }
+
         let ack = AppendAck {
             term: request.term,
             commit: request.committed.min(entries.last()),
@@ -247,23 +260,16 @@ impl NodeState {
             entry.id.index >= self.log.first()
                 && self.log.term_at(entry.id.index) != Some(entry.id.term)
         };
-        let Some(first_new) =
-            entries.entries().iter().find(is_new_or_conflicting).map(|entry| entry.id.index)
-        else {
+        let Some(entry) = entries.entries().iter().find(is_new_or_conflicting) else {
             return Ok(());
         };
+        let first_new = entry.id.index;
         if first_new <= committed {
             return Err(first_new);
         }
+
         if first_new <= last {
-            let first = LogId::new(first_new, self.log.term_at(first_new).unwrap_or_default());
-            let last = self.log.last();
-            let leader = leader.clone();
-            step.record(LogEvent::LogTruncated { first, last, leader });
-            let last_kept = first_new.prev();
-            self.log.truncate_suffix(last_kept);
-            let change = LogChange::TruncateSuffix(last_kept);
-            self.persist_log_change(Write::Log(change), last_kept, step);
+            self.truncate_conflicting_entries(first_new, leader, step);
         }
         if let Some(new_entries) = entries.between(first_new, entries.last()) {
             self.log.append(new_entries);
@@ -273,16 +279,31 @@ impl NodeState {
         Ok(())
     }
 
+    /// Removes the entries from index `from` on, which conflict with the log of `leader`.
+    fn truncate_conflicting_entries(&mut self, from: LogIndex, leader: &PeerId, step: &mut Step) {
+        let first = LogId::new(from, self.log.term_at(from).unwrap_or_default());
+        let last = self.log.last();
+        step.record(LogEvent::LogTruncated { first, last, leader: leader.clone() });
+
+        let last_kept = from.prev();
+        self.log.truncate_suffix(last_kept);
+        self.persist_log_change(Write::Log(LogChange::TruncateSuffix(last_kept)), last_kept, step);
+    }
+
     /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
     /// rejects proposals and a follower rejects entries, which applies backpressure to their
     /// senders.
     pub(crate) fn is_log_full(&self) -> bool {
-        let budget = self.setup.options.raft.max_logs_in_memory_bytes;
-        let mut limits = usize::try_from(budget).into_iter().chain(self.health.memory_share);
-        limits.any(|limit| self.bytes_in_memory() > limit) || self.disk_full_status().is_some()
+        let bytes = self.bytes_in_memory();
+        // A negative budget means that there is no limit.
+        let budget = usize::try_from(self.setup.options.raft.max_logs_in_memory_bytes);
+        let exceeds_budget = budget.is_ok_and(|budget| bytes > budget);
+        let exceeds_share = self.health.memory_share.is_some_and(|share| bytes > share);
+        exceeds_budget || exceeds_share || self.disk_full_status().is_some()
     }
 
     /// Returns the estimated size of the entries in memory.
+    #[inline]
     pub const fn bytes_in_memory(&self) -> usize {
         self.log.bytes_in_memory()
     }
@@ -290,7 +311,8 @@ impl NodeState {
     /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
     /// log, and the bytes that it keeps for lagging peers.
     pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
-        (self.health.memory_share, self.health.retention_share) = (log, retained);
+        self.health.memory_share = log;
+        self.health.retention_share = retained;
     }
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.

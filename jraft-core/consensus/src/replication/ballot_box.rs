@@ -78,8 +78,10 @@ impl BallotBox {
             }
             first = range.last.next();
         }
+
         let committed = commit_index?;
-        (self.committed, self.pending_index) = (committed, committed.next());
+        self.committed = committed;
+        self.pending_index = committed.next();
         while self.ranges.front().is_some_and(|range| range.last <= committed) {
             self.ranges.pop_front();
         }
@@ -97,23 +99,29 @@ impl BallotBox {
         }
     }
 
+    /// Returns the highest index that a majority of the voters of `conf` has persisted.
     fn majority_index(&self, conf: &Configuration) -> LogIndex {
-        // A stack buffer avoids an allocation for groups of up to 15 voters.
-        let mut match_indexes = [LogIndex::ZERO; 15];
         let peers = conf.peers();
-        let match_index = |peer| self.match_indexes.get(peer).copied().unwrap_or_default();
         if peers.is_empty() {
             return LogIndex::ZERO;
         }
-        let position = peers.len() - conf.quorum();
-        if peers.len() <= match_indexes.len() {
-            let match_indexes = &mut match_indexes[..peers.len()];
-            match_indexes.iter_mut().zip(peers).for_each(|(slot, peer)| *slot = match_index(peer));
-            match_indexes.sort_unstable();
-            return match_indexes[position];
+
+        // A stack buffer avoids an allocation for groups of up to 15 voters.
+        let mut on_stack = [LogIndex::ZERO; 15];
+        let mut on_heap;
+        let match_indexes = if peers.len() <= on_stack.len() {
+            &mut on_stack[..peers.len()]
+        } else {
+            on_heap = vec![LogIndex::ZERO; peers.len()];
+            &mut on_heap[..]
+        };
+        for (match_index, peer) in match_indexes.iter_mut().zip(peers) {
+            *match_index = self.match_indexes.get(peer).copied().unwrap_or_default();
         }
-        let mut match_indexes: Vec<LogIndex> = peers.iter().map(match_index).collect();
+
+        // In ascending order, the voters from this position on are a majority.
         match_indexes.sort_unstable();
+        let position = peers.len() - conf.quorum();
         match_indexes[position]
     }
 }

@@ -26,7 +26,9 @@ const MAX_ORIGINS: usize = 4096;
 pub struct BatchHeader {
     /// The batch is appended in this term or not at all.
     pub term: Term,
+    /// The sender's cluster ID. The leader rejects a batch from a group with another history.
     pub cluster_id: ClusterId,
+    /// The member that accepted the commands from the application.
     pub sender: PeerId,
     /// The random ID that the sender generated at startup.
     pub origin: u64,
@@ -39,11 +41,13 @@ pub struct BatchHeader {
 /// Entries that the leader appends together or not at all.
 #[derive(Debug)]
 pub struct CommandBatch {
+    /// Determines whether the batch directly follows the sender's previous one.
     pub header: BatchHeader,
     /// The payload of each entry, and its checksum if checksums are enabled. Never empty.
     pub payloads: Vec<(Bytes, Option<u64>)>,
     /// When the first command was queued on this node. Used for latency metrics.
     pub queued_at: MonoTime,
+    /// Receives the outcome.
     pub responder: BatchResponder,
 }
 
@@ -61,10 +65,13 @@ pub enum BatchOutcome {
 /// Why a leader rejects a batch although it accepts proposals.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
+    /// The batch does not directly follow the last one that the leader accepted from its origin.
     #[error("an earlier batch of commands was lost or rejected")]
     OutOfOrder,
+    /// The leader does not replicate to the sender, or the sender has another cluster ID.
     #[error("{0} is not a member of the leader's group")]
     NotMember(PeerId),
+    /// The sender lags so far that it would not apply the new entries soon.
     #[error("{0} is catching up with the leader's log; retry later or on another member")]
     CatchingUp(PeerId),
 }
@@ -74,6 +81,8 @@ pub enum BatchError {
 pub struct BatchResponder(pub Box<dyn FnOnce(BatchOutcome) + Send + Sync>);
 
 impl BatchResponder {
+    /// Delivers `outcome`. Do not call this under the node lock.
+    #[inline]
     pub fn send(self, outcome: BatchOutcome) {
         (self.0)(outcome);
     }
@@ -88,9 +97,13 @@ impl fmt::Debug for BatchResponder {
 /// A batch that is appended but not yet committed.
 #[derive(Debug)]
 pub struct AppendedBatch {
+    /// The ID of its last entry. The batch is committed when that entry is.
     pub last: LogId,
+    /// The number of its entries.
     pub len: u64,
+    /// When the first command was queued on this node. Used for latency metrics.
     pub queued_at: MonoTime,
+    /// Receives the outcome, once the batch commits or this leader steps down.
     pub responder: BatchResponder,
 }
 
@@ -141,6 +154,7 @@ impl NodeState {
             step.push(Effect::BatchRejected { responder, reason });
             return;
         }
+
         let limit = self.leadership.required().batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
@@ -160,6 +174,7 @@ impl NodeState {
         step.push(Effect::BatchAppended(AppendedBatch { last: id, len, queued_at, responder }));
     }
 
+    /// Checks that this node can append the batch. If so, records it as the last one of its origin.
     fn admit_batch(&mut self, header: &BatchHeader, step: &Step) -> Result<(), Reason> {
         if let Some(reason) = self.proposal_rejection_reason() {
             return Err(reason);
@@ -170,6 +185,7 @@ impl NodeState {
         if header.sender != *self.setup.me() {
             self.check_batch_sender(header).map_err(Reason::Batch)?;
         }
+
         let leadership = self.leadership.required_mut();
         let is_in_order = leadership.batch_order.try_accept(header, step.now);
         if is_in_order { Ok(()) } else { Err(Reason::Batch(BatchError::OutOfOrder)) }
@@ -180,19 +196,18 @@ impl NodeState {
     fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), BatchError> {
         let leadership = self.leadership.required();
         let is_same_group = !header.cluster_id.conflicts_with(leadership.outbound.cluster_id);
-        match leadership.replicators.get(&header.sender).filter(|_| is_same_group) {
-            None => Err(BatchError::NotMember(header.sender.clone())),
-            Some(replicator)
-                if replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index) =>
-            {
-                Err(BatchError::CatchingUp(header.sender.clone()))
-            }
-            Some(_) => Ok(()),
+        let replicator = match leadership.replicators.get(&header.sender) {
+            Some(replicator) if is_same_group => replicator,
+            _ => return Err(BatchError::NotMember(header.sender.clone())),
+        };
+        if replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index) {
+            return Err(BatchError::CatchingUp(header.sender.clone()));
         }
+        Ok(())
     }
 
     /// Commits up to the last entry that the leader has confirmed in the response to a batch.
-    /// Called in every iteration, because the response can overtake the entries.
+    /// Called in every step, because the response can overtake the entries.
     pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
         let confirmed = self.last_confirmed_batch;
         // A log that ends in an entry of this term is a prefix of the log of this term's leader.

@@ -19,10 +19,11 @@ impl Leadership {
     /// index.
     fn commit_to_broadcast(&self, log: &Log) -> Option<LogIndex> {
         let committed = log.committed();
-        let is_idle = committed == log.last().index;
-        let any_lacks_commit =
-            || self.replicators.values().any(|peer| peer.needs_commit_index(committed));
-        (is_idle && any_lacks_commit()).then_some(committed)
+        if committed != log.last().index {
+            return None;
+        }
+        let is_needed = self.replicators.values().any(|peer| peer.needs_commit_index(committed));
+        is_needed.then_some(committed)
     }
 
     /// Starts the broadcast timer if a follower lacks the commit index.
@@ -35,13 +36,12 @@ impl Leadership {
         }
     }
 
+    /// Sends a heartbeat to each idle follower that has not been sent `committed` yet.
     pub(crate) fn broadcast_commit(&mut self, committed: LogIndex, log: &Log, step: &mut Step) {
-        for replicator in self
-            .replicators
-            .values_mut()
-            .filter(|replicator| replicator.needs_commit_index(committed))
-        {
-            self.outbound.send_heartbeat(replicator, log, step);
+        for replicator in self.replicators.values_mut() {
+            if replicator.needs_commit_index(committed) {
+                self.outbound.send_heartbeat(replicator, log, step);
+            }
         }
     }
 

@@ -84,9 +84,11 @@ impl Contact {
         limit: Duration,
         now: MonoTime,
     ) -> Option<Duration> {
-        let is_new = !self.reported_unresponsive && !self.has_responded_within(limit, now);
-        self.reported_unresponsive |= is_new;
-        is_new.then(|| now.since(self.last_response))
+        if self.reported_unresponsive || self.has_responded_within(limit, now) {
+            return None;
+        }
+        self.reported_unresponsive = true;
+        Some(now.since(self.last_response))
     }
 
     pub(crate) fn last_error(&self) -> Option<RpcError> {
@@ -162,7 +164,7 @@ impl Contact {
     /// entries. Error messages that differ only in their digits are of the same kind. The count is
     /// only used to rate-limit log messages.
     pub(crate) fn count_failure_of_same_kind(&mut self, message: &str) -> u32 {
-        let mut kind = message.replace(|c: char| c.is_ascii_digit(), "");
+        let mut kind = message.replace(|character: char| character.is_ascii_digit(), "");
         if self.failure_counts.len() >= MAX_FAILURE_KINDS
             && !self.failure_counts.contains_key(&kind)
         {

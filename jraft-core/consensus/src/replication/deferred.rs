@@ -58,8 +58,8 @@ pub(crate) struct AppendAck {
     /// Whether this responds to a heartbeat. Only heartbeat responses carry the node's versions and
     /// health (`MemberReport`).
     pub(crate) is_heartbeat: bool,
-    /// The sequence number of the leader lease that this response grants, or 0 if it grants none.
-    pub(crate) lease: u64,
+    /// The number of the lease request that this response confirms.
+    pub(crate) lease: Option<u64>,
     pub(crate) reply: ReplyTo,
 }
 
@@ -175,16 +175,14 @@ impl NodeState {
             let voted_for = self.voted_for.clone();
             self.trace_election(ElectionEvent::Persisted { term: self.term, voted_for }, step);
         }
+
         self.health.disk.on_write_completed();
-        let slow_threshold = self.timing().election_timeout / SLOW_WRITE_DIVISOR;
-        if let Some(duration) = self
-            .health
-            .disk
-            .finish_timing(write_id, step.now)
-            .filter(|duration| *duration > slow_threshold)
+        if let Some(duration) = self.health.disk.finish_timing(write_id, step.now)
+            && duration > self.timing().election_timeout / SLOW_WRITE_DIVISOR
         {
             step.record(LogEvent::SlowDisk(duration));
         }
+
         self.log.on_durable(write_id);
         self.acknowledge_own_entries(step);
         self.count_own_vote(step);
@@ -202,7 +200,6 @@ impl NodeState {
             Deferred::Vote { term, candidate, reply } => {
                 self.respond_to_persisted_vote(term, &candidate, reply, step);
             }
-            // A leader's log conflicts with an entry that this node has committed.
             Deferred::FailOnDivergence(divergence) => {
                 self.on_error(&Reason::CommittedConflict(divergence).status(), step)
             }
@@ -228,11 +225,10 @@ impl NodeState {
         let response = AppendEntriesResponse {
             term: self.term,
             success,
-            last_log_index: ack.last_log_index.filter(|_| success),
-            // The ID of this node's data directory.
+            last_log_index: if success { ack.last_log_index } else { None },
             incarnation: self.membership.incarnation,
-            // The sequence number of the leader lease that this response grants, or 0.
-            lease: ack.lease,
+            // On the wire, 0 means that no lease request is confirmed.
+            lease: ack.lease.unwrap_or(0),
             report: MemberReport::default(),
             state_machine: ApplyProgress::Unknown,
         };

@@ -63,7 +63,8 @@ impl FlowControl {
         if elapsed >= RATE_INTERVAL {
             let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
             self.rate.record(self.bytes.saturating_mul(1_000_000) / micros, now);
-            (self.sample_start, self.bytes) = (now, 0);
+            self.sample_start = now;
+            self.bytes = 0;
         }
     }
 
@@ -123,7 +124,8 @@ impl WindowedFilter {
         let age = now.since(self.period_start);
         if age >= FILTER_PERIOD {
             self.previous_best = if age < 2 * FILTER_PERIOD { self.current_best } else { None };
-            (self.current_best, self.period_start) = (None, now);
+            self.current_best = None;
+            self.period_start = now;
         }
     }
 

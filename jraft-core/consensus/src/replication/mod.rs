@@ -1,23 +1,32 @@
 //! Log replication and persistence.
 //!
-//! The leader appends proposals to its in-memory log (`propose`). At the end of each event loop
-//! iteration, it sends the new entries to its own disk and to its peers in parallel. A follower
-//! checks and appends them (`append`). An entry commits once a quorum has persisted it
-//! (`responses`, and `ballot_box`).
+//! An entry takes this path (Raft thesis 3.5):
+//!
+//! 1. The leader appends a proposal to its in-memory log (`propose.rs`). The commands that another
+//!    member forwards are appended as a batch (`batch.rs`).
+//! 2. At the end of the step, the leader sends the new entries to its own disk (`persist.rs`) and,
+//!    in parallel, to its peers (`sender.rs`). A *replicator* tracks what each peer has and what is
+//!    in flight to it (`replicator.rs`), and when it last responded (`contact.rs`).
+//! 3. A follower checks that its log matches the leader's before those entries, and appends them
+//!    (`append.rs`). It responds once they are durable (`deferred.rs`).
+//! 4. The leader counts the acknowledgements (`responses.rs`), and commits an entry of its term
+//!    once a quorum has persisted it (`ballot_box.rs`).
+//! 5. The followers learn the commit index from the next request (`commit_broadcast.rs`).
 //!
 //! # Disk ordering
 //!
 //! All writes (changes of term or vote, appends and truncations) reach the log worker in the order
-//! in which the node made the changes, each with a `WriteId` (`persist`). The worker finishes
+//! in which the node made the changes, each with a `WriteId` (`persist.rs`). The worker finishes
 //! persisting the term and vote before it starts any later write. A crash therefore leaves a prefix
 //! of the writes, and no entry on disk has a term above the persisted term. If a node finds such an
 //! entry at startup, or finds a log but no persisted term, it has lost a file and could vote twice,
-//! so it does not vote until a leader has repaired it (`node/startup/recovery.rs`).
+//! so it does not vote until a leader has repaired it (`node/startup/recovery.rs` in `jraft-core`).
+//! The test `deferred::entries_are_written_only_after_term_is_durable` checks the order.
 //!
 //! # Persist before responding
 //!
 //! A granted vote, a successful AppendEntries response and this node's own RequestVote are deferred
-//! until the write that they depend on is durable (`deferred`):
+//! until the write that they depend on is durable (`deferred.rs`):
 //!
 //! - Granted votes, RequestVote requests, and responses to heartbeats and probes (empty
 //!   AppendEntries requests that look for the matching index) wait for the last change of term or
@@ -27,7 +36,8 @@
 //!
 //! A deferred message is validated again before it is sent, and becomes a rejection if the term has
 //! changed. A node's own vote and its own copy of an entry also count toward a quorum only once
-//! they are durable.
+//! they are durable. The invariants `durable_vote`, `durable_ack` and `commit_rule` in
+//! `tests/invariants.rs` check all of this.
 //!
 //! These rules were checked with a model of three nodes that can crash at any point. In that model,
 //! each of the following shortcuts lost entries or elected two leaders: deferring only the first
@@ -38,11 +48,11 @@
 //!
 //! The event and effect queues are unbounded, so limits apply where work enters:
 //!
-//! - The proposal queue is bounded (`node/proposal_queue.rs`).
+//! - The proposal queue is bounded (`node/proposal_queue.rs` in `jraft-core`).
 //! - Proposals and entries are rejected while the in-memory log exceeds `max_logs_in_memory_bytes`,
 //!   or the disk is full (`is_log_full`). If a peer rejects entries, the leader retries with
 //!   exponential backoff.
-//! - Each peer has a window of requests and bytes in flight (`flow_control`).
+//! - Each peer has a window of requests and bytes in flight (`flow_control.rs`).
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 
 pub mod append;
@@ -67,8 +77,8 @@ use self::deferred::AfterPersist;
 pub(super) struct PersistState {
     /// The IDs of the writes in flight, and the messages that wait until they are durable.
     pub(super) writes: AfterPersist,
-    /// Whether `RaftMeta` (the term, the vote and other persistent node state) changed in the
-    /// current step. If so, a write ID is already allocated for it, and outgoing messages are
+    /// Whether the current handler has changed `RaftMeta` (the term, the vote and other persistent
+    /// node state). If so, a write ID is already allocated for it, and outgoing messages are
     /// deferred until that write is durable.
     pub(super) meta_changed: bool,
     /// Whether a committed entry changed the cluster ID, readmitted this node, or ended a forced

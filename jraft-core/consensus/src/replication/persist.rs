@@ -53,25 +53,29 @@ impl NodeState {
         } else {
             return;
         };
+
         // Once the leases granted before the restart have expired, the persisted duration can be
         // lowered to that of the longest lease granted since.
         if !self.read.lease.is_active_from_before_restart(step.now) {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
-        // The incarnation is the ID by which other members detect that this node has lost data. It
-        // is stored as 0 if it equals the ID of the data directory.
+        self.health.disk.start_timing(write_id, step.now);
+        step.push(Effect::Write { write: Write::Meta(self.current_meta()), write_id });
+    }
+
+    /// Returns everything that this node persists besides its log and its snapshots.
+    fn current_meta(&self) -> RaftMeta {
+        // The incarnation is stored as 0 if it equals the ID of the data directory.
         let is_directory_id = self.membership.incarnation == self.membership.directory_id;
-        let incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
         meta.longest_lease_ms = self.read.persisted_lease_ms;
         meta.cluster_id = self.membership.cluster_id;
         meta.forced_conf = self.membership.forced_conf.clone();
-        meta.incarnation = incarnation;
+        meta.incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         meta.lost_data = self.membership.lost_data;
         meta.start_method = Some(self.setup.start_method);
         meta.divergence = self.membership.divergence.clone();
-        self.health.disk.start_timing(write_id, step.now);
-        step.push(Effect::Write { write: Write::Meta(meta), write_id });
+        meta
     }
 
     /// Issues a log write, after which the log ends at `last`. If `RaftMeta` has changed, its write
@@ -114,7 +118,8 @@ impl NodeState {
 
     /// Discards the changes for which no write has been issued yet.
     pub(crate) fn discard_unwritten_changes(&mut self) {
-        (self.persist.meta_changed, self.persist.membership_changed) = (false, false);
+        self.persist.meta_changed = false;
+        self.persist.membership_changed = false;
         self.log.discard_unwritten_changes();
     }
 }

@@ -1,23 +1,27 @@
 //! Appends proposals to the leader's log (`NodeImpl#executeApplyingTasks` in SOFAJRaft).
 
+use jraft_spi::message::EntryBatch;
 use jraft_spi::{LogEntry, LogId};
 
 use crate::completion::{AcceptedTask, ProposedTask};
 use crate::effect::{Effect, Step};
 use crate::leadership::LeaderOnly;
-use crate::log::BatchSizer;
+use crate::log::{BatchSizer, EntrySlice};
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
 
 impl NodeState {
-    /// Appends a batch of tasks in order. They are persisted and replicated at the end of the event
-    /// loop iteration.
+    /// Appends `tasks` in order, or rejects them, and leaves the vector empty. The entries are
+    /// persisted and replicated at the end of the step, by [`Self::after_events`].
     pub fn on_proposals(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
         if let Some(reason) = self.proposal_rejection_reason() {
-            step.effects.extend(tasks.drain(..).map(|task| rejection_effect(task, reason.clone())));
+            for task in tasks.drain(..) {
+                step.push(Effect::Rejected { task, reason: reason.clone() });
+            }
             return;
         }
+
         // Split the entries into batches that each fit into one AppendEntries request, so that the
         // same batch can be written to disk and sent to every peer without copying.
         let limit = self.leadership.required().batch_limit();
@@ -28,16 +32,17 @@ impl NodeState {
         let mut log_full_rejection = None;
         for task in tasks.drain(..) {
             if let Some(reason) = &log_full_rejection {
-                step.push(rejection_effect(task, Reason::clone(reason)));
+                step.push(Effect::Rejected { task, reason: Reason::clone(reason) });
                 continue;
             }
-            if let Some(expected) = task.expected_term.filter(|&expected| expected != self.term) {
-                step.push(rejection_effect(
-                    task,
-                    Reason::TermMismatch { expected, current: self.term },
-                ));
+            if let Some(expected) = task.expected_term
+                && expected != self.term
+            {
+                let reason = Reason::TermMismatch { expected, current: self.term };
+                step.push(Effect::Rejected { task, reason });
                 continue;
             }
+
             id.index = id.index.next();
             let mut entry = LogEntry::data(id, task.data);
             entry.checksum = task.data_checksum.map(|checksum| entry.checksum_with(checksum));
@@ -50,6 +55,7 @@ impl NodeState {
             entries.push(entry);
             accepted_tasks.push(AcceptedTask { id, done: task.done, context: task.context });
         }
+
         if !entries.is_empty() {
             self.append_as_leader(entries, step);
             step.push(Effect::Accepted(accepted_tasks));
@@ -62,7 +68,6 @@ impl NodeState {
     /// Rejecting proposals then provides backpressure.
     pub(super) fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
-            // `halt` is set if the state machine has stopped applying entries after an error.
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),
             Role::Leader => None,
@@ -71,10 +76,35 @@ impl NodeState {
             _ => Some(Reason::NotLeader),
         }
     }
-}
 
-/// Returns the effect that rejects `task`. The effect owns the whole task, so that the
-/// application's destructors run later, outside the node lock.
-fn rejection_effect(task: ProposedTask, reason: Reason) -> Effect {
-    Effect::Rejected { task, reason }
+    /// Appends new entries to the leader's log and registers them with the ballot box.
+    pub(crate) fn append_as_leader(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
+        // The ballot box counts all of these entries with the same configuration.
+        debug_assert!(
+            entries.len() == 1 || entries.iter().all(|entry| entry.conf.is_none()),
+            "a configuration entry must be appended alone"
+        );
+        let slice = EntrySlice::new(EntryBatch::new(entries));
+        let last = slice.last();
+        self.log.append(slice);
+        self.activate_latest_conf(step);
+        let leadership = self.leadership.required_mut();
+        leadership.ballot_box.append_pending(last, &self.conf);
+    }
+
+    /// Appends an entry without a command, because the leader needs its log to advance.
+    pub(crate) fn append_no_op(&mut self, step: &mut Step) {
+        let id = LogId::new(self.log.last().index.next(), self.term);
+        let entry = self.with_checksum(LogEntry::no_op(id));
+        self.append_as_leader(vec![entry], step);
+    }
+
+    /// Adds a checksum to an entry that the leader has created itself, if checksums are enabled.
+    pub(crate) fn with_checksum(&self, entry: LogEntry) -> LogEntry {
+        if self.setup.options.raft.enable_log_entry_checksum {
+            entry.with_checksum()
+        } else {
+            entry
+        }
+    }
 }

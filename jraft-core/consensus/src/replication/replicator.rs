@@ -97,9 +97,9 @@ pub(crate) struct Replicator {
     max_in_flight: usize,
     /// The number of entries by which the next mismatch decreases `next_index`.
     stride: u64,
-    /// The new incarnation of a voter that lost its data, or 0. Such a voter receives the log, but
-    /// does not count toward the quorum until it is readmitted.
-    pending_incarnation: u64,
+    /// The new incarnation of a voter that lost its data. Such a voter receives the log, but does
+    /// not count toward the quorum until it is readmitted.
+    pending_incarnation: Option<u64>,
     /// Requests with an older version were sent to a previous incarnation of the peer.
     incarnation_first_version: Version,
     /// If the peer lost its data, the index that a snapshot for it must include; otherwise zero.
@@ -142,7 +142,7 @@ impl Replicator {
             errors: 0,
             max_in_flight: usize::MAX,
             stride: 1,
-            pending_incarnation: 0,
+            pending_incarnation: None,
             incarnation_first_version: version,
             min_snapshot_index: LogIndex::ZERO,
             snapshot_upto: LogIndex::ZERO,
@@ -162,13 +162,14 @@ impl Replicator {
     /// Discards all progress, because the peer lost its data.
     pub(crate) fn reset_after_data_loss(
         &mut self,
-        pending_incarnation: u64,
+        new_incarnation: u64,
         version: Version,
         last_log: LogIndex,
         now: MonoTime,
     ) {
-        let replicator = Self::new(self.peer.clone(), version, last_log, now);
-        *self = Self { pending_incarnation, min_snapshot_index: last_log, ..replicator };
+        *self = Self::new(self.peer.clone(), version, last_log, now);
+        self.pending_incarnation = Some(new_incarnation);
+        self.min_snapshot_index = last_log;
     }
 
     /// Detects that the peer lost its data: it has acknowledged entries, and now reports an empty
@@ -210,15 +211,21 @@ impl Replicator {
         self.lost_checkpoint
     }
 
-    /// Returns the new incarnation of a voter that is not readmitted yet, or 0.
-    pub(crate) const fn pending_incarnation(&self) -> u64 {
+    /// Returns the new incarnation of a voter that is not readmitted yet.
+    pub(crate) const fn pending_incarnation(&self) -> Option<u64> {
         self.pending_incarnation
     }
 
-    /// Makes the peer count toward the quorum again. Called once the configuration contains the
-    /// peer's new incarnation.
-    pub(crate) const fn readmit(&mut self) {
-        self.pending_incarnation = 0;
+    /// Returns whether the peer is a voter that lost its data, and does not count toward the quorum
+    /// yet.
+    pub(crate) const fn is_awaiting_readmission(&self) -> bool {
+        self.pending_incarnation.is_some()
+    }
+
+    /// Makes the peer count toward the quorum again. Returns its new incarnation, which the caller
+    /// must record in the configuration.
+    pub(crate) const fn readmit(&mut self) -> u64 {
+        self.pending_incarnation.take().expect("only an excluded voter can be readmitted")
     }
 
     /// Returns whether a request of this version was sent to a previous incarnation of the peer.
@@ -269,8 +276,10 @@ impl Replicator {
     /// Returns the last entry that the peer is known to have, or `None` if this leader has not
     /// learned it yet. This can exceed the match index, which a successful probe does not raise.
     pub(crate) fn position(&self) -> Option<LogIndex> {
-        let probed = self.log_needed_after().filter(|_| self.state == ReplicatorState::Replicate);
-        probed.max((self.matched > LogIndex::ZERO).then_some(self.matched))
+        let is_confirmed = self.state == ReplicatorState::Replicate;
+        let probed = if is_confirmed { self.log_needed_after() } else { None };
+        let acknowledged = (self.matched > LogIndex::ZERO).then_some(self.matched);
+        probed.max(acknowledged)
     }
 
     /// Compares the peer's position with `last`, the leader's last index.
@@ -281,29 +290,24 @@ impl Replicator {
     /// Returns why the peer is unhealthy, as far as the leader can observe that without the peer's
     /// own report. See `health::readiness`.
     pub(crate) fn problem(&self, timing: &Timing, now: MonoTime) -> Option<&'static str> {
-        let problems = [
-            (
-                !self.contact.has_responded_within(timing.leader_lease, now),
-                "does not respond to the leader",
-            ),
-            (
-                self.pending_incarnation != 0,
-                "lost its data; excluded from the quorum until readmitted",
-            ),
-            (self.needs_snapshot(), "must install a snapshot before it can store new entries"),
-            (
-                !self.progress.is_caught_up(timing.election_timeout, now),
-                "has not caught up with the leader's log",
-            ),
-        ];
-        problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem))
+        if !self.contact.has_responded_within(timing.leader_lease, now) {
+            Some("does not respond to the leader")
+        } else if self.is_awaiting_readmission() {
+            Some("lost its data; excluded from the quorum until readmitted")
+        } else if self.needs_snapshot() {
+            Some("must install a snapshot before it can store new entries")
+        } else if !self.progress.is_caught_up(timing.election_timeout, now) {
+            Some("has not caught up with the leader's log")
+        } else {
+            None
+        }
     }
 
     /// Returns the error if replication to the peer fails and the peer lags, as it does with a full
     /// or stalled disk. A failure without lag is normal under load.
     pub(crate) fn lasting_error(&self, timing: &Timing, now: MonoTime) -> Option<&RpcError> {
         let is_caught_up = self.progress.is_caught_up(timing.election_timeout, now);
-        self.contact.replication_error.as_ref().filter(|_| !is_caught_up)
+        if is_caught_up { None } else { self.contact.replication_error.as_ref() }
     }
 
     /// Records that the peer can only catch up from a snapshot.
@@ -347,7 +351,8 @@ impl Replicator {
 
     /// Records that the transfer has ended. A later heartbeat shows if the database is still lost.
     pub(crate) const fn end_transfer(&mut self) {
-        (self.transfer, self.lost_checkpoint) = (None, None);
+        self.transfer = None;
+        self.lost_checkpoint = None;
     }
 
     /// Records that a snapshot ending at `last` is sent, and moves the next index past `last`. If
@@ -391,11 +396,9 @@ impl Replicator {
             ReplicatorState::NeedsSnapshot => None,
             ReplicatorState::Installing(last) => Some(last),
             ReplicatorState::Probe | ReplicatorState::Replicate => {
-                let oldest_request = self
-                    .inflights
-                    .front()
-                    .map_or(self.next_index, |oldest_request| oldest_request.first);
-                Some(oldest_request.prev())
+                let oldest_request = self.inflights.front();
+                let first_needed = oldest_request.map_or(self.next_index, |request| request.first);
+                Some(first_needed.prev())
             }
         }
     }
@@ -459,6 +462,7 @@ impl Replicator {
             self.state == ReplicatorState::Replicate || count == 0,
             "entries must be sent only after a probe has succeeded"
         );
+
         let seq = self.next_seq;
         self.next_seq += 1;
         let first = self.next_index;
@@ -513,6 +517,7 @@ impl Replicator {
         let position = self.inflights.iter().position(|inflight| inflight.seq == seq)?;
         let request = self.inflights.remove(position)?;
         self.inflight_bytes -= request.bytes;
+
         self.state = ReplicatorState::Replicate;
         self.paused_until = None;
         self.loss = Loss::None;
@@ -520,10 +525,12 @@ impl Replicator {
         if request.count == 0 {
             return None;
         }
+
         self.errors = 0;
         self.contact.on_persisted();
         self.max_in_flight = self.max_in_flight.saturating_mul(2);
         self.flow_control.record_acknowledged(request.bytes, now);
+
         let last = LogIndex(request.first.0 + request.count - 1);
         let has_advanced = last > self.matched;
         self.matched = self.matched.max(last);
@@ -559,11 +566,13 @@ impl Replicator {
         };
         let Inflight { first: rejected_first, matched_when_sent, .. } = self.inflights[position];
         self.reset(version);
+
         let backtracked_index = LogIndex(rejected_first.0.saturating_sub(self.stride));
         if peer_last.next() > backtracked_index {
             self.stride = self.stride.saturating_mul(2);
         }
         let next = peer_last.next().min(backtracked_index).max(LogIndex(1));
+
         if rejected_first.prev() <= matched_when_sent {
             self.matched = self.matched.min(next.prev());
         }

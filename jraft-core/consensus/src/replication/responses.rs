@@ -1,4 +1,4 @@
-//! Handles RPC responses, and advances the leader's commit index (Raft thesis 3.5 and 3.6.2).
+//! Handles AppendEntries responses, and advances the commit index (Raft thesis 3.5 and 3.6.2).
 //!
 //! Corresponds to `Replicator#onRpcReturned` in SOFAJRaft. With each request, the leader stores the
 //! current term and the version of the peer's replicator. That version changes whenever the
@@ -7,20 +7,21 @@
 
 use std::sync::Arc;
 
-use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, EntryBatch, RaftResponse};
+use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, EntryBatch};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 
 use super::replicator::Replicator;
+use super::sender::Sender;
 use crate::effect::{RequestKind, SentRequest, Step};
-use crate::election::no_leader::VoteResult;
 use crate::ids::Version;
 use crate::leadership::{LeaderOnly, Leadership};
-use crate::log::{BatchSizer, Log};
+use crate::log::{BatchLimit, BatchSizer, Log};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
-use crate::reason::{CLUSTER_ID_MISMATCH, Reason};
+use crate::reason::Reason;
+use crate::recovery::readmission::IncarnationCheck;
 use crate::setup::Timing;
 
 /// Maximum number of times that the retry delay doubles for a peer that rejects entries.
@@ -46,7 +47,7 @@ impl Leadership {
         let is_current_term = response.is_some();
         if let Some(response) = response {
             replicator.on_response(step);
-            if !is_awaiting_readmission(replicator) {
+            if !replicator.is_awaiting_readmission() {
                 replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
                 if self.outbound.lease.is_some_and(|lease| lease.number == response.lease) {
                     replicator.contact.record_lease_confirmation(sent.at);
@@ -55,17 +56,20 @@ impl Leadership {
         } else if let Err(error) = &result {
             replicator.contact.on_failure(error.as_ref());
         }
-        match (sent.kind, result) {
-            (RequestKind::Heartbeat { version }, result) => {
+
+        match sent.kind {
+            RequestKind::Heartbeat { version } => {
                 replicator.clear_heartbeat_in_flight();
                 replicator.is_ready = is_current_term && result.as_ref().is_ok_and(reports_ready);
                 if is_current_term {
                     replicator.on_heartbeat_response(sent.at, step.now);
                 }
-                probe_if_heartbeat_rejected(replicator, version, new_version, result.ok()?, step);
+                if let Ok(response) = result {
+                    probe_if_heartbeat_rejected(replicator, version, new_version, response, step);
+                }
                 None
             }
-            (RequestKind::Append { version, seq }, result) => {
+            RequestKind::Append { version, seq } => {
                 if replicator.version() != version || !replicator.is_in_flight(seq) {
                     return None;
                 }
@@ -75,18 +79,14 @@ impl Leadership {
                     }
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
-                        if replicator.detect_loss_unknown_to_peer(seq, peer_last, step.now) {
-                            // The peer can detect its loss only from a heartbeat, and only while
-                            // the entries are still missing. Pause replication and send a new
-                            // heartbeat, since one in flight may predate the peer's restart.
-                            let interval = self.outbound.setup.timing.heartbeat_interval;
-                            replicator.pause(new_version, step.now + interval);
-                            replicator.clear_heartbeat_in_flight();
-                            self.outbound.send_heartbeat(replicator, log, step);
-                            return None;
-                        }
-                        replicator.detect_emptied_log(peer_last, log.committed());
-                        replicator.on_mismatch(seq, peer_last, log.first().prev(), new_version);
+                        self.outbound.on_rejected(
+                            replicator,
+                            seq,
+                            peer_last,
+                            new_version,
+                            log,
+                            step,
+                        );
                         None
                     }
                     // A peer with a lower term has not accepted this leader. Probe it again.
@@ -124,36 +124,65 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) -> bool {
-        let is_current = |replicator: &&mut Replicator| replicator.version() == version;
-        let Some(replicator) = self.replicators.get_mut(peer).filter(is_current) else {
+        let Some(replicator) = self.replicators.get_mut(peer) else { return true };
+        if replicator.version() != version {
             return true;
-        };
+        }
         replicator.end_log_read();
         if replicator.next_index() < log.first() {
             replicator.mark_needs_snapshot();
             return true;
         }
-        let mut sizer =
-            BatchSizer::new(self.outbound.batch_limit(replicator.flow_control().request_bytes()));
-        let matching_entries =
-            (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
-                let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
-                entry.id.index.0 == index && is_in_log && sizer.try_add(entry)
-            });
-        let count = matching_entries.count();
-        entries.truncate(count);
-        if count > 0 {
-            self.outbound.send_entries(replicator, EntryBatch::new(entries), log, step);
+
+        let limit = self.outbound.batch_limit(replicator.flow_control().request_bytes());
+        let count = count_sendable(&entries, replicator.next_index(), limit, log);
+        if count == 0 {
+            return false;
         }
-        count > 0
+        entries.truncate(count);
+        self.outbound.send_entries(replicator, EntryBatch::new(entries), log, step);
+        true
     }
 }
 
-/// Returns whether the peer is a voter that lost its data and does not count toward the quorum yet.
-const fn is_awaiting_readmission(replicator: &Replicator) -> bool {
-    // A node gets a new incarnation number when it loses its data. That number is pending until the
-    // configuration records it, and 0 means that none is pending.
-    replicator.pending_incarnation() != 0
+impl Sender {
+    /// Handles the rejection of request `seq` by a peer whose log does not match, and ends at
+    /// `peer_last`.
+    fn on_rejected(
+        &self,
+        replicator: &mut Replicator,
+        seq: u64,
+        peer_last: LogIndex,
+        new_version: Version,
+        log: &Log,
+        step: &mut Step,
+    ) {
+        if replicator.detect_loss_unknown_to_peer(seq, peer_last, step.now) {
+            // The peer can detect its loss only from a heartbeat, and only while the entries are
+            // still missing. Pause replication and send a new heartbeat, since one in flight may
+            // predate the peer's restart.
+            replicator.pause(new_version, step.now + self.setup.timing.heartbeat_interval);
+            replicator.clear_heartbeat_in_flight();
+            self.send_heartbeat(replicator, log, step);
+            return;
+        }
+        replicator.detect_emptied_log(peer_last, log.committed());
+        replicator.on_mismatch(seq, peer_last, log.first().prev(), new_version);
+    }
+}
+
+/// Returns how many of `entries` are the entries of `log` from index `from` on, and fit into one
+/// request.
+fn count_sendable(entries: &[LogEntry], from: LogIndex, limit: BatchLimit, log: &Log) -> usize {
+    let mut sizer = BatchSizer::new(limit);
+    for (count, entry) in entries.iter().enumerate() {
+        let is_next = entry.id.index.0 == from.0 + count as u64;
+        let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
+        if !is_next || !is_in_log || !sizer.try_add(entry) {
+            return count;
+        }
+    }
+    entries.len()
 }
 
 /// Returns whether the peer accepted a heartbeat, and reported no failed readiness check.
@@ -169,7 +198,8 @@ fn probe_if_heartbeat_rejected(
     response: AppendEntriesResponse,
     step: &mut Step,
 ) {
-    if let Some(peer_last) = response.last_log_index.filter(|_| !response.success)
+    if !response.success
+        && let Some(peer_last) = response.last_log_index
         && replicator.version() == version
         && replicator.on_heartbeat_mismatch(new_version, peer_last)
     {
@@ -192,83 +222,44 @@ pub(crate) fn back_off(
     let doublings =
         if is_rejected { replicator.error_count().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat_interval);
-    replicator.pause_after_failure(
-        new_version,
-        step.now + (timing.heartbeat_interval * (1 << doublings)).min(max_backoff),
-    );
-    let failures = replicator
-        .contact
-        .count_failure_of_same_kind(&error.as_ref().map_or_else(String::new, ToString::to_string));
+    let backoff = (timing.heartbeat_interval * (1 << doublings)).min(max_backoff);
+    replicator.pause_after_failure(new_version, step.now + backoff);
+
+    let message = error.as_ref().map_or_else(String::new, ToString::to_string);
+    let failures = replicator.contact.count_failure_of_same_kind(&message);
     if failures.is_power_of_two() {
         step.record(LogEvent::ReplicationFailed { peer: replicator.peer.clone(), failures, error });
     }
 }
 
 impl NodeState {
-    /// Handles the response to a request from this node, or its failure.
-    pub(crate) fn on_response(
+    /// Handles the response to a heartbeat, a probe or entries, or the failure of such a request.
+    pub(crate) fn on_append_response(
         &mut self,
         sent: &SentRequest,
-        result: Result<RaftResponse, RpcError>,
+        result: AppendResult,
         step: &mut Step,
     ) {
-        if !self.role.is_active() {
-            return;
-        }
-        match (sent.kind, result) {
-            (RequestKind::PreVote { round }, Ok(RaftResponse::RequestVote(result))) => {
-                self.on_pre_vote_response(sent, round, result, step);
-            }
-            (RequestKind::Vote, Ok(RaftResponse::RequestVote(result))) => {
-                self.on_vote_response(sent, result, step);
-            }
-            (RequestKind::Snapshot { version, last }, result) => {
-                self.on_snapshot_response(sent, version, last, result, step);
-            }
-            (RequestKind::ReadIndex { number }, result) => {
-                self.on_read_index_response(number, result, step);
-            }
-            (RequestKind::TimeoutNow, result) => self.on_timeout_now_response(sent, result, step),
-            // A failed request counts as a vote that was not granted. `no_leader` keeps the cause,
-            // to explain why the group has no leader.
-            (RequestKind::PreVote { .. } | RequestKind::Vote, other) => {
-                let result = match other {
-                    Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
-                        let reason = status.message();
-                        VoteResult::Error(format!("not a member of this group: {reason}"))
-                    }
-                    Err(RpcError::Remote(status)) if status.is(CLUSTER_ID_MISMATCH) => {
-                        VoteResult::ClusterIdMismatch(status.message().to_owned())
-                    }
-                    Err(RpcError::Remote(status)) => VoteResult::Error(status.message().to_owned()),
-                    Err(error) => VoteResult::Unreachable(error.to_string()),
-                    Ok(_) => VoteResult::Error("unexpected response type".to_owned()),
-                };
-                self.election.no_leader.record(&sent.peer, result);
-            }
-            (_, Ok(RaftResponse::AppendEntries(result))) => {
-                self.on_append_response(sent, Ok(result), step);
-            }
-            (_, other) => self.on_append_response(sent, Err(other.err()), step),
-        }
-    }
-
-    fn on_append_response(&mut self, sent: &SentRequest, result: AppendResult, step: &mut Step) {
         if self.leadership.is_none() || sent.term != self.term {
             return;
         }
         // A higher term forces a step down, regardless of the age of the request.
-        if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
+        if let Ok(response) = &result
+            && response.term > self.term
+        {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             self.step_down(response.term, reason, step);
             return;
         }
-        // `check_incarnation` returns `None` if the request was sent before the peer lost its data.
-        // The response is then ignored.
-        let Some(counts_toward_quorum) = self.check_incarnation(sent, &result, step) else {
-            return;
+        let counts_toward_quorum = match self.check_incarnation(sent, &result, step) {
+            IncarnationCheck::Current => true,
+            IncarnationCheck::AwaitingReadmission => false,
+            IncarnationCheck::Stale => return,
         };
-        if let Some(response) = result.as_ref().ok().filter(|response| response.term == self.term) {
+
+        if let Ok(response) = &result
+            && response.term == self.term
+        {
             // A heartbeat response includes the peer's supported versions, its wall clock time and
             // a hash of its applied entries.
             self.record_heartbeat_report(sent, response, step);
@@ -280,6 +271,7 @@ impl NodeState {
         {
             leadership.record_apply_progress(sent, response);
         }
+
         match leadership.on_response(sent, result, &self.log, step) {
             Some(last) if counts_toward_quorum => self.acknowledge(last, &sent.peer, step),
             Some(_) => {}
@@ -291,12 +283,8 @@ impl NodeState {
     /// does not raise the match index, which would otherwise stay behind while the group is idle.
     fn append_no_op_if_only_probed(&mut self, peer: &PeerId, step: &mut Step) {
         let last = self.log.last().index;
-        let is_only_probed = self
-            .leadership
-            .required()
-            .replicators
-            .get(peer)
-            .is_some_and(|peer| peer.matched() < last && peer.position() == Some(last));
+        let Some(replicator) = self.leadership.required().replicators.get(peer) else { return };
+        let is_only_probed = replicator.matched() < last && replicator.position() == Some(last);
         // The log must not grow while a successor takes over.
         if is_only_probed && self.conf.contains(peer) && self.role == Role::Leader {
             self.append_no_op(step);
@@ -345,10 +333,11 @@ impl NodeState {
         let coverable_index =
             if self.can_save_snapshot(step.now) { committed } else { self.snapshots.last.index };
         let Some(leadership) = &mut self.leadership else { return };
-        let is_current = |replicator: &&mut Replicator| replicator.version() == version;
-        let Some(replicator) = leadership.replicators.get_mut(peer).filter(is_current) else {
+        let Some(replicator) = leadership.replicators.get_mut(peer) else { return };
+        if replicator.version() != version {
             return;
-        };
+        }
+
         if replicator.next_index() > coverable_index {
             self.on_error(&error, step);
             return;
@@ -374,10 +363,11 @@ impl NodeState {
         if last > self.log.durable() && self.conf.contains(peer) {
             self.health.disk.record_lag(step.now);
         }
-        // `commit_at` records the acknowledgement, and returns the commit index if it advanced.
-        if leadership.ballot_box.commit_at(last, peer) > Some(self.log.durable()) {
+        let new_quorum_index = leadership.ballot_box.commit_at(last, peer);
+        if new_quorum_index.is_some_and(|index| index > self.log.durable()) {
             self.health.disk.record_commit_without_own_disk(step.now);
         }
+
         let quorum_index = leadership.ballot_box.committed();
         let committed = self.committable(quorum_index);
         if committed > self.committed() {

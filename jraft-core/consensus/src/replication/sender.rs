@@ -43,6 +43,20 @@ pub(crate) struct Sender {
     pub(crate) can_save_snapshot: bool,
 }
 
+/// The part of an AppendEntries request that differs between heartbeats, probes and entries.
+struct Payload {
+    kind: AppendKind,
+    /// The entry that the peer's log must contain for the request to succeed.
+    prev: LogId,
+    entries: EntryBatch,
+}
+
+impl Payload {
+    fn empty(kind: AppendKind, prev: LogId) -> Self {
+        Self { kind, prev, entries: EntryBatch::default() }
+    }
+}
+
 impl Sender {
     pub(crate) fn new(setup: Arc<Setup>, term: Term) -> Self {
         // A lease lasts one election timeout. Lease requests are numbered from 1 in each term.
@@ -90,6 +104,7 @@ impl Sender {
             self.send_probe(replicator, log, step);
             return;
         }
+
         let raft = &self.setup.options.raft;
         let max_requests =
             if raft.replicator_pipeline { raft.max_replicator_inflight_msgs as usize } else { 1 };
@@ -127,14 +142,12 @@ impl Sender {
             replicator.mark_needs_snapshot();
             return;
         };
-        let (entry_count, bytes) = (0, 0);
-        let request_kind = RequestKind::Append {
-            version: replicator.version(),
-            seq: replicator.record_sent(entry_count, bytes),
-        };
-        let request = (AppendKind::Probe, LogId::new(prev, term), EntryBatch::default());
+        let seq = replicator.record_sent(/* count */ 0, /* bytes */ 0);
+        let request_kind = RequestKind::Append { version: replicator.version(), seq };
         // No entries are sent while a probe is in flight, so a lost probe must time out quickly.
-        self.send(replicator, request, request_kind, self.setup.timing.election_timeout, log, step);
+        let timeout = self.setup.timing.election_timeout;
+        let payload = Payload::empty(AppendKind::Probe, LogId::new(prev, term));
+        self.send(replicator, payload, request_kind, timeout, log, step);
     }
 
     /// Sends entries, which must start at the peer's next index.
@@ -157,8 +170,8 @@ impl Sender {
         // transmit all bytes in flight.
         let timeout =
             self.setup.timing.rpc_timeout + transmission_timeout(replicator.inflight_bytes());
-        let request = (AppendKind::Entries, LogId::new(prev, term), entries);
-        self.send(replicator, request, request_kind, timeout, log, step);
+        let payload = Payload { kind: AppendKind::Entries, prev: LogId::new(prev, term), entries };
+        self.send(replicator, payload, request_kind, timeout, log, step);
     }
 
     /// Sends a heartbeat with the commit index, unless another heartbeat is in flight. Heartbeats
@@ -173,26 +186,21 @@ impl Sender {
         // signals liveness.
         let matched = replicator.matched();
         let prev = log.term_at(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
-        let request = (AppendKind::Heartbeat, prev, EntryBatch::default());
-        self.send(
-            replicator,
-            request,
-            request_kind,
-            self.setup.timing.election_timeout / 2,
-            log,
-            step,
-        );
+        let timeout = self.setup.timing.election_timeout / 2;
+        let payload = Payload::empty(AppendKind::Heartbeat, prev);
+        self.send(replicator, payload, request_kind, timeout, log, step);
     }
 
     fn send(
         &self,
         replicator: &mut Replicator,
-        (kind, prev, entries): (AppendKind, LogId, EntryBatch),
+        payload: Payload,
         request_kind: RequestKind,
         timeout: Duration,
         log: &Log,
         step: &mut Step,
     ) {
+        let Payload { kind, prev, entries } = payload;
         let committed = log.committed();
         let peer = replicator.peer.clone();
         // `verified_index` is the last index at which this request proves that the peer's log
@@ -200,6 +208,14 @@ impl Sender {
         let verified_index = entries.entries().last().map_or(prev.index, |last| last.id.index);
         replicator.record_commit_sent(committed.min(verified_index));
         replicator.contact.on_request_sent(step.now);
+
+        let is_heartbeat = kind == AppendKind::Heartbeat;
+        let is_peer_unhealthy =
+            is_heartbeat && replicator.problem(&self.setup.timing, step.now).is_some();
+        // A time of 0 means that this leader has not initialized the group time yet.
+        let has_group_time = self.setup.has_group_time() && kind != AppendKind::Entries;
+        let group_time_us =
+            has_group_time.then(|| self.group_clock.map_or(0, |clock| clock.time(step.now)));
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             group: self.setup.id.group.clone(),
             server: self.setup.me().clone(),
@@ -209,18 +225,12 @@ impl Sender {
             committed,
             kind,
             entries,
-            is_peer_unhealthy: kind == AppendKind::Heartbeat
-                && replicator.problem(&self.setup.timing, step.now).is_some(),
+            is_peer_unhealthy,
             lease: self.lease,
             cluster_id: self.cluster_id,
-            versions: if kind == AppendKind::Heartbeat {
-                self.versions
-            } else {
-                SupportedVersions::MIN
-            },
+            versions: if is_heartbeat { self.versions } else { SupportedVersions::MIN },
             start_method: self.setup.start_method,
-            group_time_us: (self.setup.has_group_time() && kind != AppendKind::Entries)
-                .then(|| self.group_clock.map_or(0, |clock| clock.time(step.now))),
+            group_time_us,
         });
         let sent =
             SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind: request_kind };

@@ -14,6 +14,7 @@ use crate::node_state::NodeState;
 pub struct Database {
     /// The index of the last entry that it held.
     pub index: LogIndex,
+    /// Whether the node can resume from it.
     pub state: DatabaseState,
     /// Whether the latest snapshot is a checkpoint.
     pub has_checkpoint: bool,
@@ -97,10 +98,14 @@ impl NodeState {
             return Some(self.snapshots.last.index);
         }
         let existing = self.sendable_snapshot().map(|last| last.index);
-        if self.can_save_full_snapshot(step.now) && self.snapshots.can_capture(applied) {
-            Some(existing.filter(|_| !self.peer_awaits_snapshot(applied, step)).unwrap_or(applied))
+        let can_save = self.can_save_full_snapshot(step.now) && self.snapshots.can_capture(applied);
+        let has_whole_log = self.log.first() == LogIndex(1);
+        if can_save && (existing.is_none() || self.peer_awaits_snapshot(applied, step)) {
+            Some(applied)
+        } else if existing.is_none() && has_whole_log {
+            Some(LogIndex::ZERO)
         } else {
-            existing.or_else(|| (self.log.first() == LogIndex(1)).then_some(LogIndex::ZERO))
+            existing
         }
     }
 
@@ -134,6 +139,7 @@ impl NodeState {
             self.keep_snapshot_for_peers(step.now);
             return;
         }
+
         let is_backup = self.snapshots.backup.is_some_and(|backup| backup.last == full.last);
         let has_expired = full.keep_until <= step.now || self.health.disk.is_low_on_space;
         if has_expired && !is_backup && !checkpoints.is_due {

@@ -19,6 +19,7 @@ impl NodeState {
             return;
         }
         self.snapshots.next_check = step.now + COMPACTION_CHECK_INTERVAL;
+
         let last = self.log.last().index;
         let total_bytes = self.log.appended_bytes();
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
@@ -27,6 +28,7 @@ impl NodeState {
             let kind = if is_on_disk { SnapshotKind::Checkpoint } else { SnapshotKind::Full };
             self.save_snapshot(kind, step);
         }
+
         self.release_expired_backup(step);
         self.release_unused_snapshot(step);
         if self.snapshots.supported {
@@ -50,10 +52,12 @@ impl NodeState {
         if applied <= snapshots.last.index {
             return false;
         }
+
+        let uncovered = snapshots.last.index.next()..=applied;
         snapshots.is_corrupt
             || snapshots.last.index < snapshots.min_checkpoint_index
             || (!self.is_state_on_disk() && self.peer_awaits_snapshot(applied, step))
-            || (snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
+            || snapshots.corrupt_entry.is_some_and(|index| uncovered.contains(&index))
             // The node rejects entries, so it cannot wait for `snapshot_log_index_margin`.
             || self.health.disk.over_share.is_some()
             || self.is_snapshot_due(applied, step)
@@ -62,8 +66,8 @@ impl NodeState {
     /// Handles a corrupt entry that the log engine has found before anyone needed it. Once the
     /// entry is applied, the node saves a snapshot that covers it, and compacts the log past it.
     pub(crate) fn on_log_corrupt(&mut self, index: LogIndex, step: &mut Step) {
-        if index > self.snapshots.corrupt_entry {
-            self.snapshots.corrupt_entry = index;
+        if index > self.snapshots.corrupt_entry.unwrap_or_default() {
+            self.snapshots.corrupt_entry = Some(index);
             step.record(LogEvent::LogCorrupt(index));
         }
     }
@@ -115,30 +119,41 @@ impl NodeState {
             && now >= self.snapshots.no_save_before
     }
 
+    /// Returns whether the interval has passed or the log has grown enough since the last snapshot.
     fn is_snapshot_due(&self, applied: LogIndex, step: &Step) -> bool {
         let options = &self.setup.options;
         let snapshots = &self.snapshots;
         if applied.0 - snapshots.last.index.0 < options.snapshot_log_index_margin {
             return false;
         }
+
         let percent = self.threshold_percent();
         let interval = u64::try_from(options.snapshot_interval_secs).unwrap_or_default();
         let interval = Duration::from_secs(interval) * percent / 100;
         let is_due_by_time =
             interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
-        let max_bytes = if self.is_state_on_disk() { CHECKPOINT_LOG_BYTES } else { u64::MAX };
-        let log_bytes =
-            options.raft.snapshot_log_bytes.min(max_bytes).min(self.max_log_bytes_for_space());
-        let configured_bytes = match (log_bytes, snapshots.log_share) {
-            (bytes, None) => bytes,
-            (0, Some(share)) => share.snapshot_log_bytes(),
-            (bytes, Some(share)) => bytes.min(share.snapshot_log_bytes()),
-        };
+
+        let configured_bytes = self.snapshot_log_bytes();
         // `snapshots.bytes` is the size of the latest snapshot. The log must grow by at least that
         // much, even if the configured threshold is lower.
         let limit = configured_bytes.max(snapshots.bytes) / 100 * u64::from(percent);
         let log_growth = self.snapshots.retention.bytes_after(snapshots.last.index);
         is_due_by_time || (configured_bytes > 0 && log_growth >= limit)
+    }
+
+    /// Returns the option `snapshot_log_bytes`, lowered by the limits that currently apply. As in
+    /// the option, 0 means that the size of the log never makes a snapshot due.
+    fn snapshot_log_bytes(&self) -> u64 {
+        let mut bytes = self.setup.options.raft.snapshot_log_bytes;
+        if self.is_state_on_disk() {
+            bytes = bytes.min(CHECKPOINT_LOG_BYTES);
+        }
+        bytes = bytes.min(self.max_log_bytes_for_space());
+        match self.snapshots.log_share {
+            None => bytes,
+            Some(share) if bytes == 0 => share.snapshot_log_bytes(),
+            Some(share) => bytes.min(share.snapshot_log_bytes()),
+        }
     }
 
     /// Returns the percentage by which to scale the snapshot interval and size threshold.
@@ -168,9 +183,12 @@ impl NodeState {
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
         let covered = self.snapshots.covered().min(applied).min(self.log.durable());
         let mut upto = self.retain_for_peers(compactable.min(covered), step);
-        if self.snapshots.corrupt_entry <= covered {
-            upto = upto.max(self.snapshots.corrupt_entry);
+        if let Some(corrupt_entry) = self.snapshots.corrupt_entry
+            && corrupt_entry <= covered
+        {
+            upto = upto.max(corrupt_entry);
         }
+
         if upto >= self.log.first() {
             self.log.compact(upto);
             self.snapshots.retention.compact(upto);
@@ -185,10 +203,10 @@ impl NodeState {
 
     /// Lowers `upto`, the last index to compact, so that the responsive peers keep the entries that
     /// they need. Warns about each peer that needs too many.
-    fn retain_for_peers(&self, upto: LogIndex, step: &mut Step) -> LogIndex {
+    fn retain_for_peers(&self, mut upto: LogIndex, step: &mut Step) -> LogIndex {
         let Some(leadership) = &self.leadership else { return upto };
-        let (base, max_bytes) = (self.log.first().prev(), self.max_bytes_for_peer());
-        let mut upto = upto;
+        let base = self.log.first().prev();
+        let max_bytes = self.max_bytes_for_peer();
         let mut exceeding_peers = Vec::new();
         for peer in leadership.responsive_peers(step.now) {
             let Some(index) = peer.retain_after(base) else { continue };
@@ -200,8 +218,11 @@ impl NodeState {
                 exceeding_peers.push((&peer.peer, index));
             }
         }
-        for (peer, _) in exceeding_peers.into_iter().filter(|(_, index)| *index < upto) {
-            step.record(LogEvent::RetentionExceeded { peer: peer.clone(), max_bytes });
+
+        for (peer, index) in exceeding_peers {
+            if index < upto {
+                step.record(LogEvent::RetentionExceeded { peer: peer.clone(), max_bytes });
+            }
         }
         upto
     }
@@ -219,6 +240,7 @@ impl NodeState {
 /// The log growth after which a checkpoint is due, unless `snapshot_log_bytes` is lower. It bounds
 /// what a restart must replay, which is twice as much on a leader.
 const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
+/// The limit for the retention and for the log growth while the disk is almost full.
 const LOW_SPACE_LOG_BYTES: u64 = 128 << 10;
 
 /// Minimum time between two checks for a due snapshot or compaction.

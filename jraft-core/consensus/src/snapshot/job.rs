@@ -10,7 +10,7 @@ use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftRe
 use jraft_spi::{ConfigurationEntry, Endpoint, LogId, LogIndex, RaftError, Status, Term};
 
 use super::checkpoint::SnapshotKind;
-use super::{Install, Job, Stage};
+use super::{Install, Job, Stage, SuspendedSave};
 use crate::effect::{Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotWork, Step, Write};
 use crate::ids::JobId;
 use crate::log_event::LogEvent;
@@ -18,8 +18,12 @@ use crate::node_state::NodeState;
 use crate::reason::Reason;
 use crate::replication::deferred::Deferred;
 
-/// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
-/// would fail to restart, because its log would be newer than its term.
+/// Validates an InstallSnapshot request before it is queued.
+///
+/// # Errors
+///
+/// Returns `EINVAL` if the snapshot's last term exceeds the leader's term. After installing it, the
+/// node would fail to restart, because its log would be newer than its term.
 pub fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Result<(), Status> {
     // `request.last` holds the ID of the snapshot's last entry, and the configuration at that
     // entry.
@@ -34,8 +38,10 @@ pub fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Result<(),
 }
 
 impl NodeState {
+    /// Starts a save. If a save for a peer is running, suspends that one.
     pub(crate) fn save_snapshot(&mut self, kind: SnapshotKind, step: &mut Step) {
-        self.snapshots.suspended = self.snapshots.job.take().map(|job| (job, None));
+        self.snapshots.suspended =
+            self.snapshots.job.take().map(|job| SuspendedSave { job, event: None });
         let job_id = self.snapshots.start_job(kind, /* install */ None, step.now);
         step.push(match self.snapshots.suspended {
             Some(_) => Effect::SaveSnapshotForTransfer(job_id, kind),
@@ -65,7 +71,9 @@ impl NodeState {
 
     /// Continues the save that the finished job had suspended. Returns `false` if there is none.
     fn resume_suspended_save(&mut self, step: &mut Step) -> bool {
-        let Some((job, event)) = self.snapshots.suspended.take() else { return false };
+        let Some(SuspendedSave { job, event }) = self.snapshots.suspended.take() else {
+            return false;
+        };
         let job_id = self.snapshots.job.insert(job).job_id;
         if let Some(event) = event {
             self.on_snapshot_event(job_id, event, step);
@@ -83,17 +91,18 @@ impl NodeState {
         if !self.role.is_active() {
             return;
         }
-        if let Some((job, pending_event)) = &mut self.snapshots.suspended
-            && job.job_id == job_id
+        if let Some(suspended) = &mut self.snapshots.suspended
+            && suspended.job.job_id == job_id
         {
-            *pending_event = Some(event);
+            suspended.event = Some(event);
             return;
         }
+
         let Some(job) = self.snapshots.current_job(job_id) else { return };
         match event {
             SnapshotEvent::Written(last_index) => {
                 job.stage = Stage::Publishing;
-                let is_install = job.install.is_some();
+                let is_install = job.is_install();
                 if is_install && !self.is_beyond_commit(last_index) {
                     // While the snapshot was being fetched, this node committed all the entries
                     // that it covers, so the snapshot is no longer needed.
@@ -129,13 +138,15 @@ impl NodeState {
     fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
         let id = last.id;
         self.snapshots.push(id, bytes);
-        (self.snapshots.last_completed_at, self.snapshots.no_save_before) = (step.now, step.now);
+        self.snapshots.last_completed_at = step.now;
+        self.snapshots.no_save_before = step.now;
         let Some(job) = &mut self.snapshots.job else { return };
-        if job.install.is_none() {
+        if !job.is_install() {
             let kind = job.kind;
             self.complete_save(kind, id, step);
             return;
         }
+
         let job_id = job.job_id;
         job.stage = Stage::Loading;
         let needs_loading = self.is_beyond_commit(id.index);
@@ -147,6 +158,7 @@ impl NodeState {
             Deferred::ClearInstallMarker(job_id),
             step,
         );
+
         if needs_loading {
             // The snapshot replaces the database, even one that is further ahead.
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
@@ -180,15 +192,16 @@ impl NodeState {
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
         step.record(LogEvent::SnapshotFailed(reason.status()));
         let is_full = self.snapshots.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
-        let retry_at = match &mut self.snapshots.checkpoints {
-            Some(checkpoints) if is_full => &mut checkpoints.no_full_before,
-            _ => &mut self.snapshots.no_save_before,
-        };
-        *retry_at = step.now + SNAPSHOT_RETRY_DELAY;
-        match self.snapshots.job.take().and_then(|job| job.install) {
-            Some(install) => step.reject(install.reply, reason),
-            None if self.resume_suspended_save(step) => {}
-            None => self.reject_snapshot_requests(&reason, step),
+        let retry_at = step.now + SNAPSHOT_RETRY_DELAY;
+        match &mut self.snapshots.checkpoints {
+            Some(checkpoints) if is_full => checkpoints.no_full_before = retry_at,
+            _ => self.snapshots.no_save_before = retry_at,
+        }
+
+        if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
+            step.reject(install.reply, reason);
+        } else if !self.resume_suspended_save(step) {
+            self.reject_snapshot_requests(&reason, step);
         }
     }
 
@@ -210,6 +223,7 @@ impl NodeState {
             self.respond_to_install(reply, /* success */ false, step);
             return;
         }
+
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
@@ -217,6 +231,7 @@ impl NodeState {
             self.on_reservation(request.uri.endpoint, reply, step);
             return;
         }
+
         let last = request.last.id;
         if last.index <= self.committed()
             && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)
@@ -233,6 +248,7 @@ impl NodeState {
             step.reject(reply, Reason::SnapshotsUnsupported);
             return;
         }
+
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
             let install = Some(Install { last, reply });
@@ -245,9 +261,12 @@ impl NodeState {
     /// Reserves a slot for a download, unless the install would be rejected. The leader then saves
     /// no snapshot in vain.
     fn on_reservation(&self, leader: Endpoint, reply: ReplyTo, step: &mut Step) {
+        if !self.snapshots.supported {
+            step.reject(reply, Reason::SnapshotsUnsupported);
+            return;
+        }
         match &self.snapshots.job {
-            _ if !self.snapshots.supported => step.reject(reply, Reason::SnapshotsUnsupported),
-            Some(job) if job.install.is_some() => step.reject(reply, Reason::InstallingSnapshot),
+            Some(job) if job.is_install() => step.reject(reply, Reason::InstallingSnapshot),
             Some(job) => reject_install_during_save(job, reply, step),
             None => {
                 let response = InstallSnapshotResponse { term: self.term, success: true };
@@ -272,6 +291,7 @@ impl NodeState {
             reject_install_during_save(job, reply, step);
             return None;
         };
+
         if install.last == last {
             // The leader has retried. Only the latest request gets the result.
             let old_reply = std::mem::replace(&mut install.reply, reply);
@@ -291,10 +311,11 @@ impl NodeState {
     /// Stops fetching from the previous leader after a term change. The next leader sends its own
     /// snapshot if necessary.
     pub(crate) fn cancel_snapshot_fetch(&self, step: &mut Step) {
-        let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::WritingFiles;
-        if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id)
+        if let Some(job) = &self.snapshots.job
+            && job.is_install()
+            && job.stage == Stage::WritingFiles
         {
-            step.push(Effect::CancelSnapshot(job_id));
+            step.push(Effect::CancelSnapshot(job.job_id));
         }
     }
 

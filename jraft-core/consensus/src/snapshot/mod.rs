@@ -1,8 +1,23 @@
-//! Snapshots and log compaction (Raft paper, section 7).
+//! Snapshots and log compaction (Raft thesis 5.1 and 5.2).
 //!
-//! A node runs one snapshot job at a time (module `job`): it either saves its own state, or
-//! installs a snapshot from the leader. The module `send` implements the leader's side of an
-//! installation, and `request` serves the callers that wait for a snapshot.
+//! A snapshot holds the state after some entry, so the log up to that entry can be deleted. Each
+//! node saves its own snapshots. A follower that needs entries that the leader has already deleted
+//! *installs* the leader's snapshot instead.
+//!
+//! | file | topic |
+//! | --- | --- |
+//! | `compaction.rs` | when to save a snapshot, and which entries to delete afterwards |
+//! | `job.rs` | saving a snapshot, or installing one |
+//! | `send.rs` | the leader's side of an install |
+//! | `request.rs` | the callers that wait for a snapshot |
+//! | `checkpoint.rs` | state machines on disk |
+//!
+//! Paths that begin with `node/` are in `jraft-core`.
+//!
+//! # Jobs
+//!
+//! A node runs one snapshot *job* at a time, which is either a save or an install. A job has up to
+//! three stages:
 //!
 //! | stage | save | install |
 //! | --- | --- | --- |
@@ -13,7 +28,7 @@
 //! **A saved snapshot is published only once the log is durable up to the snapshot's last index.**
 //! Entries can be applied before they are durable locally, and a snapshot ahead of the log would
 //! leave a gap after a crash. Publishing therefore waits for the log write, in the same way that an
-//! AppendEntries response does.
+//! AppendEntries response does (test `snapshots::publishing_snapshot_waits_for_durable_log`).
 //!
 //! An installed snapshot is expected to be ahead of the log, and a marker file records that the gap
 //! is legitimate. The marker is removed once the durable log follows the snapshot without a gap. If
@@ -23,12 +38,18 @@
 //! A leader verifies its snapshot while a peer downloads it (`node/snapshot/served.rs`), and saves
 //! another one if it is corrupt.
 //!
-//! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
-//! followers. It also retains the entries needed by a peer that is catching up or installing a
-//! snapshot, so the peer does not need a second snapshot right after the first. A transfer may wait
-//! long for its slots (`node/snapshot/slots.rs`), so its snapshot is chosen, and retention begins,
-//! only when it starts. On a full disk, compaction runs ahead of earlier log writes, because those
-//! writes need the space that it frees.
+//! # Compaction
+//!
+//! Compaction retains some entries before the snapshot for slightly lagging followers. It also
+//! retains the entries needed by a peer that is catching up or installing a snapshot, so the peer
+//! does not need a second snapshot right after the first.
+//!
+//! A process limits how many snapshots it transfers at a time, so a transfer may wait long for its
+//! *slots* (`node/snapshot/slots.rs`). Its snapshot is therefore chosen, and retention begins, only
+//! when it starts.
+//!
+//! On a full disk, compaction runs ahead of earlier log writes, because those writes need the space
+//! that it frees.
 //!
 //! # State machines on disk
 //!
@@ -37,8 +58,8 @@
 //! It takes the same path as any other saved snapshot, but is never sent.
 //!
 //! A full snapshot is saved only for a peer or on request. Whether it was saved or installed, a
-//! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed
-//! (module `checkpoint`). After a crash before that checkpoint, the node loads the snapshot again.
+//! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed.
+//! After a crash before that checkpoint, the node loads the snapshot again.
 //!
 //! Saving a large database for a peer takes long, and must not lengthen what a restart replays. A
 //! checkpoint that becomes due meanwhile therefore *suspends* that job: its files continue to be
@@ -117,9 +138,10 @@ pub(crate) struct Snapshots {
     pub(crate) checkpoints: Option<Checkpoints>,
     /// The snapshot that was last requested by the application or an operator, while it is kept.
     pub(crate) backup: Option<KeptSnapshot>,
+    /// The running job.
     pub(crate) job: Option<Job>,
-    /// The save for a peer that `job` has suspended, and its event if one has arrived since.
-    pub(crate) suspended: Option<(Job, Option<SnapshotEvent>)>,
+    /// The save for a peer that `job` has suspended.
+    pub(crate) suspended: Option<SuspendedSave>,
     job_count: u64,
     /// A checkpoint is due until one covers this index, so that stored replies can be deleted.
     pub(crate) min_checkpoint_index: LogIndex,
@@ -138,8 +160,8 @@ pub(crate) struct Snapshots {
     pub(crate) retention: Retention,
     /// Set while the log that this group shares with others is over budget.
     pub(crate) log_share: Option<LogShare>,
-    /// The last entry that the log engine has reported as corrupt, or zero.
-    pub(crate) corrupt_entry: LogIndex,
+    /// The last entry that the log engine has reported as corrupt.
+    pub(crate) corrupt_entry: Option<LogIndex>,
     /// When to check next whether a snapshot or a compaction is due.
     pub(crate) next_check: MonoTime,
     /// An install that a crash interrupted, and that must be completed at startup.
@@ -189,6 +211,20 @@ pub(crate) struct Job {
     pub(crate) retains_after: Option<LogIndex>,
 }
 
+impl Job {
+    pub(crate) const fn is_install(&self) -> bool {
+        self.install.is_some()
+    }
+}
+
+/// A save for a peer that continues after the running checkpoint.
+#[derive(Debug)]
+pub(crate) struct SuspendedSave {
+    pub(crate) job: Job,
+    /// The event of that job, if one has arrived since it was suspended.
+    pub(crate) event: Option<SnapshotEvent>,
+}
+
 /// The stage of a [`Job`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -233,7 +269,7 @@ impl Snapshots {
             install_duration: None,
             retention,
             log_share: None,
-            corrupt_entry: LogIndex::ZERO,
+            corrupt_entry: None,
             next_check: now,
             interrupted_install,
         }
@@ -250,12 +286,17 @@ impl Snapshots {
             }
             // At the same index, the checkpoint counts as the latest.
             if !is_full || last.index > self.last.index {
-                (self.last, self.bytes, checkpoints.is_due) = (last, bytes, is_full);
+                self.last = last;
+                self.bytes = bytes;
+                checkpoints.is_due = is_full;
             }
             return;
         }
+
         assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
-        (self.last, self.bytes, self.is_corrupt) = (last, bytes, false);
+        self.last = last;
+        self.bytes = bytes;
+        self.is_corrupt = false;
     }
 
     pub(crate) const fn is_idle(&self) -> bool {
@@ -274,8 +315,12 @@ impl Snapshots {
         self.retained_by_save().unwrap_or(self.last.index)
     }
 
+    /// If a snapshot is being saved for a peer, returns the index after which the log is retained.
     fn retained_by_save(&self) -> Option<LogIndex> {
-        self.suspended.as_ref().map(|(job, _)| job).or(self.job.as_ref())?.retains_after
+        match &self.suspended {
+            Some(suspended) => suspended.job.retains_after,
+            None => self.job.as_ref()?.retains_after,
+        }
     }
 
     /// Returns whether a copy of the database other than the backup exists or is being saved.
@@ -286,12 +331,13 @@ impl Snapshots {
     }
 
     pub(crate) fn is_installing(&self) -> bool {
-        self.job.as_ref().is_some_and(|job| job.install.is_some())
+        self.job.as_ref().is_some_and(Job::is_install)
     }
 
     /// Returns the running job, for the node status.
+    #[inline]
     pub(crate) fn progress(&self) -> Option<SnapshotProgress> {
-        self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
+        self.job.as_ref().map(|job| SnapshotProgress::new(job.is_install()))
     }
 
     /// Returns the last entry of the latest full snapshot that the node still has.
@@ -319,6 +365,7 @@ impl Snapshots {
         install: Option<Install>,
         now: MonoTime,
     ) -> JobId {
+        assert!(self.is_idle(), "a node must run one snapshot job at a time");
         self.job_count += 1;
         let job_id = JobId(self.job_count);
         self.job = Some(Job {
@@ -336,12 +383,12 @@ impl Snapshots {
     /// save.
     pub(crate) fn finish_job(&mut self, now: MonoTime) -> Option<Install> {
         let job = self.job.take()?;
-        let duration = if job.install.is_some() {
-            &mut self.install_duration
+        let duration = Some(now.since(job.started_at));
+        if job.is_install() {
+            self.install_duration = duration;
         } else {
-            &mut self.save_duration
-        };
-        *duration = Some(now.since(job.started_at));
+            self.save_duration = duration;
+        }
         job.install
     }
 

@@ -36,6 +36,7 @@ impl NodeState {
             step.push(Effect::RespondSnapshot { responder, result });
             return;
         }
+
         if self.snapshots.is_idle() {
             match purpose {
                 SnapshotPurpose::Backup => self.save_snapshot(SnapshotKind::Full, step),
@@ -116,12 +117,8 @@ impl NodeState {
                 let result = Ok(self.keep_latest_as_backup(step));
                 step.push(Effect::RespondSnapshot { responder, result });
             } else {
-                self.on_snapshot_request(
-                    purpose,
-                    responder,
-                    applied.max(self.snapshots.last.index),
-                    step,
-                );
+                let applied = applied.max(self.snapshots.last.index);
+                self.on_snapshot_request(purpose, responder, applied, step);
             }
         }
     }

@@ -4,17 +4,18 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{ApplyProgress, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status};
+use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
 use crate::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::ids::Version;
-use crate::leadership::Leadership;
+use crate::leadership::{LeaderOnly, Leadership};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
 use crate::replication::replicator::Replicator;
 use crate::replication::responses::back_off;
+use crate::setup::Timing;
 
 impl Leadership {
     /// Queues a transfer for each responsive peer that a snapshot up to `snapshot_index` would
@@ -23,7 +24,8 @@ impl Leadership {
         let recipients = self.peers_needing_snapshot(step.now).filter(|replicator| {
             snapshot_index >= self.outbound.min_snapshot_index_for(replicator)
         });
-        for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
+        let recipients: Vec<_> = recipients.map(|replicator| replicator.peer.clone()).collect();
+        for peer in recipients {
             let version = self.next_replicator_version();
             let Some(replicator) = self.replicators.get_mut(&peer) else { continue };
             if snapshot_index == LogIndex::ZERO {
@@ -32,6 +34,7 @@ impl Leadership {
                 replicator.reset(version);
                 continue;
             }
+
             replicator.queue_transfer(version);
             let kind = RequestKind::Snapshot { version, last: snapshot_index };
             let sent = SentRequest { peer, term: self.outbound.term, at: step.now, kind };
@@ -55,14 +58,8 @@ impl Leadership {
     }
 
     pub(super) fn responsive_peers(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
-        let is_responsive = self.responsive_filter(now);
-        self.replicators.values().filter(move |peer| is_responsive(peer))
-    }
-
-    /// Returns a predicate for peers that responded within two election timeouts.
-    fn responsive_filter(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
-        let timeout = self.outbound.setup.timing.election_timeout * 2;
-        move |replicator| now.since(replicator.contact.last_response()) < timeout
+        let timing = &self.outbound.setup.timing;
+        self.replicators.values().filter(move |peer| is_responsive(peer, timing, now))
     }
 
     /// Called after the log was compacted up to `compacted_index`. Aborts a snapshot install if the
@@ -70,11 +67,10 @@ impl Leadership {
     /// peer would immediately need a second snapshot, so the leader sends it a newer snapshot
     /// instead.
     pub(super) fn abort_stale_installs(&mut self, compacted_index: LogIndex, now: MonoTime) {
-        let is_responsive = self.responsive_filter(now);
         let new_version = self.next_replicator_version();
         for replicator in self.replicators.values_mut() {
             if replicator.is_installing_snapshot_older_than(compacted_index)
-                && !is_responsive(replicator)
+                && !is_responsive(replicator, &self.outbound.setup.timing, now)
             {
                 // The reset ends the transfer, whose request would otherwise be retried.
                 replicator.reset(new_version);
@@ -95,13 +91,14 @@ impl Leadership {
         step: &mut Step,
     ) {
         let new_version = self.next_replicator_version();
-        let is_current = |replicator: &&mut Replicator| replicator.has_transfer(version);
-        let Some(replicator) = self.replicators.get_mut(&sent.peer).filter(is_current) else {
+        let Some(replicator) = self.replicators.get_mut(&sent.peer) else { return };
+        if !replicator.has_transfer(version) {
             return;
-        };
+        }
+
         replicator.end_transfer();
         match result {
-            Ok(result) if result.success && result.term == self.outbound.term => {
+            Ok(response) if response.success && response.term == self.outbound.term => {
                 replicator.on_response(step);
                 replicator.on_snapshot_installed(last, new_version);
                 // Restart the comparison of the peer's hash of applied entries with the leader's.
@@ -117,6 +114,12 @@ impl Leadership {
     }
 }
 
+/// Returns whether the peer has responded within two election timeouts. Only such a peer is sent a
+/// snapshot, or has entries retained for it.
+fn is_responsive(replicator: &Replicator, timing: &Timing, now: MonoTime) -> bool {
+    now.since(replicator.contact.last_response()) < timing.election_timeout * 2
+}
+
 impl NodeState {
     /// Starts the queued transfer `sent`, which has got its slots: returns the snapshot to send,
     /// and retains the entries after it. Returns `None` if a snapshot must be saved first.
@@ -126,30 +129,32 @@ impl NodeState {
         applied: LogIndex,
         step: &Step,
     ) -> Result<Option<LogId>, Reason> {
+        if !self.is_install_in_flight(sent) {
+            return Err(Reason::NotLeader);
+        }
         let existing = self.sendable_snapshot();
         let can_save = self.is_state_on_disk()
             && !self.snapshots.is_installing()
             && self.can_save_full_snapshot(step.now)
             && self.snapshots.can_capture(applied);
-        let is_in_flight = self.is_install_in_flight(sent);
-        let leadership = self.leadership.as_mut().filter(|_| is_in_flight);
-        let leadership = leadership.ok_or(Reason::NotLeader)?;
-        let is_responsive = leadership.responsive_filter(step.now);
+
+        let leadership = self.leadership.required_mut();
         let version = leadership.next_replicator_version();
         let replicator = leadership.replicators.get_mut(&sent.peer).ok_or(Reason::NotLeader)?;
         let min_index = leadership.outbound.min_snapshot_index_for(replicator);
-        match existing.filter(|last| last.index >= min_index) {
-            Some(last) => {
-                replicator.start_install(last.index, self.log.last().index, version);
-                self.keep_snapshot_for_peers(step.now);
-                Ok(Some(last))
-            }
-            None if can_save && applied >= min_index && is_responsive(replicator) => Ok(None),
-            None => {
-                let message = "there is no snapshot for the peer, and none can be saved now";
-                Err(Reason::SnapshotFailed(Status::new(RaftError::EBUSY, message)))
-            }
+        if let Some(last) = existing
+            && last.index >= min_index
+        {
+            replicator.start_install(last.index, self.log.last().index, version);
+            self.keep_snapshot_for_peers(step.now);
+            return Ok(Some(last));
         }
+        let timing = &self.setup.timing;
+        if can_save && applied >= min_index && is_responsive(replicator, timing, step.now) {
+            return Ok(None);
+        }
+        let message = "there is no snapshot for the peer, and none can be saved now";
+        Err(Reason::SnapshotFailed(Status::new(RaftError::EBUSY, message)))
     }
 
     /// Marks the latest snapshot as corrupt if it ends at `index`. The node then saves another.
@@ -174,18 +179,12 @@ impl NodeState {
         }
     }
 
-    pub(crate) fn append_no_op(&mut self, step: &mut Step) {
-        let id = LogId::new(self.log.last().index.next(), self.term);
-        let entry = self.with_checksum(LogEntry::no_op(id));
-        self.append_as_leader(vec![entry], step);
-    }
-
     /// Returns whether this leader is still waiting for the response to this InstallSnapshot.
     pub fn is_install_in_flight(&self, sent: &SentRequest) -> bool {
-        let leadership = self.leadership.as_ref().filter(|_| sent.term == self.term);
-        let replicator = leadership.and_then(|leadership| leadership.replicators.get(&sent.peer));
+        let Some(leadership) = &self.leadership else { return false };
         let RequestKind::Snapshot { version, .. } = sent.kind else { return false };
-        replicator.is_some_and(|replicator| replicator.has_transfer(version))
+        let replicator = leadership.replicators.get(&sent.peer);
+        sent.term == self.term && replicator.is_some_and(|peer| peer.has_transfer(version))
     }
 
     pub(crate) fn on_snapshot_response(
@@ -196,16 +195,19 @@ impl NodeState {
         result: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
-        let Some(leadership) = self.leadership.as_mut().filter(|_| sent.term == self.term) else {
+        let Some(leadership) = &mut self.leadership else { return };
+        if sent.term != self.term {
             return;
-        };
+        }
         let result = match result {
-            Ok(RaftResponse::InstallSnapshot(result)) => Ok(result),
-            other => Err(other.err()),
+            Ok(RaftResponse::InstallSnapshot(response)) => Ok(response),
+            failure => Err(failure.err()),
         };
         // Step down on a higher term. SOFAJRaft ignores the term of this response, and continues as
         // a stale leader.
-        if let Some(response) = result.as_ref().ok().filter(|result| result.term > self.term) {
+        if let Ok(response) = &result
+            && response.term > self.term
+        {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             self.step_down(response.term, reason, step);
             return;
