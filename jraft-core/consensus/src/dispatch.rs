@@ -77,6 +77,7 @@ impl NodeState {
                     step.record(LogEvent::StuckCall(method, elapsed));
                 }
             }
+            Event::CallReturned => self.health.fsm.on_call_returned(),
             Event::LowSpace(is_low) => self.on_low_space(is_low, step),
             Event::StateDiverged(index) => self.health.state_diverged_at = index,
             Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),

@@ -118,8 +118,10 @@ pub enum Event {
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
     /// The watchdog reports that the named state machine method has been running for the given
-    /// duration. An empty name with a duration of zero means that the reported call has returned.
+    /// duration, which is at least [`LONG_CALL_THRESHOLD`](crate::health::LONG_CALL_THRESHOLD).
     StuckCall(&'static str, Duration),
+    /// The call that `StuckCall` reported has returned.
+    CallReturned,
     /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
     LowSpace(bool),
     /// A comparison of the members' state hashes found a mismatch at this index.

@@ -57,16 +57,16 @@ impl NodeImpl {
 
     /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at
     /// least [`LONG_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is
-    /// the result of the previous check. The end of a long call is reported by one more event, with
-    /// an empty method name.
+    /// the result of the previous check. The end of a long call is reported with
+    /// [`Event::CallReturned`].
     fn check_current_call(&self, was_long: bool) -> bool {
         let long_call =
             self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
-        if long_call.is_none() && !was_long {
-            return false;
+        match long_call {
+            Some((method, elapsed)) => self.inbox.send(Event::StuckCall(method, elapsed)),
+            None if was_long => self.inbox.send(Event::CallReturned),
+            None => {}
         }
-        let (method, elapsed) = long_call.unwrap_or_default();
-        self.inbox.send(Event::StuckCall(method, elapsed));
         long_call.is_some()
     }
 

@@ -92,9 +92,8 @@ impl NodeState {
         None
     }
 
-    /// Handles a state machine call that has run for `elapsed`; zero means that the call has
-    /// returned. Returns whether to log a warning. A warning is due when the call exceeds a
-    /// threshold, and again whenever its duration doubles.
+    /// Handles a state machine call that has run for `elapsed`. Returns whether to log a warning. A
+    /// warning is due when the call exceeds a threshold, and again whenever its duration doubles.
     ///
     /// A leader starts a leadership transfer at the second warning about the same call. If the
     /// target's state machine is stuck on the same entry, the target has detected its own stall by

@@ -127,13 +127,15 @@ impl FsmWatchdog {
     /// Records that the current call has run for `elapsed`. If a warning about it is now due,
     /// returns the number of that warning, starting at 1.
     pub(crate) fn observe(&mut self, elapsed: Duration) -> Option<u32> {
-        if elapsed < LONG_CALL_THRESHOLD {
-            self.warnings = 0;
-        } else if elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
-            self.warnings += 1;
-            return Some(self.warnings);
+        if elapsed < LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
+            return None;
         }
-        None
+        self.warnings += 1;
+        Some(self.warnings)
+    }
+
+    pub(crate) const fn on_call_returned(&mut self) {
+        self.warnings = 0;
     }
 }
 

@@ -13,6 +13,7 @@ use jraft_spi::{ConfigurationChange, LogIndex, NodeOptions, RaftError, Status};
 use super::net::Packet;
 use super::support::{Group, peer};
 use crate::effect::TimerKind;
+use crate::event::Event;
 use crate::node_status::Role;
 
 /// Advances time by `millis`, with a heartbeat round and a quorum check every 100 ms.
@@ -316,11 +317,8 @@ fn stuck_members_are_not_transfer_targets() {
     run_heartbeats(&mut group, 0, 100);
     report_stuck_call(&mut group, 0, 5..11);
     assert_eq!(group.state(0).role(), Role::Leader);
-    // An elapsed time of zero means that the stuck call has returned.
     for i in [1, 2] {
-        assert!(
-            !group.act(i, |state, step| state.on_long_state_machine_call(Duration::ZERO, step))
-        );
+        group.act(i, |state, step| state.handle_event(Event::CallReturned, step));
     }
     run_heartbeats(&mut group, 0, 100);
     report_stuck_call(&mut group, 0, 20..21);
