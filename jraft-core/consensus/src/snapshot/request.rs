@@ -33,8 +33,10 @@ impl NodeState {
             SnapshotPurpose::Shutdown => self.final_checkpoint(applied),
         };
         if let Some(result) = result.transpose() {
-            return step.push(Effect::RespondSnapshot { responder, result });
+            step.push(Effect::RespondSnapshot { responder, result });
+            return;
         }
+
         if self.snapshots.is_idle() {
             match purpose {
                 SnapshotPurpose::Backup => self.save_snapshot(SnapshotKind::Full, step),
@@ -115,12 +117,8 @@ impl NodeState {
                 let result = Ok(self.keep_latest_as_backup(step));
                 step.push(Effect::RespondSnapshot { responder, result });
             } else {
-                self.on_snapshot_request(
-                    purpose,
-                    responder,
-                    applied.max(self.snapshots.last.index),
-                    step,
-                );
+                let applied = applied.max(self.snapshots.last.index);
+                self.on_snapshot_request(purpose, responder, applied, step);
             }
         }
     }
