@@ -159,6 +159,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
         pre_vote: false,
         needs_all_votes: false,
         initial_conf: None,
+        voter_incarnation: None,
         cluster_id: Default::default(),
     })
 }

@@ -51,6 +51,7 @@ fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
         // A candidate with an empty log can only win a unanimous election.
         needs_all_votes: true,
         initial_conf: None,
+        voter_incarnation: None,
     })
 }
 

@@ -185,6 +185,7 @@ fn vote_request(group: &str, from: &str, to: &str) -> RaftRequest {
         pre_vote: false,
         needs_all_votes: false,
         initial_conf: None,
+        voter_incarnation: None,
     })
 }
 

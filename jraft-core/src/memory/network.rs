@@ -13,6 +13,7 @@ use jraft_spi::rpc::{
 use jraft_spi::{Endpoint, RaftError, Status};
 
 use crate::sync::RwLock;
+use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// An in-process network that passes RPCs between nodes without serializing them.
 ///
@@ -76,7 +77,8 @@ impl RaftRpcFactory for Factory {
             }
             servers.insert(endpoint.clone(), Server { raft, user });
             drop(servers);
-            Ok(Box::new(Listener { network, endpoint }) as Box<dyn RpcListener>)
+            let is_bound = AtomicBool::new(true);
+            Ok(Box::new(Listener { network, endpoint, is_bound }) as Box<dyn RpcListener>)
         })
     }
 }
@@ -84,6 +86,16 @@ impl RaftRpcFactory for Factory {
 struct Listener {
     network: Network,
     endpoint: Endpoint,
+    is_bound: AtomicBool,
+}
+
+impl Listener {
+    /// Releases the endpoint, but only once, because another listener may have bound it since.
+    fn unbind(&self) {
+        if self.is_bound.swap(false, Ordering::Relaxed) {
+            self.network.0.write().remove(&self.endpoint);
+        }
+    }
 }
 
 impl RpcListener for Listener {
@@ -92,14 +104,14 @@ impl RpcListener for Listener {
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        self.network.0.write().remove(&self.endpoint);
+        self.unbind();
         ready(())
     }
 }
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        self.network.0.write().remove(&self.endpoint);
+        self.unbind();
     }
 }
 

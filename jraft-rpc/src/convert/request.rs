@@ -34,6 +34,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 pre_vote: Some(vote.pre_vote),
                 needs_all_votes: vote.needs_all_votes.then_some(true),
                 initial_conf: vote.initial_conf.as_ref().map(Configuration::to_string),
+                voter_incarnation: vote.voter_incarnation,
                 cluster_id: vote.cluster_id.to_wire().collect(),
             },
         ),
@@ -122,6 +123,7 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
         pre_vote: required("pre_vote", vote.pre_vote)?,
         needs_all_votes: vote.needs_all_votes.unwrap_or_default(),
         initial_conf: initial_conf.map_err(invalid_conf)?,
+        voter_incarnation: vote.voter_incarnation,
         cluster_id: ClusterId::from_wire(&vote.cluster_id),
     })
 }

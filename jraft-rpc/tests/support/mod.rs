@@ -377,6 +377,7 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
         pre_vote: false,
         needs_all_votes: false,
         initial_conf: None,
+        voter_incarnation: None,
     })
 }
 

@@ -176,6 +176,7 @@ impl NodeState {
                 pre_vote: kind != RequestKind::Vote,
                 needs_all_votes: self.needs_all_votes(),
                 initial_conf: self.bootstrap_conf().cloned(),
+                voter_incarnation: self.conf.incarnation(&peer),
                 cluster_id: self.cluster_id(),
             });
             let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };

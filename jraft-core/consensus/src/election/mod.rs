@@ -57,8 +57,8 @@
 //!
 //! After an operator forces a configuration with `reset_peers`, the first leader also needs all
 //! votes. Some members may have lost data, and unanimity ensures that the member with the most
-//! complete log wins. Members that know that they have [lost data](crate::recovery) vote only in
-//! such unanimous elections.
+//! complete log wins. Members that know that they have [lost data](crate::recovery) vote in such
+//! an election even before they are readmitted.
 //!
 //! SOFAJRaft nodes bootstrap with only a majority, and do not set `needs_all_votes`. Nodes of this
 //! library therefore reject a SOFAJRaft candidate with an empty log. It can still win if SOFAJRaft

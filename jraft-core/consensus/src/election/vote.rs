@@ -148,9 +148,9 @@ impl NodeState {
     /// least as up to date as the local one. `NewerLog` means that the local log is newer.
     ///
     /// A node that has lost data cannot make this comparison, because the candidate may lack the
-    /// lost entries. It votes only in an election that needs all votes, in which the other voters
-    /// compare their logs too. It never votes for a bootstrap, because it knows that the group
-    /// exists.
+    /// lost entries. It votes only if the candidate's log has its readmission, or in an election
+    /// that needs all votes, in which the other voters compare their logs too. It never votes for a
+    /// bootstrap, because it knows that the group exists.
     ///
     /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
     /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
@@ -162,7 +162,9 @@ impl NodeState {
         now: MonoTime,
     ) -> Option<VoteRejection> {
         let is_bootstrap = request.last_log == LogId::NONE;
-        if self.is_barred_from_voting() && (is_bootstrap || !request.needs_all_votes) {
+        let has_readmission = request.voter_incarnation == Some(self.membership.incarnation);
+        let may_lack_lost_entries = self.is_barred_from_voting() && !has_readmission;
+        if may_lack_lost_entries && (is_bootstrap || !request.needs_all_votes) {
             return Some(VoteRejection::DataLoss);
         }
         if request.last_log < self.log.last() {

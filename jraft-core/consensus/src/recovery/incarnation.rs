@@ -13,8 +13,12 @@
 //! loss, so by then the node has regained every committed entry that it acknowledged before the
 //! loss. The flag is cleared when the entry is committed and can no longer be truncated.
 //!
-//! The exception is an election that needs the votes of all voters, as after `reset_peers`. The
-//! most up-to-date log wins such an election, whichever members have lost data.
+//! There are two exceptions, in which the node votes although it cannot campaign:
+//!
+//! - The candidate's log has that configuration, and therefore those entries. A readmission can
+//!   commit before the node receives it. If the leader fails then, its successor needs this vote.
+//! - The election needs the votes of all voters, as after `reset_peers`. The most up-to-date log
+//!   wins such an election, whichever members have lost data.
 //!
 //! SOFAJRaft members have no incarnation, and are identified by their peer ID alone.
 

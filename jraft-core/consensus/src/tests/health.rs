@@ -113,15 +113,21 @@ fn change_is_rejected_while_new_quorum_needs_a_voter_that_gets_no_entries() {
     group.complete_change(0, &shrink);
 }
 
+/// Restarts node `i` with the metadata that it persists after it has found a corrupt file. Its new
+/// incarnation is 30.
+fn restart_with_corrupt_file(group: &mut Group, i: usize) {
+    group.crash(i);
+    let mut image = group.disk(i).durable.clone();
+    image.meta.incarnation = 30;
+    image.meta.lost_data = true;
+    group.members[i].disk = Disk::from_image(image);
+    group.start(i);
+}
+
 /// Returns a group that has committed the readmission of node 2, which has not received it.
 fn group_with_undelivered_readmission() -> Group {
     let mut group = Group::healthy();
-    group.crash(2);
-    // A node starts with this metadata after it has found a corrupt file.
-    let mut image = group.disk(2).durable.clone();
-    (image.meta.incarnation, image.meta.lost_data) = (30, true);
-    group.members[2].disk = Disk::from_image(image);
-    group.start(2);
+    restart_with_corrupt_file(&mut group, 2);
     group.run_rounds(15, |_| true);
     group.fire(0, TimerKind::StepDown);
     // This is less than `LAG_ROUNDS`, so the lag alone does not make the node unhealthy.
@@ -141,10 +147,22 @@ fn readmitted_member_is_unhealthy_until_it_receives_the_readmission() {
 }
 
 #[test]
-fn reset_peers_replaces_leader_that_fails_before_it_delivers_a_readmission() {
+fn survives_second_data_loss_before_a_readmission_is_delivered() {
     let mut group = group_with_undelivered_readmission();
     let last_committed = group.state(0).last_log();
+    group.wipe(0);
+    group.run_secs(20);
+    assert_eq!(group.leader(), Some(1), "node 2 must vote for a log with its readmission");
+    assert!(group.state(2).committed() > last_committed.index);
+    assert_eq!(group.health(), (vec![0, 1, 2], 1));
+}
+
+#[test]
+fn reset_peers_replaces_leader_that_fails_before_it_readmits_a_member() {
+    let mut group = Group::healthy();
+    let last_committed = group.state(0).last_log();
     group.crash(0);
+    restart_with_corrupt_file(&mut group, 2);
     group.run_secs(20);
     assert_eq!(group.leader(), None, "node 2 must not vote yet");
     for i in [1, 2] {

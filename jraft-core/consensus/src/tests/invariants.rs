@@ -343,7 +343,10 @@ impl InvariantChecker {
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
         let recorded = member.state.as_ref().and_then(|state| state.conf().incarnation(&member.id));
-        let may_vote = !meta.lost_data || recorded == Some(meta.incarnation);
+        let is_grant = request.server != member.id;
+        let recorded_by_candidate = request.voter_incarnation.filter(|_| is_grant);
+        let may_vote =
+            !meta.lost_data || [recorded, recorded_by_candidate].contains(&Some(meta.incarnation));
         assert!(
             may_vote || request.needs_all_votes,
             "readmission: {i} sent {kind} after losing data"

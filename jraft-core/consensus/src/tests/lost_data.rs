@@ -100,6 +100,20 @@ fn does_not_vote_for_candidate_that_lacks_its_incarnation() {
     group.elect(2);
 }
 
+#[test]
+fn does_not_vote_for_candidate_that_has_its_old_incarnation() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    group.crash(0);
+    group.lose_last_entry(1);
+    group.fail_to_elect(2);
+    // The candidate would ignore the vote, so check that the member does not grant it.
+    group.advance_ms(3000);
+    group.fire(2, TimerKind::Election);
+    group.settle();
+    let granted_to = group.state(1).election.pre_vote_grant.candidate(group.now);
+    assert_eq!(granted_to, None);
+}
+
 /// The group has grown from one voter to three, and node 0 loses those membership changes.
 #[test]
 fn does_not_elect_itself_in_outdated_configuration() {

@@ -26,6 +26,7 @@ pub(super) fn vote_request(
         // A candidate with an empty log would bootstrap the group, which requires all votes.
         needs_all_votes: last_log == LogId::NONE,
         initial_conf: None,
+        voter_incarnation: None,
     })
 }
 

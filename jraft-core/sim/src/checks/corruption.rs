@@ -77,8 +77,12 @@ impl Corruption {
     }
 
     /// Checks a vote request that `node` has sent or granted.
-    fn check_vote(&self, node: usize, request: &RequestVoteRequest) -> Verdict {
+    fn check_vote(&self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         if request.needs_all_votes || !self.nodes[node].is_incarnation_unrecorded {
+            return Ok(());
+        }
+        let is_grant = request.server != facts.peers[node];
+        if is_grant && request.voter_incarnation == Some(facts.durable_meta(node).incarnation) {
             return Ok(());
         }
         Err(format!("readmission: node {node} has lost data, but supports {}", request.server))
@@ -98,7 +102,7 @@ impl Check for Corruption {
                 request: RaftRequest::RequestVote(request),
                 response: RaftResponse::RequestVote(RequestVoteResponse { granted: true, .. }),
                 ..
-            } => return self.check_vote(*node, request),
+            } => return self.check_vote(*node, request, facts),
             _ => {}
         }
         Ok(())
@@ -149,6 +153,13 @@ mod tests {
         world.responds(0, &request, &vote_response(2, false)).unwrap();
         assert_violates(&world.responds(0, &request, &vote_response(2, true)), "readmission");
         assert_violates(&world.sends(0, &vote(0, 2, (1, 1), true)), "readmission");
+        for (recorded, is_valid) in [(NEW_INCARNATION - 1, false), (NEW_INCARNATION, true)] {
+            let RaftRequest::RequestVote(mut vote) = request.clone() else { unreachable!() };
+            vote.voter_incarnation = Some(recorded);
+            let verdict =
+                world.responds(0, &RaftRequest::RequestVote(vote), &vote_response(2, true));
+            assert_eq!(verdict.is_ok(), is_valid, "{verdict:?}");
+        }
         node.conf.record_incarnation(&peer(0), NEW_INCARNATION);
         world.inspect(0, &node).unwrap();
         world.responds(0, &request, &vote_response(2, true)).unwrap();

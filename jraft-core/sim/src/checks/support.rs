@@ -366,6 +366,7 @@ pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool
         pre_vote,
         needs_all_votes: false,
         initial_conf: None,
+        voter_incarnation: None,
     })
 }
 

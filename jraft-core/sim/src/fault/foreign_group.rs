@@ -77,6 +77,7 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
             pre_vote,
             needs_all_votes: false,
             initial_conf: None,
+            voter_incarnation: None,
         })
     };
     let append = |kind, entries| {

@@ -12,6 +12,7 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
         RaftRequest::RequestVote(vote) => {
             (vote.cluster_id, vote.needs_all_votes) = (Default::default(), false);
             vote.initial_conf = None;
+            vote.voter_incarnation = None;
         }
         RaftRequest::AppendEntries(append) => {
             (append.cluster_id, append.lease) = (Default::default(), None);

@@ -127,6 +127,10 @@ pub struct RequestVoteRequest {
     /// The candidate's initial configuration, if it would bootstrap or restore a group with it
     /// (extension).
     pub initial_conf: Option<Configuration>,
+    /// The [incarnation](ConfigurationEntry::incarnation) that the candidate's configuration
+    /// records for the target node, if any (extension). It shows a node that has lost data whether
+    /// the candidate's log has its readmission.
+    pub voter_incarnation: Option<u64>,
 }
 
 /// The response to a [`RequestVoteRequest`].

@@ -329,6 +329,8 @@ pub struct RequestVoteRequest {
     pub needs_all_votes: ::core::option::Option<bool>,
     #[prost(string, optional, tag = "101")]
     pub initial_conf: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "102")]
+    pub voter_incarnation: ::core::option::Option<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }

@@ -123,6 +123,7 @@ impl Fixture {
             pre_vote: false,
             needs_all_votes: true,
             initial_conf: None,
+            voter_incarnation: None,
             cluster_id: Default::default(),
         };
         Box::new(move || {
