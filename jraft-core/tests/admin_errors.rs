@@ -1,7 +1,8 @@
 //! Tests that the error of an administrative operation shows whether the operation may have taken
 //! effect.
 
-use jraft_core::{Error, PeerId, Rejection};
+use jraft_core::members::ConfigurationChange;
+use jraft_core::{Error, PeerId, RaftError, Rejection};
 
 use crate::support::cluster::Cluster;
 use crate::support::recorder::Recorder;
@@ -65,6 +66,23 @@ fn operations_after_shutdown_are_rejected() {
         ] {
             let is_rejected = matches!(result, Err(Error::Rejected(Rejection::ShuttingDown(_))));
             assert!(is_rejected, "{result:?}");
+        }
+    });
+}
+
+#[test]
+fn failed_condition_has_other_code_than_invalid_change() {
+    in_virtual_time(async {
+        let cluster = Cluster::recording(|_| {}).await;
+        let leader = cluster.node(0);
+        let remove_unknown = || ConfigurationChange::remove_peers(["d:1".parse().unwrap()]);
+        for (expected, code) in [
+            (PEERS[0].parse().unwrap(), RaftError::ESTALE),
+            (leader.status().conf, RaftError::EINVAL),
+        ] {
+            let error =
+                leader.change_members(remove_unknown().only_if(expected)).await.unwrap_err();
+            assert!(error.is_rejected() && error.status().is(code), "{error}");
         }
     });
 }

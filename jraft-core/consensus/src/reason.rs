@@ -103,6 +103,9 @@ pub enum Reason {
     HasLeader(PeerId),
     #[error("{0}")]
     InvalidChange(String),
+    /// The configuration is not the one that a conditional change expects.
+    #[error("{0}")]
+    ConditionFailed(String),
     #[error("Peer {} failed to catch up{}", .0, error_suffix(.1))]
     NotCaughtUp(PeerId, Option<RpcError>),
     #[error("only {available} of the {total} new voters accept entries{}", error_suffix(errors))]
@@ -290,6 +293,7 @@ impl Reason {
             | Self::InitialConfMismatch(_)
             | Self::InvalidChange(_)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
+            Self::ConditionFailed(_) => RaftError::ESTALE,
             Self::ClusterIdMismatch(..) => CLUSTER_ID_MISMATCH,
             Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress

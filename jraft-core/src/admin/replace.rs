@@ -48,7 +48,8 @@ impl CliService {
     /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and
     /// with `EINVAL` if `new` is already a voter, because the group would lose a member, if nodes
     /// of the group have different cluster IDs, or if `new` is the only node found. The errors of
-    /// [`change_peers`](Self::change_peers) are also possible.
+    /// [`change_peers`](Self::change_peers) are also possible, and `ESTALE` if the members have
+    /// changed concurrently in the last attempt.
     ///
     /// # Cancel safety
     /// Dropping the future starts no further changes, and does not cancel those in flight.
@@ -198,18 +199,9 @@ impl Replacement<'_> {
 
     /// Makes the changes that remain, according to the leader's current configuration.
     async fn attempt(&self, group: &GroupId, leader: PeerId, new: &PeerId) -> Result<(), Error> {
-        let cli = self.cli;
-        let read_members = || cli.request_members(group, &leader, Members::All, REQUEST_TIMEOUT);
-        let members = read_members().await.map_err(rejection::from_remote_status)?;
-        let result = self.change(group, &leader, &members, new).await;
-        // A failed condition has the same code as other invalid changes.
-        if result.as_ref().is_err_and(|error| error.status().is(RaftError::EINVAL))
-            && read_members().await.is_ok_and(|current| current != members)
-        {
-            let status = Status::new(RaftError::EAGAIN, "the members have changed concurrently");
-            return Err(rejection::from_remote_status(status).into());
-        }
-        result
+        let members = self.cli.request_members(group, &leader, Members::All, REQUEST_TIMEOUT).await;
+        let members = members.map_err(rejection::from_remote_status)?;
+        self.change(group, &leader, &members, new).await
     }
 
     /// Replaces the member in `members`, the configuration that `leader` has just reported.
@@ -255,6 +247,7 @@ fn member_at<'a>(conf: &'a Configuration, endpoint: &Endpoint) -> Option<&'a Pee
 
 /// Returns whether the error can result from a leader change or from another membership change.
 fn is_transient(error: &Error) -> bool {
-    use RaftError::{EAGAIN, EBUSY, EHOSTDOWN, EPERM};
-    !error.is_rejected() || matches!(error.status().error(), EAGAIN | EBUSY | EHOSTDOWN | EPERM)
+    use RaftError::{EAGAIN, EBUSY, EHOSTDOWN, EPERM, ESTALE};
+    !error.is_rejected()
+        || matches!(error.status().error(), EAGAIN | EBUSY | EHOSTDOWN | EPERM | ESTALE)
 }

@@ -18,8 +18,8 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::ApplyProgress;
 use jraft_spi::{
-    Cause, Configuration, ConfigurationChange, ConfigurationEntry, LogEntry, LogId, LogIndex,
-    PeerId,
+    Cause, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationError, LogEntry,
+    LogId, LogIndex, PeerId,
 };
 
 use crate::effect::{ChangeError, ChangeResponder, Effect, Step};
@@ -79,10 +79,9 @@ impl NodeState {
         let last = self.log.last().index;
         let (is_forced, apply_target) = (change.is_forced(), self.committed());
         let leadership = self.leadership.required_mut();
-        // `Configuration` equality ignores election priorities, so compare the string forms too. A
-        // change that alters nothing succeeds as soon as all voters that lost their data are
+        // A change that alters nothing succeeds as soon as all voters that lost their data are
         // readmitted.
-        if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
+        if new_conf.is_identical(&self.conf.conf) {
             if leadership.awaiting_readmission.is_empty() {
                 respond_to_change(responder, Ok(new_conf), step);
             } else if leadership.readmission_waiters.len() < MAX_READMISSION_WAITERS {
@@ -117,9 +116,10 @@ impl NodeState {
         if !self.is_stable_conf_committed_in_term() {
             return Err(Reason::ChangeInProgress(None));
         }
-        let new_conf = change
-            .apply(&self.conf.conf)
-            .map_err(|error| Reason::InvalidChange(error.to_string()))?;
+        let new_conf = change.apply(&self.conf.conf).map_err(|error| match error {
+            ConfigurationError::Mismatch { .. } => Reason::ConditionFailed(error.to_string()),
+            _ => Reason::InvalidChange(error.to_string()),
+        })?;
         match self.conf.conf.peers().iter().find(|peer| new_conf.is_learner(peer)) {
             Some(peer) => Err(Reason::InvalidChange(format!(
                 "{peer} is a voter; remove it before adding it as a learner"
@@ -392,7 +392,7 @@ impl NodeState {
                 format!("{} is not a voter in {conf}; send the request to one that is", self.me());
             return Err(Reason::InvalidChange(message));
         }
-        let is_same = self.conf.is_stable() && self.conf.conf.to_string() == conf.to_string();
+        let is_same = self.conf.is_stable() && self.conf.conf.is_identical(&conf);
         match self.live_leader(step.now) {
             Some(leader) if !is_same => return Err(Reason::HasLeader(leader)),
             Some(_) => return Ok(()),

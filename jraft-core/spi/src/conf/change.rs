@@ -78,7 +78,8 @@ impl ConfigurationChange {
         Self::new(Edit::SetAll(conf))
     }
 
-    /// Makes the change conditional: it is rejected unless the current configuration equals `conf`.
+    /// Makes the change conditional: it is rejected with `ESTALE` unless the current configuration
+    /// equals `conf`.
     #[must_use = "this returns the modified change"]
     pub fn only_if(mut self, conf: Configuration) -> Self {
         self.only_if = Some(conf);

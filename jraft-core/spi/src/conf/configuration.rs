@@ -116,6 +116,16 @@ impl Configuration {
             && self.learners.iter().all(|learner| other.is_learner(learner))
     }
 
+    /// Returns whether `other` lists the same voters and learners in the same order, with the same
+    /// election priorities. `==` ignores the priorities, and the order of the learners.
+    pub fn is_identical(&self, other: &Self) -> bool {
+        let priorities = self.peers.iter().chain(&self.learners).map(PeerId::priority);
+        let other_priorities = other.peers.iter().chain(&other.learners).map(PeerId::priority);
+        self.peers == other.peers
+            && self.learners == other.learners
+            && priorities.eq(other_priorities)
+    }
+
     /// Returns whether `peer` is a voter.
     pub fn contains(&self, peer: &PeerId) -> bool {
         self.peers.contains(peer)
@@ -287,6 +297,22 @@ mod tests {
         assert_eq!(two_learners.to_string(), "a:1,b:1/learner,c:1/learner");
         assert_ne!(one_learner, two_learners);
         assert_ne!(two_learners, one_learner);
+    }
+
+    #[test]
+    fn identical_configurations_have_same_priorities_and_order() {
+        let parse = |text: &str| text.parse::<Configuration>().unwrap();
+        let conf = parse("a:1::5,b:1/learner,c:1/learner");
+        assert!(conf.is_identical(&conf.clone()));
+        for text in [
+            "a:1::6,b:1/learner,c:1/learner",
+            "a:1::5,b:1::1/learner,c:1/learner",
+            "a:1::5,c:1/learner,b:1/learner",
+        ] {
+            assert_eq!(conf, parse(text));
+            assert!(!conf.is_identical(&parse(text)), "{text}");
+        }
+        assert!(!conf.is_identical(&parse("d:1::5,b:1/learner,c:1/learner")));
     }
 
     #[test]

@@ -35,7 +35,8 @@ pub enum CliCommand {
     RemovePeer(PeerId),
     /// Replace the voters.
     ChangePeers(Vec<PeerId>),
-    /// Replace the voters if the configuration is as expected. SOFAJRaft ignores the condition.
+    /// Replace the voters if the configuration is as expected, and otherwise fail with `ESTALE`.
+    /// SOFAJRaft ignores the condition.
     ChangePeersIf {
         /// The new voters.
         peers: Vec<PeerId>,
