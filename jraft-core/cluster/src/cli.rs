@@ -12,7 +12,7 @@ use jraft_core::{NodeOptions, Runtime, RuntimeBuilder, TlsFiles};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::Sharded;
-use crate::error::{Result, ensure, failed};
+use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::machine::{Cluster, ClusterBuilder};
 use crate::sync::until;
 
@@ -107,13 +107,13 @@ impl MachineArgs {
             let listen = self.raft_listen.as_ref().unwrap_or(&self.raft);
             ensure!(
                 self.insecure || self.tls.cert.is_some() || is_loopback(listen)?,
+                InvalidInput,
                 "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or \
                  --insecure"
             );
-            self.set
-                .iter()
-                .try_for_each(|pair| options.set_pair(pair).map(drop))
-                .map_err(failed)?;
+            for pair in &self.set {
+                options.set_pair(pair)?;
+            }
             let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);
             let runtime =
                 runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
@@ -194,8 +194,9 @@ impl TlsArgs {
 /// Fails if the name cannot be resolved.
 pub fn is_loopback(address: &Endpoint) -> Result<bool> {
     let resolved = address.to_string().to_socket_addrs();
-    let mut resolved =
-        resolved.map_err(|error| failed(format!("cannot resolve {address}: {error}")))?;
+    let mut resolved = resolved.map_err(|error| {
+        Error::InvalidInput(ErrorDetails::new(format!("cannot resolve {address}: {error}"), error))
+    })?;
     Ok(resolved.all(|it| it.ip().is_loopback()))
 }
 
@@ -204,11 +205,12 @@ pub fn is_loopback(address: &Endpoint) -> Result<bool> {
 /// # Errors
 /// Fails if the signal handlers cannot be installed.
 pub fn shutdown_signal() -> Result<impl Future<Output = ()>> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Error::failed)?;
     // `nohup` redirects the output, and a handler would undo its effect.
     let has_terminal = std::io::stdout().is_terminal();
     let mut hang_up =
-        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })?;
+        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })
+            .map_err(Error::failed)?;
     Ok(async move { _ = until(interrupt.recv(), until(terminate.recv(), hang_up.recv())).await })
 }

@@ -11,7 +11,7 @@ use jraft_core::{Error, RaftError, Rejection, RequestId, Runtime, Status};
 use parking_lot::Mutex;
 
 use crate::directory::{Directory, parse_addresses};
-use crate::error::{ensure, failed};
+use crate::error::{ErrorDetails, ensure};
 use crate::placement::{Assignment, Change, Group, Placement, PlacementApp, Version};
 use crate::sync::{TaskGuard, guarded, timeout};
 
@@ -46,7 +46,9 @@ impl<P: Api> ClusterClient<P> {
     /// One machine that is up is enough.
     ///
     /// # Errors
-    /// Fails if an address is invalid, or if no machine of a cluster responds within 10 s.
+    /// Returns [`InvalidInput`](crate::Error::InvalidInput) if an address is invalid. If no machine
+    /// of a cluster has responded after 10 s, returns [`AccessDenied`](crate::Error::AccessDenied)
+    /// if one has denied access, and otherwise [`Unavailable`](crate::Error::Unavailable).
     pub async fn connect(seeds: &str) -> crate::Result<Self> {
         Self::connect_with(&Runtime::new()?, seeds).await
     }
@@ -57,7 +59,11 @@ impl<P: Api> ClusterClient<P> {
     /// As for `connect`.
     pub async fn connect_with(runtime: &Runtime, seeds: &str) -> crate::Result<Self> {
         let directory = Directory::new(runtime, parse_addresses(seeds)?, None);
-        ensure!(!directory.addresses().is_empty(), "no address of a machine was given");
+        ensure!(
+            !directory.addresses().is_empty(),
+            InvalidInput,
+            "no address of a machine was given"
+        );
         let followed = Arc::clone(&directory);
         let (guard, probes) = guarded(async move { followed.follow(PROBE_INTERVAL).await });
         directory.env.spawn_on_loop("cluster probes", probes);
@@ -257,7 +263,16 @@ impl Router<PlacementApp> {
     ) -> crate::Result<Version> {
         let client = self.group(placement)?;
         let generation = self.directory.current()?.version.generation;
-        ensure!(generation == placement.version.generation, "the cluster was recovered meanwhile");
-        client.propose(change).await?.map_err(failed)
+        ensure!(
+            generation == placement.version.generation,
+            Unavailable,
+            "the cluster was recovered meanwhile"
+        );
+        client.propose(change).await?.map_err(|status| {
+            crate::Error::from_code(
+                status.error(),
+                ErrorDetails::new(status.message(), status.clone()),
+            )
+        })
     }
 }

@@ -15,12 +15,10 @@ use jraft_core::env::Env;
 use jraft_core::members::Endpoint;
 use parking_lot::Mutex;
 
-use crate::error::{Error, Result, ensure, failed, list};
+use crate::error::{Error, Result, ensure, list};
 use crate::placement::{Availability, Group, MAX_MACHINES, Placement, Version};
 use crate::protocol::{Probe, ProbeResponse, ReplicaState, Report, call};
 use crate::sync::Watch;
-
-const FOREIGN: &str = "belongs to another cluster";
 
 pub(crate) struct Directory {
     pub(crate) runtime: Runtime,
@@ -72,23 +70,33 @@ impl Directory {
 
     /// Returns the placement, or why none was found.
     pub(crate) fn current(&self) -> Result<Arc<Placement>> {
-        self.placement.get().ok_or_else(|| {
-            let reason = |(address, report): (Endpoint, Result<_>)| match report {
+        if let Some(placement) = self.placement.get() {
+            return Ok(placement);
+        }
+        let reports = self.reports();
+        let mut message = "cannot connect to a cluster".to_owned();
+        for (address, report) in &reports {
+            message += &match report {
                 Ok(_) => format!("; {address} waits for `cluster init`"),
                 Err(error) => format!("; {error}"),
             };
-            failed(format!(
-                "cannot connect to a cluster{}",
-                String::from_iter(self.reports().into_iter().map(reason))
-            ))
-        })
+        }
+        Err(Error::from_probes(
+            message,
+            reports.values().filter_map(|report| report.as_ref().err()),
+        ))
     }
 
     /// Adopts `new` if it supersedes the known placement.
     pub(crate) fn update(&self, new: Arc<Placement>) -> Result<()> {
         new.validate()?;
         if let Some((name, _)) = &self.own {
-            ensure!(new.name == *name, "the cluster is named {}, not {name}", new.name);
+            ensure!(
+                new.name == *name,
+                OtherCluster,
+                "the cluster is named {}, not {name}",
+                new.name
+            );
         }
         let version = new.version;
         self.placement
@@ -127,10 +135,10 @@ impl Directory {
     /// Refreshes the placement for an administrator, whose seeds must agree on the cluster.
     pub(crate) async fn fetch(&self) -> Result<Arc<Placement>> {
         self.refresh().await;
-        let is_foreign =
-            |seed| self.report(seed).is_err_and(|it| it.to_string().ends_with(FOREIGN));
+        let is_foreign = |seed| matches!(self.report(seed), Err(Error::OtherCluster(_)));
         ensure!(
             !self.seeds.iter().any(is_foreign),
+            OtherCluster,
             "{} belong to different clusters",
             list(&self.seeds)
         );
@@ -179,13 +187,14 @@ impl Directory {
                 self.own.is_none() || self.version().is_some() || self.seeds.contains(from);
             ensure!(
                 is_expected || self.may_join(&placement),
+                OtherCluster,
                 "the cluster of {from} has none of the seeds"
             );
             self.update(placement)?;
         }
         let versions = report.version.zip(self.version());
         let is_same_cluster = versions.is_none_or(|(a, b)| a.cluster_id == b.cluster_id);
-        ensure!(is_same_cluster, "{} {FOREIGN}", report.address);
+        ensure!(is_same_cluster, OtherCluster, "{} belongs to another cluster", report.address);
         // Machines that wait for their cluster are known only to each other.
         if self.own.is_none() {
             let peers =
@@ -228,8 +237,15 @@ impl Directory {
     /// Returns the last report of a machine, or why it counts as down.
     pub(crate) fn report(&self, machine: &Endpoint) -> Result<Arc<Report>> {
         let report = self.observed.lock().reports.get(machine).cloned();
-        let report = report.ok_or_else(|| failed(format!("{machine} has not responded yet")))??;
-        ensure!(report.address == *machine, "the process at {machine} is {}", report.address);
+        let report = report.ok_or_else(|| {
+            Error::Unavailable(format!("{machine} has not responded yet").into())
+        })??;
+        ensure!(
+            report.address == *machine,
+            Unavailable,
+            "the process at {machine} is {}",
+            report.address
+        );
         Ok(report)
     }
 

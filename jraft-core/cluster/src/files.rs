@@ -5,11 +5,11 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use jraft_core::Runtime;
-use jraft_core::storage::Disk;
+use jraft_core::storage::{Disk, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::protocol::CHUNK_BYTES;
 
 const MAX_JSON_BYTES: u64 = 64 << 20;
@@ -29,7 +29,7 @@ impl DiskPath {
     /// Like `join`, for a name from the network or from a manifest.
     pub(crate) fn join_checked(&self, name: &str) -> Result<Self> {
         let is_inside = Path::new(name).components().all(|it| matches!(it, Component::Normal(_)));
-        ensure!(is_inside && !name.is_empty(), "{name:?} is not a valid file name");
+        ensure!(is_inside && !name.is_empty(), InvalidInput, "{name:?} is not a valid file name");
         Ok(self.join(name))
     }
 
@@ -40,14 +40,17 @@ impl DiskPath {
     ) -> Result<T> {
         let path = self.path.clone();
         let result = self.runtime.with_disk(move |disk| work(disk, &path)).await?;
-        let path = self.path.display().to_string();
-        result.map_err(|it| {
-            if it.to_string().contains(&path) { it } else { failed(format!("{path}: {it}")) }
+        result.map_err(|error| {
+            // A `StorageError` has its own path.
+            if error.source_as::<StorageError>().is_some() {
+                return error;
+            }
+            error.map_message(|message| format!("{}: {message}", self.path.display()))
         })
     }
 
     pub(crate) async fn exists(&self) -> Result<bool> {
-        self.run(|disk, path| Ok(disk.exists(path)?)).await
+        self.run(|disk, path| disk.exists(path).map_err(Error::storage)).await
     }
 
     pub(crate) async fn remove(&self) -> Result<()> {
@@ -56,7 +59,7 @@ impl DiskPath {
 
     pub(crate) async fn read_json<T: DeserializeOwned + Send + 'static>(&self) -> Result<T> {
         self.run(|disk, path| {
-            serde_json::from_slice(&disk.read_file(path, MAX_JSON_BYTES)?).map_err(failed)
+            serde_json::from_slice(&disk.read_file(path, MAX_JSON_BYTES)?).map_err(Error::storage)
         })
         .await
     }
@@ -64,7 +67,7 @@ impl DiskPath {
     /// Replaces the file atomically.
     pub(crate) async fn write_json(&self, value: impl Serialize + Send + 'static) -> Result<()> {
         self.run(move |disk, path| {
-            Ok(disk.replace_file(path, &serde_json::to_vec(&value).map_err(failed)?)?)
+            Ok(disk.replace_file(path, &serde_json::to_vec(&value).map_err(Error::failed)?)?)
         })
         .await
     }
@@ -81,11 +84,12 @@ impl DiskPath {
         self.run(move |disk, path| {
             if let Some(dir) = path.parent().filter(|_| offset == 0) {
                 disk.create_dir_durable(dir)?;
-                disk.create(path).and_then(|_| disk.sync_dir(dir))?;
+                disk.create(path).and_then(|_| disk.sync_dir(dir)).map_err(Error::storage)?;
             }
-            let file = disk.open(path)?;
-            ensure!(offset <= file.size()?, "the data before offset {offset} is missing");
-            Ok(file.write_at(offset, &data).and_then(|()| file.sync_data())?)
+            let file = disk.open(path).map_err(Error::storage)?;
+            let size = file.size().map_err(Error::storage)?;
+            ensure!(offset <= size, Storage, "the data before offset {offset} is missing");
+            file.write_at(offset, &data).and_then(|()| file.sync_data()).map_err(Error::storage)
         })
         .await
     }
@@ -93,6 +97,6 @@ impl DiskPath {
 
 pub(crate) fn read_chunk(read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> Result<Bytes> {
     let mut buffer = vec![0; CHUNK_BYTES];
-    let len = read(&mut buffer)?;
+    let len = read(&mut buffer).map_err(Error::storage)?;
     Ok(Bytes::from(buffer).slice(..len))
 }

@@ -18,5 +18,5 @@ mod sync;
 
 pub use crate::app::{BoxError, Leader, Sharded};
 pub use crate::client::{ClusterClient, Shard, Topology};
-pub use crate::error::{Error, Result};
+pub use crate::error::{Error, ErrorDetails, Result};
 pub use crate::machine::{Cluster, ClusterBuilder, describe_metrics};

@@ -11,7 +11,7 @@ use jraft_core::{GroupId, LogId, LogIndex, RaftError, Runtime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Result, failed};
+use crate::error::{Error, ErrorDetails, Result};
 use crate::placement::{Group, Machine, Placement, Version};
 
 /// The size of the parts in which files are transferred.
@@ -51,17 +51,21 @@ pub(crate) async fn call<R: Rpc>(
     request: &R,
 ) -> Result<R::Response> {
     match runtime.user_client().invoke(to, encode::<R>(request)?, R::TIMEOUT).await {
-        Ok(response) => rmp_serde::from_slice(&response.body).map_err(failed),
+        Ok(response) => rmp_serde::from_slice(&response.body).map_err(Error::failed),
         Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
-            Err(failed(format!("{to} is not a machine of a sharded cluster")))
+            let message = format!("{to} is not a machine of a sharded cluster");
+            Err(Error::InvalidInput(ErrorDetails::new(message, RpcError::Remote(status))))
         }
-        Err(RpcError::Remote(status)) => Err(failed(format!("{to}: {}", status.message()))),
+        Err(RpcError::Remote(status)) => {
+            let message = format!("{to}: {}", status.message());
+            Err(Error::from(RpcError::Remote(status)).map_message(|_| message))
+        }
         Err(error) => Err(error.into()),
     }
 }
 
 pub(crate) fn encode<R: Rpc>(body: &impl Serialize) -> Result<UserMessage> {
-    Ok(UserMessage::new(R::NAME, rmp_serde::to_vec_named(body).map_err(failed)?))
+    Ok(UserMessage::new(R::NAME, rmp_serde::to_vec_named(body).map_err(Error::failed)?))
 }
 
 /// Returns whether a sender is a machine or an administrator. Without TLS, anyone is.

@@ -14,7 +14,7 @@ use jraft_core::snapshot::TABLE_NAME;
 use serde::{Deserialize, Serialize};
 
 use super::service::{Admin, POLL_INTERVAL};
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::{Assignment, Group};
 use crate::protocol::{
@@ -76,18 +76,26 @@ impl Admin {
             let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
             let placement = self.directory.fetch().await?;
             let missing = placement.groups_where(Assignment::is_missing);
-            ensure!(missing.is_empty(), "there is no data of {}", Group::describe(&missing));
+            ensure!(
+                missing.is_empty(),
+                Unavailable,
+                "there is no data of {}",
+                Group::describe(&missing)
+            );
             let _lock = dir
                 .run(|disk, path| {
                     disk.create_dir_durable(path)?;
-                    ensure!(disk.list(path)?.is_empty(), "the directory is not empty");
+                    let entries = disk.list(path).map_err(Error::storage)?;
+                    ensure!(entries.is_empty(), InvalidInput, "the directory is not empty");
                     Ok(disk.lock(&path.join("LOCK"))?)
                 })
                 .await?;
             let shard_count = placement.shards.len();
             let save = |shard| async move {
                 let result = self.retry(|| self.save_shard(shard, shard_dir(dir, shard))).await;
-                result.map_err(|error| failed(format!("cannot back up shard {shard}: {error}")))
+                result.map_err(|error| {
+                    error.map_message(|message| format!("cannot back up shard {shard}: {message}"))
+                })
             };
             let shards =
                 self.for_shards("shards saved", (0..shard_count).map(save).collect()).await?;
@@ -128,8 +136,11 @@ impl Admin {
 
     async fn save_shard(&self, shard: usize, dir: DiskPath) -> Result<Vec<FileInfo>> {
         let (group, runtime) = (Group::Shard(shard), &self.directory.runtime);
-        let leader =
-            self.directory.leaders().remove(&group).ok_or_else(|| failed("it has no quorum"))?;
+        let leader = self
+            .directory
+            .leaders()
+            .remove(&group)
+            .ok_or_else(|| Error::Unavailable("it has no quorum".into()))?;
         let request = SaveSnapshot(self.directory.current()?.group_name(group));
         let snapshot = tokio::select! {
             biased;
@@ -202,7 +213,12 @@ where
         offset += len;
         if len == 0 || offset >= file.bytes {
             let is_intact = (offset, hasher.finalize()) == (file.bytes, file.crc32);
-            ensure!(is_intact, "{} is corrupt: wrong size or checksum", path.path.display());
+            ensure!(
+                is_intact,
+                Storage,
+                "{} is corrupt: wrong size or checksum",
+                path.path.display()
+            );
             return Ok(());
         }
     }

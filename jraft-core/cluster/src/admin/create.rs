@@ -7,7 +7,7 @@ use jraft_core::members::Endpoint;
 
 use super::service::Admin;
 use super::survey::Survey;
-use crate::error::{Error, Result, ensure, failed, list};
+use crate::error::{Error, Result, ensure, list};
 use crate::placement::{
     Assignment, Availability, Group, MAX_SHARDS, Origin, Placement, Planner, Settings, Source,
     Version,
@@ -79,11 +79,12 @@ impl Admin {
         for Report { address, name, machine, has_data, .. } in reports.iter().map(Arc::as_ref) {
             ensure!(
                 *name == placement.name,
+                OtherCluster,
                 "{address} runs {name}, but {} runs {}",
                 reports[0].address,
                 placement.name
             );
-            ensure!(!has_data, "the data directory of {address} is not empty");
+            ensure!(!has_data, InvalidInput, "the data directory of {address} is not empty");
             placement.machines.insert(address.clone(), machine.clone());
         }
         Ok(placement)
@@ -110,8 +111,16 @@ impl Admin {
             needed.max(machines.len() + errors.len()),
             &list(&errors),
         );
-        ensure!(errors.is_empty(), "all seeds must be up: {}", list(errors));
-        ensure!(machines.len() >= needed, "only {} of {needed} machines are up", machines.len());
+        if !errors.is_empty() {
+            let message = format!("all seeds must be up: {}", list(&errors));
+            return Err(Error::from_probes(message, errors));
+        }
+        ensure!(
+            machines.len() >= needed,
+            Unavailable,
+            "only {} of {needed} machines are up",
+            machines.len()
+        );
         Ok(machines)
     }
 
@@ -133,7 +142,8 @@ impl Admin {
             .count()
             .min(placement.settings.replicas);
         for &group in groups {
-            let too_few = || failed(format!("fewer than {needed} machines are up"));
+            let too_few =
+                || Error::Unavailable(format!("fewer than {needed} machines are up").into());
             let assignment =
                 planner.fill(group).filter(|it| it.replicas.len() >= needed).ok_or_else(too_few)?;
             // The machine becomes the first leader.

@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::service::{Admin, POLL_INTERVAL, RETRY_TIME};
 use super::survey::Survey;
 use crate::directory::Directory;
-use crate::error::{Result, ensure, list};
+use crate::error::{Error, Result, ensure, list};
 use crate::placement::{Assignment, Availability, Group, Origin, Placement, Planner, Source};
 use crate::protocol::ReplicaState;
 
@@ -98,7 +98,11 @@ impl Admin {
     fn recover_boxed<'a>(&'a self, accepted: &'a Recovery) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (mut recovery, mut placement) = self.plan(&accepted.lost, accepted).await?;
-            ensure!(recovery.is_within(accepted), "more would be lost than planned: recover again");
+            ensure!(
+                recovery.is_within(accepted),
+                InvalidInput,
+                "more would be lost than planned: recover again"
+            );
             let current = self.directory.current()?;
             let missing = current.groups_where(Assignment::is_missing);
             recovery.lost.retain(|machine| current.machines.contains_key(machine));
@@ -148,7 +152,12 @@ impl Admin {
             let generation = report.version.map(|it| it.generation);
             let has_started = generation == Some(survey.placement.version.generation)
                 && report.replicas.iter().all(is_listed);
-            ensure!(has_started, "{} has not started all its replicas", report.address);
+            ensure!(
+                has_started,
+                Unavailable,
+                "{} has not started all its replicas",
+                report.address
+            );
         }
         Ok(Ok(survey))
     }
@@ -162,13 +171,17 @@ fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Resu
     for machine in lost {
         ensure!(
             !survey.machines.get(machine).is_some_and(Result::is_ok),
+            InvalidInput,
             "{machine} is up, so it is not lost"
         );
     }
     machines.retain(|machine, report| report.is_err() && !lost.contains(machine));
+    if machines.is_empty() {
+        return Ok(());
+    }
     let down = list(machines.keys());
-    ensure!(down.is_empty(), "these machines are down: {down}. Start them, or name them as lost");
-    Ok(())
+    let message = format!("these machines are down: {down}. Start them, or name them as lost");
+    Err(Error::from_probes(message, machines.values().filter_map(|report| report.as_ref().err())))
 }
 
 /// Returns the recovery, and its placement without replicas for the placement group.

@@ -9,7 +9,7 @@ use jraft_core::env::BoxFuture;
 use super::backup::{BackupInfo, FORMAT, MANIFEST, Manifest, copy, shard_dir};
 use super::create::{InitOptions, NewGroup};
 use super::service::Admin;
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::{Assignment, Change, Group, Origin, Placement, Source, Version};
 use crate::protocol::{FileInfo, Upload, call};
@@ -50,8 +50,11 @@ impl Admin {
                 self.place(&mut placement.clone(), &missing, Source::Backup(manifest.id))?;
             let loaded =
                 self.for_shards("shards uploaded", groups.into_iter().map(load).collect()).await;
-            let incomplete =
-                |error| Error::Incomplete(format!("{error}. Run the restore again to continue it"));
+            let incomplete = |error: Error| {
+                error.into_incomplete().map_message(|message| {
+                    format!("{message}. Run the restore again to continue it")
+                })
+            };
             let (files, versions): (Vec<_>, Vec<_>) =
                 loaded.map_err(incomplete)?.into_iter().unzip();
             let latest = versions.into_iter().max_by_key(|version| version.changes);
@@ -72,7 +75,11 @@ impl Admin {
     fn recreate_boxed(&self) -> BoxFuture<'_, Result<Vec<Group>>> {
         Box::pin(async move {
             let placement = &*self.directory.fetch().await?;
-            ensure!(placement.restoring.is_none(), "a restore is incomplete: run it again instead");
+            ensure!(
+                placement.restoring.is_none(),
+                InvalidInput,
+                "a restore is incomplete: run it again instead"
+            );
             let (missing, mut version) =
                 (placement.groups_where(Assignment::is_missing), placement.version);
             for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
@@ -84,11 +91,19 @@ impl Admin {
 
     async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {
         let path = dir.path.display();
-        let incomplete = |error| failed(format!("{path} is not a complete backup: {error}"));
+        let incomplete = |error: Error| {
+            error.map_message(|message| format!("{path} is not a complete backup: {message}"))
+        };
         let manifest: Manifest = dir.join(MANIFEST).read_json().await.map_err(incomplete)?;
-        ensure!(manifest.format == FORMAT, "{path} has the unknown format {}", manifest.format);
+        ensure!(
+            manifest.format == FORMAT,
+            Storage,
+            "{path} has the unknown format {}",
+            manifest.format
+        );
         ensure!(
             manifest.shard_count == manifest.shards.len(),
+            Storage,
             "the manifest of {path} lacks shards"
         );
         for (shard, files) in manifest.shards.iter().enumerate() {
@@ -125,7 +140,9 @@ impl Admin {
         backup: &Manifest,
         new: &NewGroup,
     ) -> Result<Vec<FileInfo>> {
-        let Group::Shard(shard) = new.group else { return Err(failed("a backup has only shards")) };
+        let Group::Shard(shard) = new.group else {
+            return Err(Error::InvalidInput("a backup has only shards".into()));
+        };
         for file in &backup.shards[shard] {
             let path = &shard_dir(dir, shard).join_checked(&file.name)?;
             let write = |offset, data| async move {
@@ -154,19 +171,28 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
     };
     ensure!(
         cluster.shards.iter().any(|it| it.is_missing() || is_loading(it)),
+        InvalidInput,
         "the cluster exists, and all its shards have data. If you interrupted a restore, it has \
          completed. Any other restore goes into a new cluster"
     );
     ensure!(
         cluster.restoring.is_none_or(|id| id == backup.id),
+        InvalidInput,
         "the cluster is restoring another backup"
     );
     ensure!(
         cluster.first_cluster_id == backup.first_cluster_id,
+        OtherCluster,
         "the backup is of another cluster"
     );
-    let [has, needs] = [(&backup.name, backup.shard_count), (&cluster.name, cluster.shards.len())]
-        .map(|(name, shards)| format!("{shards} shards of {name}"));
-    ensure!(has == needs, "the backup has {has}, but the cluster has {needs}");
+    ensure!(
+        backup.name == cluster.name && backup.shard_count == cluster.shards.len(),
+        OtherCluster,
+        "the backup has {} shards of {}, but the cluster has {} shards of {}",
+        backup.shard_count,
+        backup.name,
+        cluster.shards.len(),
+        cluster.name
+    );
     Ok(())
 }

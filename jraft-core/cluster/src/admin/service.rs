@@ -14,7 +14,7 @@ use super::status::ClusterStatus;
 use super::survey::Survey;
 use crate::client::{DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, parse_addresses};
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::placement::{Change, Placement, PlacementApp, Version};
 use crate::protocol::{Install, Report, call};
 use crate::sync::timeout;
@@ -29,6 +29,10 @@ const PROPAGATION_TIME: Duration = Duration::from_secs(3);
 ///
 /// If the future of an operation is dropped, the cluster is left in a valid state, and completes
 /// what it has accepted.
+///
+/// Any operation can fail with [`Error::Unavailable`] if no machine responds, with
+/// [`Error::AccessDenied`], and with [`Error::OtherCluster`] if the seeds belong to several
+/// clusters. One that changes the cluster can also fail with [`Error::Incomplete`].
 #[derive(Clone)]
 pub struct Admin {
     pub(super) directory: Arc<Directory>,
@@ -56,7 +60,7 @@ impl Admin {
     /// machine that is up is enough.
     ///
     /// # Errors
-    /// Fails if an address is invalid.
+    /// Returns [`Error::InvalidInput`] if an address is invalid.
     pub fn new(runtime: &Runtime, seeds: &str) -> Result<Self> {
         Ok(Self::with_seeds(runtime, parse_addresses(seeds)?))
     }
@@ -103,7 +107,8 @@ impl Admin {
     /// cancels a drain, but the machine can join again afterwards.
     ///
     /// # Errors
-    /// Fails if fewer machines than replicas would remain, or if the placement group has no quorum.
+    /// Returns [`Error::InvalidInput`] if a machine is unknown, or if fewer machines than replicas
+    /// would remain. Also fails if the placement group has no quorum.
     pub async fn drain(&self, machines: &[Endpoint]) -> Result<()> {
         self.drain_boxed(machines).await
     }
@@ -147,10 +152,9 @@ impl Admin {
         let (request, runtime) = (Install(placement.into()), &self.directory.runtime);
         let mut machines = request.0.machines.keys();
         // Of two concurrent creations, only the one that the first machine accepts continues.
-        let first = machines.next().ok_or_else(|| failed("no machine remains"))?;
-        call(runtime, first, &request)
-            .await
-            .map_err(|error| Error::Incomplete(error.to_string()))?;
+        let first =
+            machines.next().ok_or_else(|| Error::InvalidInput("no machine remains".into()))?;
+        call(runtime, first, &request).await.map_err(Error::into_incomplete)?;
         // One that misses this fetches the placement from another.
         join_all(Vec::from_iter(machines.map(|machine| call(runtime, machine, &request)))).await;
         self.directory.update(request.0)
@@ -203,6 +207,7 @@ impl Admin {
             let (current, remaining) = (survey.placement.version, remaining(&survey));
             ensure!(
                 current.generation <= version.generation,
+                Incomplete,
                 "the cluster was recovered meanwhile"
             );
             if remaining == 0 && !version.supersedes(Some(current)) {
@@ -214,9 +219,8 @@ impl Admin {
                 (total - remaining, ClusterStatus::new(&survey).problems.join("; "));
             self.report(unit, done, total, &problems);
             if env.clock.now() >= deadline {
-                return Err(Error::Incomplete(format!(
-                    "only {done} of {total} {unit} so far. {problems}"
-                )));
+                let message = format!("only {done} of {total} {unit} so far. {problems}");
+                return Err(Error::Incomplete(message.into()));
             }
             env.sleep(POLL_INTERVAL).await;
         }

@@ -5,13 +5,12 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
-use jraft_core::RaftError;
 use jraft_core::admin::CliService;
 use jraft_core::members::Endpoint;
 use jraft_core::status::NodeReport;
 
 use crate::directory::Directory;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::placement::{Group, Machine, Placement};
 use crate::protocol::Report;
 
@@ -53,10 +52,10 @@ impl Survey {
                 Ok(report) => report,
                 Err(error) => return Ok(Err(error)),
             };
-            match cli.list_groups(&machine).await {
+            match cli.list_groups(&machine).await.map_err(Error::from) {
                 // A machine that denies the request is not down.
-                Err(error) if error.status().is(RaftError::EACCES) => Err(error),
-                nodes => Ok(nodes.map(|nodes| (report, nodes)).map_err(Into::into)),
+                Err(error @ Error::AccessDenied(_)) => Err(error),
+                nodes => Ok(nodes.map(|nodes| (report, nodes))),
             }
         };
         let lists =

@@ -18,7 +18,7 @@ use crate::admin::{Admin, InitOptions};
 use crate::app::Sharded;
 use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, parse_addresses};
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::Machine;
 use crate::protocol::Report;
@@ -69,7 +69,8 @@ impl<P> Cluster<P> {
     }
 
     /// Waits until the machine has stopped by itself: it was [drained](Error::Drained) or
-    /// [declared lost](Error::Lost), or its storage has failed. This method is cancel safe.
+    /// [declared lost](Error::Lost), or its [storage](Error::Storage) has failed. This method is
+    /// cancel safe.
     pub async fn stopped(&self) -> Error {
         self.outcome.wait_for(|outcome| outcome?.err()).await
     }
@@ -178,8 +179,12 @@ impl ClusterBuilder {
     /// other starts even if it reaches no machine. Dropping the future stops the machine.
     ///
     /// # Errors
-    /// Fails if a setting is invalid, if the port or the data directory cannot be opened or belongs
-    /// to another machine, or if this machine was [declared lost](Error::Lost).
+    /// - [`Error::InvalidInput`] if a setting is invalid, or if the address or the data directory
+    ///   belongs to another machine.
+    /// - [`Error::OtherCluster`] if the data directory belongs to another cluster.
+    /// - [`Error::Storage`] if the data directory is in use, corrupt or not accessible.
+    /// - [`Error::Lost`] if this machine was declared lost.
+    /// - [`Error::Failed`] if the port cannot be opened.
     pub async fn start<S: Sharded>(self) -> Result<Cluster<S::Api>> {
         let development_shards = self.development_shards;
         let (host, membership) = self.open().await?;
@@ -226,11 +231,19 @@ impl ClusterBuilder {
             let me = self.me.parse::<Endpoint>()?.validate_port()?;
             let listen = self.listen.unwrap_or(self.me).parse()?;
             let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&me.host());
-            ensure!(!is_wildcard, "other machines cannot connect to {me}: use it only to listen");
-            ensure!(!self.data_dir.as_os_str().is_empty(), "a machine needs a data directory");
+            ensure!(
+                !is_wildcard,
+                InvalidInput,
+                "other machines cannot connect to {me}: use it only to listen"
+            );
+            ensure!(
+                !self.data_dir.as_os_str().is_empty(),
+                InvalidInput,
+                "a machine needs a data directory"
+            );
             name.parse::<GroupId>()?;
             machine.validate()?;
-            options.validate().map_err(failed)?;
+            options.validate()?;
             let new_runtime = || {
                 Runtime::builder()
                     .options(options.runtime.clone())

@@ -15,7 +15,7 @@ use jraft_core::storage::DiskLock;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::Placement;
 use crate::sync::random_id;
@@ -67,12 +67,21 @@ impl DataDir {
         if !file.exists().await? {
             return dir.save(None).await.map(|()| (dir, None));
         }
-        let invalid = |error| failed(format!("{error}. Delete this file to fetch a new copy"));
+        let invalid = |error: Error| {
+            error.map_message(|message| format!("{message}. Delete this file to fetch a new copy"))
+        };
         let Stored { format, address: owner, directory_id, membership } =
             file.read_json().await.map_err(invalid)?;
         let path = file.path.display();
-        ensure!(format == FORMAT, "{path} has the unknown format {format}");
-        ensure!(owner == *address, "{path} belongs to the machine {owner}, but this is {address}");
+        ensure!(format == FORMAT, Storage, "{path} has the unknown format {format}");
+        ensure!(
+            owner == *address,
+            InvalidInput,
+            "{path} belongs to the machine {owner}, but this is {address}"
+        );
+        if let Some(membership) = &membership {
+            membership.placement.validate().map_err(Error::storage)?;
+        }
         Ok((Self { id: directory_id, ..dir }, membership))
     }
 
@@ -111,8 +120,10 @@ impl DataDir {
                 // A crash must not leave a part of the directory for the next start.
                 let deleted = root.join("deleted");
                 disk.remove_tree(&deleted)?;
-                if disk.exists(&raft)? {
-                    disk.rename(&raft, &deleted).and_then(|()| disk.sync_dir(root))?;
+                if disk.exists(&raft).map_err(Error::storage)? {
+                    disk.rename(&raft, &deleted)
+                        .and_then(|()| disk.sync_dir(root))
+                        .map_err(Error::storage)?;
                 }
                 Ok(disk.remove_tree(&deleted)?)
             })

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use jraft_core::client::Request;
 use jraft_core::rpc::Identity;
 use jraft_core::snapshot::{SnapshotFile, SnapshotFiles, SnapshotTable, encode_table};
-use jraft_core::{LogIndex, Node, RaftError, Status};
+use jraft_core::{LogIndex, Node};
 
 use super::host::Host;
 use super::membership::confirm_removal;
 use crate::app::Sharded;
-use crate::error::{Result, ensure, failed};
+use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::files::read_chunk;
 use crate::placement::Placement;
 use crate::protocol::{
@@ -56,11 +56,12 @@ where
     Ok(host.runtime.on_request(R::NAME, R::ACCESS, move |_, request| {
         let host = weak.upgrade().filter(|host| host.directory.closed.get().is_none());
         let respond = async move {
-            let host = host.ok_or_else(|| failed("it is shutting down"))?;
-            let body = rmp_serde::from_slice(&request.body).map_err(failed)?;
+            let host = host.ok_or_else(|| Error::Unavailable("it is shutting down".into()))?;
+            let body = rmp_serde::from_slice(&request.body)
+                .map_err(|error| Error::InvalidInput(ErrorDetails::from_source(error)))?;
             encode::<R>(&handler(host, body, request.identity).await?)
         };
-        async { respond.await.map_err(|error| Status::new(RaftError::EINVAL, error.to_string())) }
+        async { respond.await.map_err(|error| error.to_status()) }
     })?)
 }
 
@@ -71,7 +72,7 @@ async fn probe(
     allows_client: AllowsClient,
 ) -> Result<ProbeResponse> {
     let is_trusted = is_trusted(sender.as_deref());
-    ensure!(is_trusted || allows_client(sender.as_deref()), "access is denied");
+    ensure!(is_trusted || allows_client(sender.as_deref()), AccessDenied, "access is denied");
     let own = host.directory.version();
     let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));
     if let Some(address) = request.sender.filter(|_| is_trusted) {
@@ -92,10 +93,11 @@ async fn install(host: Arc<Host>, Install(placement): Install, _: Sender) -> Res
     host.directory.update(placement)?;
     ensure!(
         is_installed(&*host.directory.current()?),
+        OtherCluster,
         "it has another cluster, or a later recovery"
     );
     let adopted = timeout(&host.env, Install::TIMEOUT / 2, host.wait_until(is_installed)).await;
-    adopted.map(drop).ok_or_else(|| failed("it has not adopted the placement"))
+    adopted.map(drop).ok_or_else(|| Error::Unavailable("it has not adopted the placement".into()))
 }
 
 async fn save_snapshot(
@@ -109,17 +111,20 @@ async fn save_snapshot(
     // The shard has another name in the cluster that restores it.
     let table = SnapshotTable { group: None, ..saved(&node, index).await?.table().clone() };
     let info = |file: &SnapshotFile| {
-        let (bytes, crc32) = file.size_and_crc.ok_or_else(|| failed("a file has no checksum"))?;
+        let (bytes, crc32) =
+            file.size_and_crc.ok_or_else(|| Error::Failed("a file has no checksum".into()))?;
         Ok(FileInfo { name: file.name.clone(), bytes, crc32 })
     };
     let files = table.files.iter().map(info).collect::<Result<_>>()?;
-    Ok(SavedSnapshot { index, table: encode_table(&table).map_err(failed)?.into(), files })
+    let table = encode_table(&table).map_err(|reason| Error::Failed(reason.into()))?;
+    Ok(SavedSnapshot { index, table: table.into(), files })
 }
 
 async fn saved(node: &Node, index: LogIndex) -> Result<Arc<dyn SnapshotFiles>> {
     let files = node.backup().await.filter(|it| it.table().last.id.index == index);
-    let files =
-        files.ok_or_else(|| failed("a restart or another backup has replaced the snapshot"))?;
+    let files = files.ok_or_else(|| {
+        Error::Unavailable("a restart or another backup has replaced the snapshot".into())
+    })?;
     node.keep_backup_for(SNAPSHOT_IDLE_TIME);
     Ok(files)
 }
@@ -145,8 +150,8 @@ async fn release_snapshot(
 
 async fn upload(host: Arc<Host>, request: Upload, _: Sender) -> Result<()> {
     let Upload { directory_id, backup_id, shard, file, offset, data } = request;
-    ensure!(directory_id == host.data.id, "it has lost its data directory meanwhile");
+    ensure!(directory_id == host.data.id, Storage, "it has lost its data directory meanwhile");
     let is_missing = host.placement()?.shards.get(shard).is_some_and(|it| it.is_missing());
-    ensure!(is_missing, "shard {shard} has replicas");
+    ensure!(is_missing, InvalidInput, "shard {shard} has replicas");
     host.data.upload(backup_id, shard).join_checked(&file)?.write_chunk(offset, data).await
 }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::data_dir::DataDir;
 use crate::client::Router;
 use crate::directory::Directory;
-use crate::error::{Result, failed};
+use crate::error::{Error, Result};
 use crate::placement::{Group, Placement, PlacementApp};
 use crate::protocol::{ReplicaState, Report};
 use crate::sync::Watch;
@@ -46,7 +46,9 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn placement(&self) -> Result<Arc<Placement>> {
-        self.placement.get().ok_or_else(|| failed("this machine has not joined a cluster yet"))
+        self.placement
+            .get()
+            .ok_or_else(|| Error::Unavailable("this machine has not joined a cluster yet".into()))
     }
 
     /// Waits for a placement that satisfies `condition`.
@@ -61,7 +63,7 @@ impl Host {
         self.runtime
             .nodes_of(name)
             .pop()
-            .ok_or_else(|| failed(format!("it has no replica of {name}")))
+            .ok_or_else(|| Error::Unavailable(format!("it has no replica of {name}").into()))
     }
 
     pub(super) fn report(&self) -> Arc<Report> {

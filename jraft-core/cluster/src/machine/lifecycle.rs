@@ -14,7 +14,7 @@ use super::data_dir::Membership;
 use super::host::{Host, INTERVAL};
 use super::replica;
 use super::services::StartShard;
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, Result, ensure};
 use crate::placement::{Assignment, Change, Machine, Placement};
 use crate::protocol::{Probe, call};
 use crate::sync::until;
@@ -34,7 +34,10 @@ pub(super) fn run(
 ) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let result = until(stop, serve(&host, membership, &start_shard)).await.unwrap_or(Ok(()));
-        let reason = result.clone().err().unwrap_or_else(|| failed("this machine has shut down"));
+        let reason = result
+            .clone()
+            .err()
+            .unwrap_or_else(|| Error::Unavailable("this machine has shut down".into()));
         host.directory.closed.set(Some(reason.clone()));
         host.replicas.lock().clear();
         if reason == Error::Lost
@@ -42,7 +45,7 @@ pub(super) fn run(
         {
             warn!(host.env.log, "cannot record that this machine is lost"; "error" => %error);
         }
-        let mut cleanup = host.runtime.shutdown().await.map_err(Error::from);
+        let mut cleanup = host.runtime.shutdown().await.map_err(Error::failed);
         if reason == Error::Drained && cleanup.is_ok() {
             cleanup = host.data.delete_data().await;
         }
@@ -90,6 +93,7 @@ async fn check_address(host: &Host) -> Result<()> {
         && response.report.process_id != host.report().process_id;
     ensure!(
         !is_duplicate,
+        InvalidInput,
         "another process runs as {}: each machine needs its own address",
         host.me
     );
@@ -130,7 +134,9 @@ async fn join(host: &Host) -> Result<Membership> {
                 return Ok(Membership { id: host.data.id, placement });
             }
             // The placement may be outdated, so this does not prove that the machine is lost.
-            Ok(_) if report.has_data => Err(failed("this machine has data, but is not listed")),
+            Ok(_) if report.has_data => {
+                Err(Error::Unavailable("this machine has data, but is not listed".into()))
+            }
             Ok(placement) => {
                 let change = Change::Register(host.me.clone(), report.machine.clone());
                 host.placement_group.change(&placement, change).await
@@ -188,7 +194,11 @@ async fn find_stored_replicas(host: &Host, placement: &Placement) -> Result<()> 
         }
         let generation = name.as_str().strip_prefix(&(placement.name_prefix() + "placement-"));
         let generation = generation.and_then(|it| it.parse::<u64>().ok());
-        ensure!(generation.is_some(), "the data directory has the group {name} of another cluster");
+        ensure!(
+            generation.is_some(),
+            OtherCluster,
+            "the data directory has the group {name} of another cluster"
+        );
         if generation < Some(placement.version.generation) {
             host.runtime.destroy_stored_group(host.data.raft(), &name).await?;
         }
@@ -223,6 +233,7 @@ async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Resul
         if is_drained(host, &placement, id) {
             ensure!(
                 !placement.machines.contains_key(&host.me),
+                InvalidInput,
                 "this machine was drained, and another has joined with its address"
             );
             if groups.is_empty() {

@@ -25,11 +25,15 @@ pub(super) async fn reconcile(
     let Some(desired) = placement.assignment(group).filter(needs_change) else { return Ok(()) };
     for machine in desired.replicas.difference(&voters(&members)) {
         let state = host.directory.report(machine)?.replicas.get(&group).copied();
-        ensure!(state >= Some(ReplicaState::Leaderless), "{machine} has not started its replica");
+        ensure!(
+            state >= Some(ReplicaState::Leaderless),
+            Unavailable,
+            "{machine} has not started its replica"
+        );
     }
     // An outdated copy could move the group back to machines that have deleted their replicas.
     let current = host.placement_group.group(placement)?.query(group).await?;
-    ensure!(current.as_ref() == Some(desired), "this machine's placement is outdated");
+    ensure!(current.as_ref() == Some(desired), Unavailable, "this machine's placement is outdated");
     let superseded = host.wait_until(|it| it.assignment(group) != Some(desired));
     match until(superseded, commit_members(node, members, &desired.replicas)).await {
         Some(result) => result?,
@@ -47,11 +51,17 @@ pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Res
     let node = host.node(&request.group)?;
     let (members, id) = (node.members()?, node.status().cluster_id);
     let voters = voters(&members);
-    ensure!(!voters.contains(&request.machine), "{} is still a member", request.machine);
+    ensure!(
+        !voters.contains(&request.machine),
+        Unavailable,
+        "{} is still a member",
+        request.machine
+    );
     // The fork says nothing about the entries of an older history than the parent. 0 is no history.
     let is_inherited = [0, id.parent].contains(&request.history) && request.last_log <= id.fork;
     ensure!(
         request.history == id.current || is_inherited,
+        Failed,
         "the replica may have entries that the group has lost in a recovery"
     );
     commit_members(&node, members, &voters).await
@@ -64,7 +74,7 @@ async fn commit_members(node: &Node, old: Configuration, new: &BTreeSet<Endpoint
     // A deposed leader may have outdated members. One that has removed itself fails here, and
     // leaves the rest to its successor.
     node.read_index().await?;
-    ensure!(node.is_leader() && node.status().term == term, "the leader has changed");
+    ensure!(node.is_leader() && node.status().term == term, Unavailable, "the leader has changed");
     Ok(())
 }
 

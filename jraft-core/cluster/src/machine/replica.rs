@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::{Configuration, GroupId, Node, PeerId, RaftGroupService, Status};
+use jraft_core::{Configuration, GroupId, Node, PeerId, RaftError, RaftGroupService, Status};
 use slog::info;
 
 use super::host::{Host, INTERVAL};
 use super::membership;
 use super::services::{self, Service, StartShard};
-use crate::error::{Error, Result, ensure, failed};
+use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::placement::{Group, Origin, Placement, Source};
 use crate::protocol::{ConfirmRemoval, call};
 
@@ -162,12 +162,19 @@ async fn serve(host: &Host, group: Group, node: &Node, origin: Option<&Origin>) 
 async fn wait_for_failure(node: &Node) -> Error {
     let status = node.watch_leader().until(|status| status.error.is_some()).await;
     let error = status.ok().and_then(|status| status.error);
-    failed(format!(
+    let message = format!(
         "{} has stopped: {}. If a restart does not help, and `cluster status` shows a quorum of \
          every group without this machine, start it with an empty data directory",
         node.group(),
         error.as_ref().map_or("it was shut down", Status::message)
-    ))
+    );
+    match error {
+        Some(status) if status.is(RaftError::EIO) => {
+            Error::Storage(ErrorDetails::new(message, status))
+        }
+        Some(status) => Error::Failed(ErrorDetails::new(message, status)),
+        None => Error::Failed(message.into()),
+    }
 }
 
 /// Forces the members that `origin` demands, unless the group has elected a leader since.
@@ -182,7 +189,11 @@ async fn force(host: &Host, node: &Node, origin: Option<&Origin>) -> Result<()> 
             reset(membership::peers(voters)).await?;
             // The status lags. With a live leader and equal members, the call has had no effect.
             host.env.sleep(INTERVAL).await;
-            ensure!(node.status().cluster_id.current != *history, "the group still has a leader");
+            ensure!(
+                node.status().cluster_id.current != *history,
+                Unavailable,
+                "the group still has a leader"
+            );
         }
         _ => {}
     }
@@ -214,7 +225,7 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
 async fn confirm_removal(host: &Host, group: Group, node: &Node) -> Result<()> {
     let status = node.status();
     let leader = host.directory.leaders().remove(&group);
-    let leader = leader.ok_or_else(|| failed("the group has no leader"))?;
+    let leader = leader.ok_or_else(|| Error::Unavailable("the group has no leader".into()))?;
     let (history, last_log) = (status.cluster_id.latest(), status.last_log);
     let request =
         ConfirmRemoval { group: status.group, machine: host.me.clone(), history, last_log };

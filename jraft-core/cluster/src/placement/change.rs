@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::App;
 use jraft_core::client::Api;
 use jraft_core::members::Endpoint;
+use jraft_core::{App, Status};
 use serde::{Deserialize, Serialize};
 
 use super::state::{Assignment, Group, MAX_MACHINES, Machine, Placement, Version};
-use crate::error::{Result, ensure, failed, list};
+use crate::error::{Error, Result, ensure, list};
 
 /// A command of the placement group. Each is safe to repeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,14 +36,18 @@ pub(crate) struct PlacementApp(pub(crate) Option<Arc<Placement>>);
 
 impl App for PlacementApp {
     type Command = Change;
-    type Reply = Result<Version, String>;
+    type Reply = Result<Version, Status>;
 
     fn apply(&mut self, change: Change) -> Self::Reply {
         let mut next = match (&self.0, &change) {
             (Some(current), _) | (None, Change::Start(current)) => Placement::clone(current),
-            (None, _) => return Err("the placement group is starting".into()),
+            (None, _) => {
+                return Err(
+                    Error::Unavailable("the placement group is starting".into()).to_status()
+                );
+            }
         };
-        next.apply(change).and_then(|()| next.validate()).map_err(|error| error.to_string())?;
+        next.apply(change).and_then(|()| next.validate()).map_err(|error| error.to_status())?;
         next.remove_drained_machines();
         next.version.changes += 1;
         Ok(self.0.insert(next.into()).version)
@@ -52,7 +56,7 @@ impl App for PlacementApp {
 
 impl Api for PlacementApp {
     type Command = Change;
-    type Reply = Result<Version, String>;
+    type Reply = Result<Version, Status>;
     type Query = Group;
     type Answer = Option<Assignment>;
 }
@@ -71,19 +75,23 @@ impl Placement {
             }
             Change::Fill(group, new) => {
                 let old = self.existing(group)?;
-                ensure!(old.is_missing(), "{group} has replicas");
+                ensure!(old.is_missing(), InvalidInput, "{group} has replicas");
                 *old = Assignment { epoch: old.epoch + 1, ..new };
             }
             Change::Settle(group, epoch) => {
                 let it = self.existing(group)?;
-                ensure!(it.epoch == epoch, "the replicas of {group} have changed again");
+                ensure!(
+                    it.epoch == epoch,
+                    Unavailable,
+                    "the replicas of {group} have changed again"
+                );
                 (it.joining, it.leaving, it.origin) = Default::default();
                 if !self.shards.iter().any(|it| it.is_missing() || it.is_new()) {
                     self.restoring = None;
                 }
             }
             Change::OnlyAt(version, change) => {
-                ensure!(version == self.version, "the placement has changed");
+                ensure!(version == self.version, Unavailable, "the placement has changed");
                 self.apply(*change)?;
             }
         }
@@ -91,13 +99,22 @@ impl Placement {
     }
 
     fn existing(&mut self, group: Group) -> Result<&mut Assignment> {
-        self.assignment_mut(group).ok_or_else(|| failed(format!("there is no {group}")))
+        self.assignment_mut(group)
+            .ok_or_else(|| Error::InvalidInput(format!("there is no {group}").into()))
     }
 
     fn register(&mut self, address: Endpoint, machine: Machine) -> Result<()> {
-        ensure!(!self.drained.contains(&(address.clone(), machine.id)), "{address} is drained");
+        ensure!(
+            !self.drained.contains(&(address.clone(), machine.id)),
+            InvalidInput,
+            "{address} is drained"
+        );
         let entry = self.machines.entry(address).or_insert_with(|| machine.clone());
-        ensure!(entry.id == machine.id, "another machine has joined with this address");
+        ensure!(
+            entry.id == machine.id,
+            InvalidInput,
+            "another machine has joined with this address"
+        );
         *entry = Machine { is_draining: entry.is_draining, ..machine };
         Ok(())
     }
@@ -107,13 +124,18 @@ impl Placement {
             match self.machines.get_mut(address) {
                 Some(machine) => machine.is_draining = true,
                 None => {
-                    ensure!(self.has_drained(address), "{address} is not a machine of this cluster")
+                    ensure!(
+                        self.has_drained(address),
+                        InvalidInput,
+                        "{address} is not a machine of this cluster"
+                    )
                 }
             }
         }
         let remaining = self.machines.values().filter(|it| !it.is_draining).count();
         ensure!(
             remaining >= self.settings.replicas,
+            InvalidInput,
             "draining {} would leave {remaining} machines for {} replicas: first start more",
             list(machines),
             self.settings.replicas

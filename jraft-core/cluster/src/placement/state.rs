@@ -113,8 +113,16 @@ pub struct Machine {
 
 impl Machine {
     pub(crate) fn validate(&self) -> Result<()> {
-        ensure!(self.zone.iter().all(|it| it.len() <= 128), "a zone may have at most 128 bytes");
-        ensure!(self.metadata.len() <= 1024, "the metadata may have at most 1,024 bytes");
+        ensure!(
+            self.zone.iter().all(|it| it.len() <= 128),
+            InvalidInput,
+            "a zone may have at most 128 bytes"
+        );
+        ensure!(
+            self.metadata.len() <= 1024,
+            InvalidInput,
+            "the metadata may have at most 1,024 bytes"
+        );
         Ok(())
     }
 }
@@ -244,21 +252,43 @@ impl Placement {
     /// Checks a placement from the network or from a file.
     pub(crate) fn validate(&self) -> Result<()> {
         self.name.parse::<GroupId>()?;
-        ensure!(self.name.len() <= 64, "the name of a cluster may have at most 64 bytes");
+        ensure!(
+            self.name.len() <= 64,
+            InvalidInput,
+            "the name of a cluster may have at most 64 bytes"
+        );
         ensure!(
             (1..=MAX_SHARDS).contains(&self.shards.len()),
+            InvalidInput,
             "a cluster has 1 to {MAX_SHARDS} shards"
         );
-        ensure!([3, 5].contains(&self.settings.replicas), "a shard has 3 or 5 replicas");
+        ensure!(
+            [3, 5].contains(&self.settings.replicas),
+            InvalidInput,
+            "a shard has 3 or 5 replicas"
+        );
         ensure!(
             self.machines.len() <= MAX_MACHINES,
+            InvalidInput,
             "a cluster has at most {MAX_MACHINES} machines"
         );
         let is_too_short = self.settings.replace_after.is_some_and(|it| it.as_secs() < 10);
-        ensure!(!is_too_short, "a machine must be down for at least 10 s before it is replaced");
-        ensure!(self.version.generation.max(self.version.changes) < 1 << 53, "invalid version");
+        ensure!(
+            !is_too_short,
+            InvalidInput,
+            "a machine must be down for at least 10 s before it is replaced"
+        );
+        ensure!(
+            self.version.generation.max(self.version.changes) < 1 << 53,
+            InvalidInput,
+            "invalid version"
+        );
         for host in self.groups().flat_map(|(_, it)| it.hosts()) {
-            ensure!(self.machines.contains_key(host), "{host} is not a machine of this cluster");
+            ensure!(
+                self.machines.contains_key(host),
+                InvalidInput,
+                "{host} is not a machine of this cluster"
+            );
         }
         self.machines.values().try_for_each(Machine::validate)
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::App;
 use jraft_core::members::Endpoint;
+use jraft_core::{App, Status};
 
 use super::*;
 
@@ -50,7 +50,7 @@ impl Model {
         self.app.apply(Change::Register(address(number), machine)).unwrap();
     }
 
-    fn drain(&mut self, number: usize) -> Result<Version, String> {
+    fn drain(&mut self, number: usize) -> Result<Version, Status> {
         self.app.apply(Change::Drain([address(number)].into()))
     }
 
@@ -144,8 +144,8 @@ fn move_to_dead_or_full_machine_is_undone() {
 fn rejected_change_has_no_effect() {
     let mut model = Model::new("---", 1, 3);
     let before = model.placement();
-    assert!(model.drain(0).unwrap_err().contains("would leave 2 machines"));
-    assert!(model.drain(7).unwrap_err().contains("not a machine"));
+    assert!(model.drain(0).unwrap_err().message().contains("would leave 2 machines"));
+    assert!(model.drain(7).unwrap_err().message().contains("not a machine"));
     for change in [
         Change::Settle(Group::Shard(0), 0),
         Change::Assign(vec![(Group::Shard(1), BTreeSet::new())]),

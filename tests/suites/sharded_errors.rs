@@ -1,0 +1,210 @@
+//! Provokes each kind of error of `jraft-cluster` through its public API, in virtual time.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jraft_cluster::admin::{Admin, InitOptions};
+use jraft_cluster::{Cluster, ClusterBuilder, ClusterClient, Error, Sharded};
+use jraft_core::client::Api;
+use jraft_core::members::ParseError;
+use jraft_core::rpc::RpcError;
+use jraft_core::storage::StorageError;
+use jraft_core::{
+    App, AppHandle, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError,
+};
+use jraft_tests::certificates::Authority;
+use jraft_tests::world::World;
+use tempfile::TempDir;
+
+const FIRST: &str = "127.0.0.1:8081";
+const SECOND: &str = "127.0.0.1:8082";
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Nothing {}
+
+impl App for Nothing {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+}
+
+impl Api for Nothing {
+    type Command = ();
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+}
+
+impl Sharded for Nothing {
+    type App = Self;
+    type Api = Self;
+
+    async fn start(
+        builder: RaftGroupBuilder,
+    ) -> Result<RaftGroupService<AppHandle<Self>>, StartError> {
+        builder.start_app(Self::default()).await
+    }
+
+    async fn query(_replica: AppHandle<Self>, (): ()) -> Result<(), Rejection> {
+        Ok(())
+    }
+}
+
+/// Asserts that a result is the named variant of `Error`, and returns the error.
+macro_rules! expect_error {
+    ($result:expr, $variant:ident) => {
+        match $result {
+            Err(error @ Error::$variant(_)) => error,
+            other => panic!("expected {}, got another result: {other:?}", stringify!($variant)),
+        }
+    };
+}
+
+/// The network and the files of one test.
+struct Site {
+    world: World,
+    dir: TempDir,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self { world: World::with_virtual_time(), dir: tempfile::tempdir().unwrap() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn runtime(&self) -> Runtime {
+        self.world.runtime().build().unwrap()
+    }
+
+    /// Returns a runtime whose certificate has `name`. Only `machine` is that of a member, and only
+    /// `admin` that of an administrator.
+    fn tls_runtime(&self, authority: &Authority, name: &str) -> Runtime {
+        let dir = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
+        let files = authority.issue_certificate(&dir, &[name, "127.0.0.1"]);
+        self.world.runtime().tls(files.members(["machine"]).admins(["admin"])).build().unwrap()
+    }
+
+    fn admin(&self, seeds: &str) -> Admin {
+        Admin::new(&self.runtime(), seeds).unwrap()
+    }
+
+    /// Returns the builder of a machine. Its data directory is named after its address.
+    fn machine(&self, name: &str, address: &str) -> ClusterBuilder {
+        Cluster::builder(name, address).runtime(&self.runtime()).data_dir(self.path(address))
+    }
+
+    /// Starts a cluster of one machine and one shard.
+    fn start(&self, machine: ClusterBuilder) -> Result<Cluster<Nothing>, Error> {
+        self.world.block_on(machine.create_for_development(1).start::<Nothing>())
+    }
+}
+
+fn on_one_machine() -> InitOptions {
+    let mut options = InitOptions::default();
+    options.min_machines = Some(1);
+    options
+}
+
+#[test]
+fn invalid_argument_is_invalid_input() {
+    let site = Site::new();
+    let error = expect_error!(Admin::new(&site.runtime(), "no-port"), InvalidInput);
+    assert_eq!(error.source_as::<ParseError>().unwrap().text(), "no-port");
+    expect_error!(site.start(site.machine("a", "0.0.0.0:8081")), InvalidInput);
+    expect_error!(site.world.block_on(site.admin(FIRST).init(0, on_one_machine())), InvalidInput);
+}
+
+#[test]
+fn change_that_placement_group_rejects_is_invalid_input() {
+    let site = Site::new();
+    let _cluster = site.start(site.machine("a", FIRST)).unwrap();
+    let result = site.world.block_on(site.admin(FIRST).drain(&[FIRST.parse().unwrap()]));
+    let error = expect_error!(result, InvalidInput);
+    assert!(error.to_string().starts_with("draining 127.0.0.1:8081 would leave 0"), "{error}");
+}
+
+#[test]
+fn certificate_without_role_is_denied_access() {
+    let site = Site::new();
+    let authority = Authority::new("site");
+    let runtime = |name| site.tls_runtime(&authority, name);
+    let admin = |name| Admin::new(&runtime(name), FIRST).unwrap();
+    let machine = site.machine("a", FIRST).runtime(&runtime("machine"));
+    let create = async {
+        // The transport denies this request of a member.
+        expect_error!(admin("machine").init(1, on_one_machine()).await, AccessDenied);
+        admin("admin").init(1, on_one_machine()).await
+    };
+    let both = async { tokio::try_join!(machine.start::<Nothing>(), create) };
+    let (_cluster, ()) = site.world.block_on(both).unwrap();
+
+    // The machine's handler denies the probes of anyone else.
+    expect_error!(site.world.block_on(admin("other").status()), AccessDenied);
+    let client = runtime("other");
+    let connect = ClusterClient::<Nothing>::connect_with(&client, FIRST);
+    expect_error!(site.world.block_on(connect), AccessDenied);
+
+    let untrusted = site.tls_runtime(&Authority::new("untrusted"), "admin");
+    let result = site.world.block_on(Admin::new(&untrusted, FIRST).unwrap().status());
+    let error = expect_error!(result, AccessDenied);
+    assert!(matches!(error.source_as(), Some(RpcError::Certificate { .. })), "{error}");
+}
+
+#[test]
+fn machine_that_is_down_is_unavailable() {
+    let site = Site::new();
+    let admin = site.admin(FIRST);
+    let error = expect_error!(site.world.block_on(admin.status()), Unavailable);
+    assert!(matches!(error.source_as(), Some(RpcError::NotConnected { .. })), "{error}");
+    expect_error!(site.world.block_on(admin.init(1, on_one_machine())), Unavailable);
+}
+
+#[test]
+fn seeds_or_data_of_two_clusters_are_other_cluster() {
+    let site = Site::new();
+    let first = site.start(site.machine("a", FIRST)).unwrap();
+    let _second = site.start(site.machine("a", SECOND)).unwrap();
+    let admin = site.admin(&format!("{FIRST},{SECOND}"));
+    expect_error!(site.world.block_on(admin.status()), OtherCluster);
+
+    site.world.block_on(first.shutdown()).unwrap();
+    expect_error!(site.start(site.machine("b", FIRST)), OtherCluster);
+}
+
+#[test]
+fn locked_directory_is_storage_error() {
+    let site = Site::new();
+    let _cluster = site.start(site.machine("a", FIRST)).unwrap();
+    let result = site.start(site.machine("a", SECOND).data_dir(site.path(FIRST)));
+    let error = expect_error!(result, Storage);
+    let source = error.source_as::<StorageError>().unwrap();
+    assert!(matches!(source, StorageError::Locked { .. }), "{error}");
+    assert_eq!(error.to_string(), source.to_string(), "the path must not be repeated");
+}
+
+#[test]
+fn snapshot_that_machine_cannot_write_is_storage_error_for_admin() {
+    let site = Site::new();
+    let _cluster = site.start(site.machine("a", FIRST)).unwrap();
+    let snapshots = site.path(FIRST).join("raft/snapshot");
+    drop(fs::remove_dir_all(&snapshots));
+    fs::write(&snapshots, "not a directory").unwrap();
+    let admin = site.admin(FIRST).timeout(Duration::from_secs(1));
+    let error = expect_error!(site.world.block_on(admin.backup(site.path("backup"))), Storage);
+    assert!(matches!(error.source_as(), Some(RpcError::Remote(_))), "{error}");
+}
+
+#[test]
+fn corrupt_backup_is_storage_error() {
+    let site = Site::new();
+    let manifest = site.path("manifest.json");
+    fs::write(&manifest, "{").unwrap();
+    let result = site.world.block_on(site.admin(FIRST).restore(site.dir.path(), on_one_machine()));
+    let error = expect_error!(result, Storage);
+    assert!(error.to_string().contains(manifest.to_str().unwrap()), "{error}");
+}
