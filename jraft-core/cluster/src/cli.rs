@@ -100,7 +100,7 @@ impl MachineArgs {
     fn builder_boxed<'a>(
         &'a self,
         name: &'a str,
-        runtime: RuntimeBuilder,
+        mut runtime: RuntimeBuilder,
         mut options: NodeOptions,
     ) -> BoxFuture<'a, Result<(ClusterBuilder, Option<StatusPort>)>> {
         Box::pin(async move {
@@ -114,7 +114,10 @@ impl MachineArgs {
             for pair in &self.set {
                 options.set_pair(pair)?;
             }
-            let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);
+
+            if let Some(files) = self.tls_files() {
+                runtime = runtime.tls(files);
+            }
             let runtime =
                 runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
             // A machine must not look ready while it opens its data directory.
@@ -126,15 +129,17 @@ impl MachineArgs {
                 Some(address) => Some(runtime.serve_status(address).await?),
                 None => None,
             };
-            let builder = Cluster::builder(name, &self.raft.to_string())
+
+            let mut builder = Cluster::builder(name, &self.raft.to_string())
                 .listen(&listen.to_string())
                 .seeds(self.seeds.as_deref().unwrap_or_default())
                 .zone(self.zone.as_deref().unwrap_or_default())
                 .data_dir(&self.data)
                 .options(options)
                 .runtime(&runtime);
-            let builder =
-                self.dev.into_iter().fold(builder, ClusterBuilder::create_for_development);
+            if let Some(shards) = self.dev {
+                builder = builder.create_for_development(shards);
+            }
             let status = status.map(|port| {
                 port.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])
             });
@@ -179,12 +184,19 @@ impl TlsArgs {
     /// # Errors
     /// Fails if a file is invalid.
     pub fn runtime(&self) -> Result<Runtime> {
-        Ok(self.files().into_iter().fold(Runtime::builder(), RuntimeBuilder::tls).build()?)
+        let mut builder = Runtime::builder();
+        if let Some(files) = self.files() {
+            builder = builder.tls(files);
+        }
+        Ok(builder.build()?)
     }
 
     fn files(&self) -> Option<TlsFiles> {
-        let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
-        Some(self.server_name.iter().fold(files, TlsFiles::server_name).members(&self.member_names))
+        let mut files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
+        if let Some(name) = &self.server_name {
+            files = files.server_name(name);
+        }
+        Some(files.members(&self.member_names))
     }
 }
 
@@ -197,7 +209,7 @@ pub fn is_loopback(address: &Endpoint) -> Result<bool> {
     let mut resolved = resolved.map_err(|error| {
         Error::InvalidInput(ErrorDetails::new(format!("cannot resolve {address}: {error}"), error))
     })?;
-    Ok(resolved.all(|it| it.ip().is_loopback()))
+    Ok(resolved.all(|socket| socket.ip().is_loopback()))
 }
 
 /// Returns a future that resolves on Ctrl-C or SIGTERM, or when the terminal closes. Needs Tokio.
@@ -212,5 +224,12 @@ pub fn shutdown_signal() -> Result<impl Future<Output = ()>> {
     let mut hang_up =
         signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })
             .map_err(Error::failed)?;
-    Ok(async move { _ = until(interrupt.recv(), until(terminate.recv(), hang_up.recv())).await })
+    Ok(async move {
+        tokio::select! {
+            biased;
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hang_up.recv() => {}
+        }
+    })
 }

@@ -64,10 +64,13 @@ impl<P: Api> ClusterClient<P> {
             InvalidInput,
             "no address of a machine was given"
         );
+
         let followed = Arc::clone(&directory);
         let (guard, probes) = guarded(async move { followed.follow(PROBE_INTERVAL).await });
         directory.env.spawn_on_loop("cluster probes", probes);
-        timeout(&directory.env, DEFAULT_TIMEOUT, directory.placement.wait_for(|it| it)).await;
+
+        let first_placement = directory.placement.wait_for(|placement| placement);
+        timeout(&directory.env, DEFAULT_TIMEOUT, first_placement).await;
         directory.current()?;
         Ok(Self { _probes: Some(guard.into()), ..Self::new(&directory) })
     }
@@ -167,35 +170,58 @@ impl<P: Api> Shard<P> {
         self.observe(self.client().await?.query(query).await)
     }
 
+    /// Returns the client of this shard, unless a call is certain to fail.
     async fn client(&self) -> Result<GroupClient<P>, Rejection> {
-        let (router, group) = (&self.cluster.router, Group::Shard(self.number));
+        let router = &self.cluster.router;
         let directory = &router.directory;
-        let is_new = |it: &Placement| it.assignment(group).is_some_and(Assignment::is_new);
-        let is_down = || directory.leaderless_for(group) > router.timeout.max(MIN_LEADERLESS_TIME);
-        if is_new(&self.cluster.placement()) && !is_down() {
-            let created = directory.placement.wait_for(|it| it.filter(|it| !is_new(it)));
+        let group = self.group();
+        if self.is_new(&self.cluster.placement()) && !self.is_down() {
+            let created = directory
+                .placement
+                .wait_for(|placement| placement.filter(|placement| !self.is_new(placement)));
             timeout(&directory.env, router.timeout, created).await;
         }
         if let Some(reason) = directory.closed.get() {
             let status = Status::new(RaftError::ESHUTDOWN, reason.to_string());
             return Err(Rejection::ShuttingDown(status));
         }
+
         let placement = self.cluster.placement();
         let problem = match placement.assignment(group) {
             None => "does not exist",
-            Some(it) if it.is_missing() => "has no data until it is restored",
-            Some(it) if it.is_new() => "is being created",
-            Some(it) if is_down() => {
-                let error = it.hosts().find_map(|machine| directory.report(machine).err());
-                &error.map_or_else(|| "has no quorum".into(), |it| format!("has no quorum: {it}"))
+            Some(assignment) if assignment.is_missing() => "has no data until it is restored",
+            Some(assignment) if assignment.is_new() => "is being created",
+            Some(assignment) if self.is_down() => {
+                match assignment.hosts().find_map(|machine| directory.report(machine).err()) {
+                    Some(error) => &format!("has no quorum: {error}"),
+                    None => "has no quorum",
+                }
             }
-            Some(it) => return router.client(&placement, group, it),
+            Some(assignment) => return router.client(&placement, group, assignment),
         };
         Err(Rejection::Failed(Status::new(RaftError::EHOSTDOWN, format!("{group} {problem}"))))
     }
 
+    const fn group(&self) -> Group {
+        Group::Shard(self.number)
+    }
+
+    fn is_new(&self, placement: &Placement) -> bool {
+        placement.assignment(self.group()).is_some_and(Assignment::is_new)
+    }
+
+    /// Returns whether the shard has had no leader for longer than a call would wait for one.
+    fn is_down(&self) -> bool {
+        let router = &self.cluster.router;
+        router.directory.leaderless_for(self.group()) > router.timeout.max(MIN_LEADERLESS_TIME)
+    }
+
+    /// Records a successful call as a sign that the shard has a leader.
     fn observe<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
-        result.inspect(|_| self.cluster.router.directory.on_success(Group::Shard(self.number)))
+        if result.is_ok() {
+            self.cluster.router.directory.on_success(self.group());
+        }
+        result
     }
 }
 
@@ -203,15 +229,25 @@ impl<P: Api> Shard<P> {
 pub(crate) struct Router<P> {
     directory: Arc<Directory>,
     timeout: Duration,
-    clients: Mutex<BTreeMap<Group, Route<P>>>,
+    routes: Mutex<BTreeMap<Group, Route<P>>>,
 }
 
-/// A client, and the generation and epoch from whose replicas it started.
-type Route<P> = (GroupClient<P>, (u64, u64));
+struct Route<P> {
+    client: GroupClient<P>,
+    /// The version of the replicas from which the client has started.
+    version: ReplicasVersion,
+}
+
+/// Orders the replicas that a group has had.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ReplicasVersion {
+    generation: u64,
+    epoch: u64,
+}
 
 impl<P: Api> Router<P> {
     pub(crate) fn new(directory: &Arc<Directory>, timeout: Duration) -> Arc<Self> {
-        Arc::new(Self { directory: Arc::clone(directory), timeout, clients: Mutex::default() })
+        Arc::new(Self { directory: Arc::clone(directory), timeout, routes: Mutex::default() })
     }
 
     /// Returns the client of a group. It follows a move by itself, but is replaced after one, in
@@ -222,30 +258,38 @@ impl<P: Api> Router<P> {
         group: Group,
         assignment: &Assignment,
     ) -> Result<GroupClient<P>, Rejection> {
-        let (mut clients, epoch) =
-            (self.clients.lock(), (placement.version.generation, assignment.epoch));
-        if let Some((client, _)) = clients.get(&group).filter(|(_, known)| *known >= epoch) {
-            return Ok(client.clone());
+        let version =
+            ReplicasVersion { generation: placement.version.generation, epoch: assignment.epoch };
+        let mut routes = self.routes.lock();
+        if let Some(route) = routes.get(&group)
+            && route.version >= version
+        {
+            return Ok(route.client.clone());
         }
-        // The placement may be outdated, so the other machines follow as a last resort.
-        let mut addresses = Vec::from_iter(placement.machines.keys());
-        addresses.sort_by_cached_key(|it| {
-            let is_down = self.directory.report(it).is_err();
-            (
-                !assignment.is_hosted_on(it),
-                is_down,
-                !assignment.relies_on(it),
-                Some(*it) != self.directory.me(),
-            )
-        });
-        let addresses = Vec::from_iter(addresses.into_iter().map(Endpoint::to_string)).join(",");
+
+        let addresses = self.addresses(placement, assignment);
+        let name = placement.group_name(group);
         let client = Client::new(&self.directory.runtime, &addresses)
-            .and_then(|it| it.timeout(self.timeout).group(placement.group_name(group).as_str()))
+            .and_then(|client| client.timeout(self.timeout).group(name.as_str()))
             .map_err(|error| {
                 Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
             })?;
-        clients.insert(group, (client.clone(), epoch));
+        routes.insert(group, Route { client: client.clone(), version });
         Ok(client)
+    }
+
+    /// Lists all machines, separated by commas, in the order in which a client should try them.
+    fn addresses(&self, placement: &Placement, assignment: &Assignment) -> String {
+        let mut machines = Vec::from_iter(placement.machines.keys());
+        machines.sort_by_cached_key(|machine| {
+            // The placement may be outdated, so the other machines follow as a last resort.
+            let has_no_replica = !assignment.is_hosted_on(machine);
+            let is_down = self.directory.report(machine).is_err();
+            let is_moving = !assignment.relies_on(machine);
+            let is_remote = Some(*machine) != self.directory.me();
+            (has_no_replica, is_down, is_moving, is_remote)
+        });
+        Vec::from_iter(machines.into_iter().map(Endpoint::to_string)).join(",")
     }
 }
 

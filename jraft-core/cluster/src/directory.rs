@@ -2,6 +2,8 @@
 //!
 //! Machines, clients and administrators all get this by probing every machine. It needs no quorum,
 //! so calls continue while the placement group is down.
+//!
+//! The test `shard_without_quorum_fails_at_once_while_others_serve` of `jraft-sim` checks that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +25,19 @@ use crate::sync::Watch;
 pub(crate) struct Directory {
     pub(crate) runtime: Runtime,
     pub(crate) env: Env,
-    /// On a machine, the name of its cluster and its address.
-    own: Option<(String, Endpoint)>,
+    /// `None` for a client or an administrator.
+    own: Option<OwnMachine>,
     pub(crate) seeds: BTreeSet<Endpoint>,
     pub(crate) placement: Watch<Option<Arc<Placement>>>,
     /// Why the machine has stopped. It routes no calls from then on.
     pub(crate) closed: Watch<Option<Error>>,
     observed: Mutex<Observed>,
+}
+
+/// The machine that runs in this process.
+pub(crate) struct OwnMachine {
+    pub(crate) cluster_name: String,
+    pub(crate) address: Endpoint,
 }
 
 /// The durations count rounds of probes, so a pause of this process does not add to them.
@@ -45,27 +53,33 @@ struct Observed {
 
 /// Parses a comma-separated list of `host:port`, which may be empty.
 pub(crate) fn parse_addresses(text: &str) -> Result<BTreeSet<Endpoint>> {
-    let items = text.split(',').map(str::trim).filter(|it| !it.is_empty());
-    items.map(|it| Ok(it.parse::<Endpoint>()?.validate_port()?)).collect()
+    let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+    items.map(|item| Ok(item.parse::<Endpoint>()?.validate_port()?)).collect()
 }
 
 impl Directory {
     pub(crate) fn new(
         runtime: &Runtime,
         seeds: BTreeSet<Endpoint>,
-        own: Option<(String, Endpoint)>,
+        own: Option<OwnMachine>,
     ) -> Arc<Self> {
-        let (placement, closed, observed) = Default::default();
-        let (runtime, env) = (runtime.clone(), runtime.env());
-        Arc::new(Self { runtime, env, own, seeds, placement, closed, observed })
+        Arc::new(Self {
+            runtime: runtime.clone(),
+            env: runtime.env(),
+            own,
+            seeds,
+            placement: Watch::default(),
+            closed: Watch::default(),
+            observed: Mutex::default(),
+        })
     }
 
     pub(crate) fn me(&self) -> Option<&Endpoint> {
-        self.own.as_ref().map(|(_, address)| address)
+        self.own.as_ref().map(|own| &own.address)
     }
 
     pub(crate) fn version(&self) -> Option<Version> {
-        self.placement.get().map(|it| it.version)
+        self.placement.get().map(|placement| placement.version)
     }
 
     /// Returns the placement, or why none was found.
@@ -90,17 +104,19 @@ impl Directory {
     /// Adopts `new` if it supersedes the known placement.
     pub(crate) fn update(&self, new: Arc<Placement>) -> Result<()> {
         new.validate()?;
-        if let Some((name, _)) = &self.own {
+        if let Some(OwnMachine { cluster_name, .. }) = &self.own {
             ensure!(
-                new.name == *name,
+                new.name == *cluster_name,
                 OtherCluster,
-                "the cluster is named {}, not {name}",
+                "the cluster is named {}, not {cluster_name}",
                 new.name
             );
         }
+
         let version = new.version;
-        self.placement
-            .set_if(Some(new), |old| version.supersedes(old.as_ref().map(|it| it.version)));
+        self.placement.set_if(Some(new), |known| {
+            version.supersedes(known.as_ref().map(|known| known.version))
+        });
         Ok(())
     }
 
@@ -115,7 +131,9 @@ impl Directory {
     /// Returns the addresses to probe.
     pub(crate) fn addresses(&self) -> BTreeSet<Endpoint> {
         let mut addresses = &self.seeds | &self.observed.lock().hints;
-        addresses.extend(self.placement.get().iter().flat_map(|it| it.machines.keys().cloned()));
+        if let Some(placement) = self.placement.get() {
+            addresses.extend(placement.machines.keys().cloned());
+        }
         addresses.retain(|address| Some(address) != self.me());
         addresses
     }
@@ -126,7 +144,8 @@ impl Directory {
         loop {
             let next = &self.addresses() - &probed;
             if next.is_empty() {
-                return self.observed.lock().reports.retain(|it, _| probed.contains(it));
+                self.observed.lock().reports.retain(|address, _| probed.contains(address));
+                return;
             }
             probed.extend(join_all(next.into_iter().map(|address| self.probe(address))).await);
         }
@@ -147,17 +166,22 @@ impl Directory {
 
     /// Probes all addresses once per `interval`. One that hangs delays no other.
     pub(crate) async fn follow(&self, interval: Duration) -> ! {
-        let (mut probes, mut in_flight) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut probes = FuturesUnordered::new();
+        let mut in_flight = BTreeSet::new();
         loop {
             for address in &self.addresses() - &in_flight {
                 in_flight.insert(address.clone());
                 probes.push(self.probe(address));
             }
+
             let mut next_round = self.env.sleep(interval);
             loop {
                 tokio::select! {
                     biased;
-                    Some(address) = probes.next() => drop(in_flight.remove(&address)),
+                    Some(address) = probes.next() => {
+                        let was_in_flight = in_flight.remove(&address);
+                        assert!(was_in_flight, "each address has at most one probe in flight");
+                    }
                     () = &mut next_round => break,
                 }
             }
@@ -168,18 +192,21 @@ impl Directory {
     async fn probe(&self, address: Endpoint) -> Endpoint {
         let request = Probe { sender: self.me().cloned(), known: self.version() };
         let response = call(&self.runtime, &address, &request).await;
-        self.record(address.clone(), response.and_then(|it| self.accept(&address, it)));
+        let report = response.and_then(|response| self.accept(&address, response));
+        self.record(address.clone(), report);
         address
     }
 
     /// Returns whether a machine without data may join a cluster that has contacted it. Another
     /// cluster may still list a dead machine at its address.
     fn may_join(&self, placement: &Placement) -> bool {
-        let mut seeds = self.seeds.iter().filter(|it| Some(*it) != self.me()).peekable();
+        let mut seeds = self.seeds.iter().filter(|seed| Some(*seed) != self.me()).peekable();
         seeds.peek().is_none()
-            || seeds.any(|it| placement.machines.contains_key(it) || placement.has_drained(it))
+            || seeds
+                .any(|seed| placement.machines.contains_key(seed) || placement.has_drained(seed))
     }
 
+    /// Adopts the placement in a response. Returns its report, unless that is of another cluster.
     fn accept(&self, from: &Endpoint, response: ProbeResponse) -> Result<Arc<Report>> {
         let ProbeResponse { report, placement } = response;
         if let Some(placement) = placement {
@@ -192,25 +219,37 @@ impl Directory {
             );
             self.update(placement)?;
         }
-        let versions = report.version.zip(self.version());
-        let is_same_cluster = versions.is_none_or(|(a, b)| a.cluster_id == b.cluster_id);
-        ensure!(is_same_cluster, OtherCluster, "{} belongs to another cluster", report.address);
+        if let Some(reported) = report.version
+            && let Some(known) = self.version()
+        {
+            ensure!(
+                reported.cluster_id == known.cluster_id,
+                OtherCluster,
+                "{} belongs to another cluster",
+                report.address
+            );
+        }
+
         // Machines that wait for their cluster are known only to each other.
         if self.own.is_none() {
-            let peers =
-                report.peers.iter().chain(report.version.is_none().then_some(&report.address));
-            peers.for_each(|peer| self.add_hint(peer.clone()));
+            for peer in &report.peers {
+                self.add_hint(peer.clone());
+            }
+            if report.version.is_none() {
+                self.add_hint(report.address.clone());
+            }
         }
         Ok(report)
     }
 
+    /// Stores the result of a probe, or the report of this machine.
     pub(crate) fn record(&self, address: Endpoint, report: Result<Arc<Report>>) {
         let is_hint_needed = report.is_ok() && self.version().is_none();
         let mut observed = self.observed.lock();
         if !is_hint_needed {
             observed.hints.remove(&address);
         }
-        for (group, state) in report.iter().flat_map(|it| &it.replicas) {
+        for (group, state) in report.iter().flat_map(|report| &report.replicas) {
             if *state >= ReplicaState::Follower {
                 observed.leaderless_for.remove(group);
             }
@@ -218,14 +257,23 @@ impl Directory {
         observed.reports.insert(address, report);
     }
 
+    /// Adds `interval` to the time of each machine that is down, and of each group. A sign of a
+    /// leader resets the latter.
     fn finish_round(&self, interval: Duration) {
-        let (addresses, mut availability) = (self.addresses(), self.availability());
-        let groups = self.placement.get().map(|it| it.groups_where(|_| true));
-        availability.down.values_mut().for_each(|time| *time += interval);
+        let addresses = self.addresses();
+        let mut down_for = self.availability().down;
+        for time in down_for.values_mut() {
+            *time += interval;
+        }
+        let groups =
+            self.placement.get().map(|placement| placement.all_groups()).unwrap_or_default();
+
         let mut observed = self.observed.lock();
-        observed.reports.retain(|it, _| addresses.contains(it) || Some(it) == self.me());
-        observed.down_for = availability.down;
-        for group in groups.into_iter().flatten() {
+        observed
+            .reports
+            .retain(|address, _| addresses.contains(address) || Some(address) == self.me());
+        observed.down_for = down_for;
+        for group in groups {
             *observed.leaderless_for.entry(group).or_default() += interval;
         }
     }
@@ -236,10 +284,10 @@ impl Directory {
 
     /// Returns the last report of a machine, or why it counts as down.
     pub(crate) fn report(&self, machine: &Endpoint) -> Result<Arc<Report>> {
-        let report = self.observed.lock().reports.get(machine).cloned();
-        let report = report.ok_or_else(|| {
-            Error::Unavailable(format!("{machine} has not responded yet").into())
-        })??;
+        let Some(result) = self.observed.lock().reports.get(machine).cloned() else {
+            return Err(Error::Unavailable(format!("{machine} has not responded yet").into()));
+        };
+        let report = result?;
         ensure!(
             report.address == *machine,
             Unavailable,
@@ -252,11 +300,17 @@ impl Directory {
     /// Returns the machines that claim to lead each group. During an election, that may be
     /// outdated.
     pub(crate) fn leaders(&self) -> BTreeMap<Group, Endpoint> {
-        let (generation, mut leaders) = (self.version().map(|it| it.generation), BTreeMap::new());
-        let reports = self.reports().into_values().flatten();
-        for report in reports.filter(|it| it.version.map(|it| it.generation) == generation) {
-            let led = report.replicas.iter().filter(|(_, state)| **state == ReplicaState::Leader);
-            leaders.extend(led.map(|(group, _)| (*group, report.address.clone())));
+        let generation = self.version().map(|version| version.generation);
+        let mut leaders = BTreeMap::new();
+        for report in self.reports().into_values().flatten() {
+            if report.generation() != generation {
+                continue;
+            }
+            for (group, state) in &report.replicas {
+                if *state == ReplicaState::Leader {
+                    leaders.insert(*group, report.address.clone());
+                }
+            }
         }
         leaders
     }
@@ -272,17 +326,22 @@ impl Directory {
     }
 
     pub(crate) fn availability(&self) -> Availability {
-        let (mut availability, leaders) = (Availability::default(), self.leaders());
+        let leaders = self.leaders();
+        let mut availability = Availability::default();
         let Some(placement) = self.placement.get() else { return availability };
         for machine in placement.machines.keys().cloned() {
             let down_for = self.observed.lock().down_for.get(&machine).copied();
             match self.report(&machine) {
-                Ok(report) => {
-                    availability.low_on_space.extend(report.is_low_on_space.then_some(machine))
+                Ok(report) if report.is_low_on_space => {
+                    availability.low_on_space.insert(machine);
                 }
-                Err(_) => drop(availability.down.insert(machine, down_for.unwrap_or_default())),
+                Ok(_) => {}
+                Err(_) => {
+                    availability.down.insert(machine, down_for.unwrap_or_default());
+                }
             }
         }
+
         let groups = placement.groups().map(|(group, _)| group);
         availability.leaderless = groups.filter(|group| !leaders.contains_key(group)).collect();
         availability

@@ -28,7 +28,8 @@ impl DiskPath {
 
     /// Like `join`, for a name from the network or from a manifest.
     pub(crate) fn join_checked(&self, name: &str) -> Result<Self> {
-        let is_inside = Path::new(name).components().all(|it| matches!(it, Component::Normal(_)));
+        let is_inside =
+            Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         ensure!(is_inside && !name.is_empty(), InvalidInput, "{name:?} is not a valid file name");
         Ok(self.join(name))
     }
@@ -82,14 +83,18 @@ impl DiskPath {
     /// Writes `data` at `offset`. Offset 0 creates the file and its directory.
     pub(crate) async fn write_chunk(&self, offset: u64, data: Bytes) -> Result<()> {
         self.run(move |disk, path| {
-            if let Some(dir) = path.parent().filter(|_| offset == 0) {
+            if offset == 0
+                && let Some(dir) = path.parent()
+            {
                 disk.create_dir_durable(dir)?;
-                disk.create(path).and_then(|_| disk.sync_dir(dir)).map_err(Error::storage)?;
+                disk.create(path).map_err(Error::storage)?;
+                disk.sync_dir(dir).map_err(Error::storage)?;
             }
             let file = disk.open(path).map_err(Error::storage)?;
             let size = file.size().map_err(Error::storage)?;
             ensure!(offset <= size, Storage, "the data before offset {offset} is missing");
-            file.write_at(offset, &data).and_then(|()| file.sync_data()).map_err(Error::storage)
+            file.write_at(offset, &data).map_err(Error::storage)?;
+            file.sync_data().map_err(Error::storage)
         })
         .await
     }

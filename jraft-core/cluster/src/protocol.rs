@@ -17,6 +17,7 @@ use crate::placement::{Group, Machine, Placement, Version};
 /// The size of the parts in which files are transferred.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 
+/// A request, with its name on the wire, who may send it, and how long its sender waits.
 pub(crate) trait Rpc: Serialize + DeserializeOwned + Send + Sync + 'static {
     type Response: Serialize + DeserializeOwned;
     const NAME: &str;
@@ -45,6 +46,7 @@ rpcs! {
     Upload -> (), Admin, 30 s;
 }
 
+/// Sends a request. An error of its handler keeps its variant.
 pub(crate) async fn call<R: Rpc>(
     runtime: &Runtime,
     to: &Endpoint,
@@ -109,6 +111,14 @@ pub(crate) struct Report {
     pub(crate) problems: BTreeMap<Group, String>,
 }
 
+impl Report {
+    /// Returns the generation in which the machine runs its replicas, once it is a member.
+    pub(crate) fn generation(&self) -> Option<u64> {
+        self.version.map(|version| version.generation)
+    }
+}
+
+/// The state of a replica. The later variants are closer to serving, and are compared as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ReplicaState {
     Starting,
@@ -161,6 +171,7 @@ pub(crate) struct ReadSnapshot {
     pub(crate) offset: u64,
 }
 
+/// Lets the machine delete the snapshot that it has saved at this index.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReleaseSnapshot(pub(crate) GroupId, pub(crate) LogIndex);
 

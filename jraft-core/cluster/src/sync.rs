@@ -1,4 +1,6 @@
 //! Waiting, in a way that the simulator controls.
+//!
+//! The test `cluster::tests::seed_determines_run` of `jraft-sim` checks that runs are repeatable.
 
 use std::time::Duration;
 
@@ -71,5 +73,6 @@ pub(crate) fn guarded(task: impl Future) -> (TaskGuard, impl Future<Output = ()>
 
 /// Returns a random number that JSON can represent exactly.
 pub(crate) fn random_id(env: &Env, purpose: &str) -> u64 {
-    env.rng.stream(&format!("{purpose} at {}", env.clock.now().as_nanos()))() >> 11
+    let mut next_random = env.rng.stream(&format!("{purpose} at {}", env.clock.now().as_nanos()));
+    next_random() >> (u64::BITS - f64::MANTISSA_DIGITS)
 }

@@ -2,6 +2,8 @@
 //!
 //! `shard-N` in it is an ordinary snapshot directory. `manifest.json` is written last, and has the
 //! size and the CRC-32 of each file.
+//!
+//! The test `restores_intact_backup_on_other_machines` checks that a restore verifies them.
 
 use std::path::PathBuf;
 
@@ -90,6 +92,7 @@ impl Admin {
                     Ok(disk.lock(&path.join("LOCK"))?)
                 })
                 .await?;
+
             let shard_count = placement.shards.len();
             let save = |shard| async move {
                 let result = self.retry(|| self.save_shard(shard, shard_dir(dir, shard))).await;
@@ -99,16 +102,19 @@ impl Admin {
             };
             let shards =
                 self.for_shards("shards saved", (0..shard_count).map(save).collect()).await?;
-            let (info, id) = (BackupInfo::new(&shards), random_id(&self.directory.env, "backup"));
+            assert_eq!(shards.len(), shard_count, "the manifest is written after all shards");
+
+            let info = BackupInfo::new(&shards);
             let manifest = Manifest {
                 format: FORMAT,
-                id,
+                id: random_id(&self.directory.env, "backup"),
                 name: placement.name.clone(),
                 first_cluster_id: placement.first_cluster_id,
                 shard_count,
                 shards,
             };
-            dir.join(MANIFEST).write_json(manifest).await.map(|()| info)
+            dir.join(MANIFEST).write_json(manifest).await?;
+            Ok(info)
         })
     }
 
@@ -118,7 +124,8 @@ impl Admin {
         unit: &str,
         tasks: Vec<impl Future<Output = Result<T>>>,
     ) -> Result<Vec<T>> {
-        let (total, mut results) = (tasks.len(), Vec::new());
+        let total = tasks.len();
+        let mut results = Vec::new();
         let mut running = stream::iter(tasks).buffered(CONCURRENT_SHARDS);
         let collect = async {
             loop {
@@ -135,22 +142,25 @@ impl Admin {
     }
 
     async fn save_shard(&self, shard: usize, dir: DiskPath) -> Result<Vec<FileInfo>> {
-        let (group, runtime) = (Group::Shard(shard), &self.directory.runtime);
+        let group = Group::Shard(shard);
+        let runtime = &self.directory.runtime;
         let leader = self
             .directory
             .leaders()
             .remove(&group)
             .ok_or_else(|| Error::Unavailable("it has no quorum".into()))?;
-        let request = SaveSnapshot(self.directory.current()?.group_name(group));
+        let name = self.directory.current()?.group_name(group);
+        let request = SaveSnapshot(name.clone());
         let snapshot = tokio::select! {
             biased;
             snapshot = call(runtime, &leader, &request) => snapshot?,
             error = self.wait_until_down(&leader) => return Err(error),
         };
+
         let index = snapshot.index;
-        let result = self.download(&leader, &request.0, snapshot, dir).await;
+        let result = self.download(&leader, &name, snapshot, dir).await;
         // Otherwise the machine releases the snapshot by itself.
-        drop(call(runtime, &leader, &ReleaseSnapshot(request.0, index)).await);
+        drop(call(runtime, &leader, &ReleaseSnapshot(name, index)).await);
         result
     }
 
@@ -184,12 +194,14 @@ impl Admin {
             };
             copy(file, path, read, |offset, data| path.write_chunk(offset, data)).await?;
         }
+
         files.push(FileInfo {
             name: TABLE_NAME.into(),
             bytes: table.len() as u64,
             crc32: crc32fast::hash(&table),
         });
-        dir.join(TABLE_NAME).write_chunk(0, table).await.map(|()| files)
+        dir.join(TABLE_NAME).write_chunk(0, table).await?;
+        Ok(files)
     }
 }
 
@@ -204,7 +216,8 @@ where
     R: Future<Output = Result<Bytes>>,
     W: Future<Output = Result<()>>,
 {
-    let (mut offset, mut hasher) = (0, crc32fast::Hasher::new());
+    let mut offset = 0;
+    let mut hasher = crc32fast::Hasher::new();
     loop {
         let data = read(offset).await?;
         let len = data.len() as u64;
@@ -212,7 +225,7 @@ where
         write(offset, data).await?;
         offset += len;
         if len == 0 || offset >= file.bytes {
-            let is_intact = (offset, hasher.finalize()) == (file.bytes, file.crc32);
+            let is_intact = offset == file.bytes && hasher.finalize() == file.crc32;
             ensure!(
                 is_intact,
                 Storage,

@@ -1,5 +1,6 @@
 //! Creates a cluster, and chooses the first replicas of groups.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use jraft_core::env::BoxFuture;
@@ -50,7 +51,8 @@ impl Admin {
     fn init_boxed(&self, shards: usize, options: InitOptions) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let mut placement = self.new_placement(shards, options).await?;
-            let (groups, version) = (placement.groups_where(|_| true), placement.version);
+            let groups = placement.all_groups();
+            let version = placement.version;
             self.place(&mut placement, &groups, Source::Empty)?;
             self.install(placement).await?;
             self.wait_until_created(version).await
@@ -69,10 +71,12 @@ impl Admin {
             version: Version { cluster_id, ..Version::default() },
             first_cluster_id: cluster_id,
             settings: options.settings,
+            // Any greater number fails the validation too, but could exhaust the memory first.
             shards: vec![Assignment::default(); shards.min(MAX_SHARDS + 1)],
             ..Placement::default()
         };
         placement.validate()?;
+
         let needed = options.min_machines.unwrap_or(options.settings.replicas).max(1);
         let reports = self.retry(|| self.waiting_machines(needed)).await?;
         placement.name.clone_from(&reports[0].name);
@@ -95,7 +99,9 @@ impl Admin {
         if self.directory.version().is_some() {
             return Err(Error::Exists);
         }
-        let (mut machines, mut errors) = (Vec::new(), Vec::new());
+
+        let mut machines = Vec::new();
+        let mut errors = Vec::new();
         let reports = self.directory.reports();
         for (address, report) in &reports {
             match report {
@@ -105,12 +111,9 @@ impl Admin {
                 Err(error) => errors.push(error),
             }
         }
-        self.report(
-            "machines are up",
-            machines.len(),
-            needed.max(machines.len() + errors.len()),
-            &list(&errors),
-        );
+
+        let total = needed.max(machines.len() + errors.len());
+        self.report("machines are up", machines.len(), total, &list(&errors));
         if !errors.is_empty() {
             let message = format!("all seeds must be up: {}", list(&errors));
             return Err(Error::from_probes(message, errors));
@@ -133,25 +136,22 @@ impl Admin {
     ) -> Result<Vec<NewGroup>> {
         let Availability { down, low_on_space, .. } = self.directory.availability();
         let availability = Availability { down, ..Availability::default() };
-        let (mut planner, mut new_groups) =
-            (Planner::new(placement, &availability), Vec::<NewGroup>::new());
-        let needed = placement
-            .machines
-            .values()
-            .filter(|it| !it.is_draining)
-            .count()
-            .min(placement.settings.replicas);
+        let mut planner = Planner::new(placement, &availability);
+        let needed = placement.count_active_machines().min(placement.settings.replicas);
+        let too_few = || Error::Unavailable(format!("fewer than {needed} machines are up").into());
+
+        let mut new_groups = Vec::new();
         for &group in groups {
-            let too_few =
-                || Error::Unavailable(format!("fewer than {needed} machines are up").into());
-            let assignment =
-                planner.fill(group).filter(|it| it.replicas.len() >= needed).ok_or_else(too_few)?;
-            // The machine becomes the first leader.
-            let count = |machine: &&Endpoint| {
-                new_groups.iter().filter(|it| it.machine == **machine).count()
-            };
-            let rank = |machine: &&Endpoint| (low_on_space.contains(*machine), count(machine));
-            let machine = assignment.replicas.iter().min_by_key(rank).ok_or_else(too_few)?.clone();
+            assert!(
+                placement.assignment(group).is_some_and(Assignment::is_missing),
+                "only a missing group may be bootstrapped, or its data would be lost"
+            );
+            let assignment = planner.fill(group).ok_or_else(too_few)?;
+            if assignment.replicas.len() < needed {
+                return Err(too_few());
+            }
+            let machine =
+                choose_first_leader(assignment, &low_on_space, &new_groups).ok_or_else(too_few)?;
             let directory_id = self.directory.report(&machine)?.directory_id;
             assignment.origin = Some(Origin::Bootstrap { directory_id, source });
             new_groups.push(NewGroup {
@@ -166,7 +166,21 @@ impl Admin {
     }
 
     pub(super) async fn wait_until_created(&self, version: Version) -> Result<()> {
-        let remaining = |it: &Survey| it.placement.groups_where(Assignment::is_new).len();
+        let remaining = |survey: &Survey| survey.placement.groups_where(Assignment::is_new).len();
         self.wait(version, "groups created", self.timeout, remaining).await
     }
+}
+
+/// Chooses the replica that bootstraps a group: preferably one with enough space, and then the one
+/// that bootstraps the fewest of the `earlier` groups.
+fn choose_first_leader(
+    assignment: &Assignment,
+    low_on_space: &BTreeSet<Endpoint>,
+    earlier: &[NewGroup],
+) -> Option<Endpoint> {
+    let best = assignment.replicas.iter().min_by_key(|machine| {
+        let groups = earlier.iter().filter(|group| group.machine == **machine).count();
+        (low_on_space.contains(*machine), groups)
+    });
+    best.cloned()
 }

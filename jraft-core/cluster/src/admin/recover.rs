@@ -2,6 +2,8 @@
 //!
 //! A recovery is one new placement, which says for each group how it gets a leader again. The
 //! machines do the rest, so an interrupted command has done either everything or nothing.
+//!
+//! The test `recovery_is_repeated_after_survivor_is_lost_during_it` of `jraft-sim` interrupts one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use super::survey::Survey;
 use crate::directory::Directory;
 use crate::error::{Error, Result, ensure, list};
 use crate::placement::{Assignment, Availability, Group, Origin, Placement, Planner, Source};
-use crate::protocol::ReplicaState;
+use crate::protocol::{ReplicaState, Report};
 
 /// How long groups get to elect a leader, before they count as having no quorum.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
@@ -56,16 +58,34 @@ pub struct ForcedShard {
 impl Recovery {
     /// Returns whether it loses nothing that `accepted` does not name.
     fn is_within(&self, accepted: &Self) -> bool {
-        let is_accepted = |it: &ForcedShard| {
-            accepted
-                .forced
-                .iter()
-                .any(|other| other.group == it.group && other.last_index <= it.last_index)
-        };
-        self.forced.iter().all(is_accepted)
-            && self.warnings.iter().all(|it| accepted.warnings.contains(it))
-            && self.missing.iter().all(|it| accepted.missing.contains(it))
+        self.forced
+            .iter()
+            .all(|shard| accepted.forced.iter().any(|planned| shard.is_within(planned)))
+            && self.warnings.iter().all(|warning| accepted.warnings.contains(warning))
+            && self.missing.iter().all(|group| accepted.missing.contains(group))
     }
+}
+
+impl ForcedShard {
+    /// Returns whether it is the shard of `planned`, and keeps at least as many entries.
+    fn is_within(&self, planned: &Self) -> bool {
+        self.group == planned.group && self.last_index >= planned.last_index
+    }
+}
+
+/// A recovery, and the placement that executes it.
+struct Plan {
+    recovery: Recovery,
+    /// It has no replicas for the placement group yet.
+    placement: Placement,
+}
+
+/// How a shard continues after a recovery. The default is a shard that is missing.
+#[derive(Default)]
+struct ShardPlan {
+    voters: BTreeSet<Endpoint>,
+    /// How it gets a leader, unless it has one.
+    origin: Option<Origin>,
 }
 
 impl Admin {
@@ -81,7 +101,7 @@ impl Admin {
 
     #[inline(never)]
     fn plan_recovery_boxed<'a>(&'a self, lost: &'a [Endpoint]) -> BoxFuture<'a, Result<Recovery>> {
-        Box::pin(async move { Ok(self.plan(lost, &Recovery::default()).await?.0) })
+        Box::pin(async move { Ok(self.plan(lost, &Recovery::default()).await?.recovery) })
     }
 
     /// Executes a plan, and waits until each shard that has a copy serves again. The cluster then
@@ -97,44 +117,51 @@ impl Admin {
     #[inline(never)]
     fn recover_boxed<'a>(&'a self, accepted: &'a Recovery) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (mut recovery, mut placement) = self.plan(&accepted.lost, accepted).await?;
+            let Plan { mut recovery, mut placement } = self.plan(&accepted.lost, accepted).await?;
             ensure!(
                 recovery.is_within(accepted),
                 InvalidInput,
                 "more would be lost than planned: recover again"
             );
+
+            // A recovery that was executed before has nothing left to do.
             let current = self.directory.current()?;
             let missing = current.groups_where(Assignment::is_missing);
             recovery.lost.retain(|machine| current.machines.contains_key(machine));
             if recovery == (Recovery { missing, ..Recovery::default() }) {
                 return Ok(());
             }
+
             // If two sides of a partition are recovered, the later recovery wins.
+            let old_version = placement.version;
             placement.version.generation =
-                self.directory.env.wall_ms().max(placement.version.generation + 1);
+                self.directory.env.wall_ms().max(old_version.generation + 1);
             self.place(&mut placement, &[Group::Placement], Source::Empty)?;
             let version = placement.version;
+            assert!(version.supersedes(Some(old_version)), "a recovery supersedes its placement");
             self.install(placement).await?;
-            self.wait(version, "groups have a leader", 3 * RETRY_TIME, |survey| {
-                let is_down = |(group, it): &(Group, &Assignment)| {
-                    it.is_new() || !it.is_missing() && survey.leader(*group).is_none()
-                };
-                survey.placement.groups().filter(is_down).count()
-            })
-            .await
+            self.wait(version, "groups have a leader", 3 * RETRY_TIME, count_groups_not_serving)
+                .await
         })
     }
 
     /// Plans a recovery. If it would lose more than `accepted`, first waits for elections.
-    async fn plan(&self, lost: &[Endpoint], accepted: &Recovery) -> Result<(Recovery, Placement)> {
-        let (env, mut deadline) = (&self.directory.env, None);
+    async fn plan(&self, lost: &[Endpoint], accepted: &Recovery) -> Result<Plan> {
+        let env = &self.directory.env;
+        let mut deadline = None;
         loop {
             let survey = self.retry(|| self.survey_once_started(lost)).await??;
-            let (plan, now) = (plan(&survey, lost), env.clock.now());
-            if plan.0.is_within(accepted) || now >= *deadline.get_or_insert(now + ELECTION_TIME) {
+            let plan = plan(&survey, lost);
+            if plan.recovery.is_within(accepted) {
                 return Ok(plan);
             }
-            let leaderless = plan.0.forced.len() + plan.0.missing.len();
+            let now = env.clock.now();
+            let deadline = *deadline.get_or_insert(now + ELECTION_TIME);
+            if now >= deadline {
+                return Ok(plan);
+            }
+
+            let leaderless = plan.recovery.forced.len() + plan.recovery.missing.len();
             self.report("shards have elected a leader", 0, leaderless, "");
             env.sleep(POLL_INTERVAL).await;
         }
@@ -142,18 +169,16 @@ impl Admin {
 
     /// Takes a survey that has every surviving copy. Only the outer error is worth a retry.
     async fn survey_once_started(&self, lost: &[Endpoint]) -> Result<Result<Survey>> {
-        let survey = Survey::take_with_drained(&self.directory).await;
-        let survey = survey.and_then(|it| check_lost(&self.directory, &it, lost).map(|()| it));
-        let Ok(survey) = survey else { return Ok(survey) };
+        let survey = match Survey::take_with_drained(&self.directory).await {
+            Ok(survey) => survey,
+            Err(error) => return Ok(Err(error)),
+        };
+        if let Err(error) = check_lost(&self.directory, &survey, lost) {
+            return Ok(Err(error));
+        }
         for report in survey.machines.values().flatten() {
-            let is_listed = |(group, state): (&Group, &ReplicaState)| {
-                survey.replica(*group, &report.address).is_some() || *state == ReplicaState::Failed
-            };
-            let generation = report.version.map(|it| it.generation);
-            let has_started = generation == Some(survey.placement.version.generation)
-                && report.replicas.iter().all(is_listed);
             ensure!(
-                has_started,
+                has_started_replicas(&survey, report),
                 Unavailable,
                 "{} has not started all its replicas",
                 report.address
@@ -163,18 +188,35 @@ impl Admin {
     }
 }
 
+/// Counts the groups that have a copy, but are being created or have no leader.
+fn count_groups_not_serving(survey: &Survey) -> usize {
+    let not_serving = survey.placement.groups().filter(|(group, assignment)| {
+        assignment.is_new() || (!assignment.is_missing() && survey.leader(*group).is_none())
+    });
+    not_serving.count()
+}
+
+/// Returns whether a machine is in the current generation, and each of its replicas either is in
+/// the survey or cannot start.
+fn has_started_replicas(survey: &Survey, report: &Report) -> bool {
+    report.generation() == Some(survey.placement.version.generation)
+        && report.replicas.iter().all(|(group, state)| {
+            survey.replica(*group, &report.address).is_some() || *state == ReplicaState::Failed
+        })
+}
+
+/// Fails unless the machines that are down are exactly the `lost` ones.
 fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Result<()> {
     // An outdated placement may lack machines that the operator knows.
     let mut machines = directory.reports();
-    machines.retain(|it, _| directory.seeds.contains(it) && !survey.placement.has_drained(it));
+    machines.retain(|machine, _| {
+        directory.seeds.contains(machine) && !survey.placement.has_drained(machine)
+    });
     machines.extend(survey.machines.clone());
     for machine in lost {
-        ensure!(
-            !survey.machines.get(machine).is_some_and(Result::is_ok),
-            InvalidInput,
-            "{machine} is up, so it is not lost"
-        );
+        ensure!(!survey.is_up(machine), InvalidInput, "{machine} is up, so it is not lost");
     }
+
     machines.retain(|machine, report| report.is_err() && !lost.contains(machine));
     if machines.is_empty() {
         return Ok(());
@@ -184,8 +226,8 @@ fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Resu
     Err(Error::from_probes(message, machines.values().filter_map(|report| report.as_ref().err())))
 }
 
-/// Returns the recovery, and its placement without replicas for the placement group.
-fn plan(survey: &Survey, lost: &[Endpoint]) -> (Recovery, Placement) {
+/// Plans the recovery from the loss of `lost`, according to one survey.
+fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
     let mut placement = Placement::clone(&survey.placement);
     placement.machines.retain(|machine, _| !lost.contains(machine));
     let mut recovery = Recovery {
@@ -193,36 +235,48 @@ fn plan(survey: &Survey, lost: &[Endpoint]) -> (Recovery, Placement) {
         is_placement_lost: survey.leader(Group::Placement).is_none(),
         ..Recovery::default()
     };
-    let active = placement.machines.values().filter(|it| !it.is_draining).count();
+
+    let has_too_few_machines = placement.count_active_machines() < placement.settings.replicas;
     for (address, machine) in &mut placement.machines {
-        if active < placement.settings.replicas && std::mem::take(&mut machine.is_draining) {
+        if has_too_few_machines && machine.is_draining {
+            machine.is_draining = false;
             recovery.warnings.push(format!("the drain of {address} is cancelled"));
         }
         recovery.warnings.extend(unreadable_copies(survey, address));
     }
+
     for (group, assignment) in (0..).map(Group::Shard).zip(&mut placement.shards) {
-        let (replicas, origin) = plan_shard(survey, group, assignment, &mut recovery);
-        let leaving = assignment
-            .hosts()
-            .filter(|it| !replicas.is_empty() && !replicas.contains(it) && !lost.contains(it));
-        let (epoch, leaving) = (assignment.epoch + 1, leaving.cloned().collect());
-        *assignment = Assignment { epoch, replicas, joining: BTreeSet::new(), leaving, origin };
+        let ShardPlan { voters, origin } = plan_shard(survey, group, assignment, &mut recovery);
+        let mut leaving = BTreeSet::new();
+        if !voters.is_empty() {
+            let survivors = assignment.hosts().filter(|host| !lost.contains(host));
+            leaving.extend(survivors.filter(|host| !voters.contains(host)).cloned());
+        }
+        *assignment = Assignment {
+            epoch: assignment.epoch + 1,
+            replicas: voters,
+            joining: BTreeSet::new(),
+            leaving,
+            origin,
+        };
     }
     placement.placement_group = Assignment::default();
+
     // A new shard serves once it has settled, so it needs all its replicas by then.
     let availability = Availability::default();
     let mut planner = Planner::new(&placement, &availability);
     for group in placement.groups_where(Assignment::is_new) {
         planner.fill(group);
     }
-    (recovery, planner.placement)
+    Plan { recovery, placement: planner.placement }
 }
 
 /// Describes the replicas on `machine` that a recovery would need, but that cannot run.
 fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
     let mut replicas = survey.machines[machine].as_ref().ok()?.replicas.clone();
     replicas.retain(|group, state| {
-        let lost_database = survey.replica(*group, machine).is_some_and(|it| it.lost_database);
+        let lost_database =
+            survey.replica(*group, machine).is_some_and(|replica| replica.lost_database);
         (lost_database || *state == ReplicaState::Failed) && survey.leader(*group).is_none()
     });
     let groups = Group::describe(&Vec::from_iter(replicas.into_keys()));
@@ -231,32 +285,44 @@ fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
     })
 }
 
-/// Returns the voters with which a shard continues, and how it gets a leader.
+/// Decides how a shard continues. Adds it to `recovery` if it has no quorum.
 fn plan_shard(
     survey: &Survey,
     group: Group,
     old: &Assignment,
     recovery: &mut Recovery,
-) -> (BTreeSet<Endpoint>, Option<Origin>) {
-    let machine = |it: &NodeReport| it.status.id.endpoint().clone();
-    let bootstrap = old.origin.clone().filter(|_| old.is_new());
+) -> ShardPlan {
     if let Some(leader) = survey.leader(group) {
         let voters = leader.status.conf.peers().iter().map(PeerId::endpoint);
-        let is_up = |it: &&Endpoint| survey.machines.get(it).is_some_and(Result::is_ok);
-        return (voters.filter(is_up).cloned().collect(), bootstrap);
+        let voters = voters.filter(|machine| survey.is_up(machine)).cloned().collect();
+        let origin = if old.is_new() { old.origin.clone() } else { None };
+        return ShardPlan { voters, origin };
     }
-    let is_copy = |it: &&NodeReport| it.status.last_log.index > LogIndex::ZERO && !it.lost_database;
-    let copies = || survey.replicas(group).filter(is_copy);
-    let Some(newest) = copies().max_by_key(|it| it.status.last_log) else {
+
+    let copies = || survey.replicas(group).filter(|replica| has_data(replica));
+    let Some(newest) = copies().max_by_key(|copy| copy.status.last_log) else {
         recovery.missing.push(group);
-        return Default::default();
+        return ShardPlan::default();
     };
-    let (history, last_index) = (newest.status.cluster_id.latest(), newest.status.last_log.index);
-    let was_voter = !newest.lost_data && newest.status.members().any(|it| *it == newest.status.id);
-    recovery.forced.push(ForcedShard { group, machine: machine(newest), last_index, was_voter });
+    recovery.forced.push(ForcedShard {
+        group,
+        machine: machine_of(newest),
+        last_index: newest.status.last_log.index,
+        was_voter: !newest.lost_data
+            && newest.status.members().any(|member| *member == newest.status.id),
+    });
+
     // All copies must vote, so the newest one wins even if it grows after the survey.
-    let voters = BTreeSet::from_iter(
-        copies().filter(|it| it.status.cluster_id.latest() == history).map(machine),
-    );
-    (voters.clone(), Some(Origin::Forced { voters, history }))
+    let history = newest.status.cluster_id.latest();
+    let voters = copies().filter(|copy| copy.status.cluster_id.latest() == history);
+    let voters = BTreeSet::from_iter(voters.map(machine_of));
+    ShardPlan { voters: voters.clone(), origin: Some(Origin::Forced { voters, history }) }
+}
+
+fn has_data(replica: &NodeReport) -> bool {
+    replica.status.last_log.index > LogIndex::ZERO && !replica.lost_database
+}
+
+fn machine_of(replica: &NodeReport) -> Endpoint {
+    replica.status.id.endpoint().clone()
 }

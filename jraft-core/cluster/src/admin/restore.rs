@@ -41,6 +41,7 @@ impl Admin {
             let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
             let manifest = &self.verify(dir).await?;
             let placement = &*self.target_of(manifest, options).await?;
+
             let missing = placement.groups_where(Assignment::is_missing);
             let load = |new: NewGroup| async move {
                 let files = self.retry(|| self.upload(dir, manifest, &new)).await?;
@@ -57,6 +58,7 @@ impl Admin {
             };
             let (files, versions): (Vec<_>, Vec<_>) =
                 loaded.map_err(incomplete)?.into_iter().unzip();
+
             let latest = versions.into_iter().max_by_key(|version| version.changes);
             self.wait_until_created(latest.unwrap_or(placement.version)).await?;
             Ok(BackupInfo::new(&files))
@@ -80,15 +82,18 @@ impl Admin {
                 InvalidInput,
                 "a restore is incomplete: run it again instead"
             );
-            let (missing, mut version) =
-                (placement.groups_where(Assignment::is_missing), placement.version);
+
+            let missing = placement.groups_where(Assignment::is_missing);
+            let mut version = placement.version;
             for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
                 version = self.fill(placement, &new).await?;
             }
-            self.wait_until_created(version).await.map(|()| missing)
+            self.wait_until_created(version).await?;
+            Ok(missing)
         })
     }
 
+    /// Returns the manifest of a backup, after checking the size and the checksum of each file.
     async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {
         let path = dir.path.display();
         let incomplete = |error: Error| {
@@ -106,6 +111,7 @@ impl Admin {
             Storage,
             "the manifest of {path} lacks shards"
         );
+
         for (shard, files) in manifest.shards.iter().enumerate() {
             self.report("shards verified", shard, manifest.shard_count, "");
             for file in files {
@@ -146,9 +152,14 @@ impl Admin {
         for file in &backup.shards[shard] {
             let path = &shard_dir(dir, shard).join_checked(&file.name)?;
             let write = |offset, data| async move {
-                let (directory_id, backup_id, file) =
-                    (new.directory_id, backup.id, file.name.clone());
-                let request = Upload { directory_id, backup_id, shard, file, offset, data };
+                let request = Upload {
+                    directory_id: new.directory_id,
+                    backup_id: backup.id,
+                    shard,
+                    file: file.name.clone(),
+                    offset,
+                    data,
+                };
                 call(&self.directory.runtime, &new.machine, &request).await
             };
             copy(file, path, |offset| path.read_chunk(offset), write).await?;
@@ -163,14 +174,10 @@ impl Admin {
     }
 }
 
+/// Fails unless `backup` belongs to `cluster`, and some shard still needs it.
 fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
-    let own = Source::Backup(backup.id);
-    let is_loading = |it: &Assignment| match it.origin {
-        Some(Origin::Bootstrap { source, .. }) => source == own,
-        _ => false,
-    };
     ensure!(
-        cluster.shards.iter().any(|it| it.is_missing() || is_loading(it)),
+        cluster.shards.iter().any(|shard| shard.is_missing() || is_loading(shard, backup)),
         InvalidInput,
         "the cluster exists, and all its shards have data. If you interrupted a restore, it has \
          completed. Any other restore goes into a new cluster"
@@ -195,4 +202,9 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
         cluster.name
     );
     Ok(())
+}
+
+fn is_loading(shard: &Assignment, backup: &Manifest) -> bool {
+    let Some(Origin::Bootstrap { source, .. }) = shard.origin else { return false };
+    source == Source::Backup(backup.id)
 }

@@ -117,12 +117,8 @@ impl Admin {
     fn drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
-            self.wait(version, "replicas moved", self.timeout, |Survey { placement, .. }| {
-                let hosts = placement.groups().flat_map(|(_, assignment)| assignment.hosts());
-                // A machine that has joined again is not draining.
-                hosts.filter(|host| machines.contains(host) && !placement.is_active(host)).count()
-            })
-            .await
+            let remaining = |survey: &Survey| count_replicas_to_move(&survey.placement, machines);
+            self.wait(version, "replicas moved", self.timeout, remaining).await
         })
     }
 
@@ -149,17 +145,21 @@ impl Admin {
     /// Starts a generation on all its machines.
     pub(super) async fn install(&self, placement: Placement) -> Result<()> {
         placement.validate()?;
-        let (request, runtime) = (Install(placement.into()), &self.directory.runtime);
-        let mut machines = request.0.machines.keys();
+        let placement = Arc::new(placement);
+        let request = Install(Arc::clone(&placement));
+        let runtime = &self.directory.runtime;
+
+        let mut machines = placement.machines.keys();
         // Of two concurrent creations, only the one that the first machine accepts continues.
         let first =
             machines.next().ok_or_else(|| Error::InvalidInput("no machine remains".into()))?;
         call(runtime, first, &request).await.map_err(Error::into_incomplete)?;
         // One that misses this fetches the placement from another.
         join_all(Vec::from_iter(machines.map(|machine| call(runtime, machine, &request)))).await;
-        self.directory.update(request.0)
+        self.directory.update(placement)
     }
 
+    /// Passes the progress to the callback, unless there is nothing to count.
     pub(super) fn report(&self, unit: &str, done: usize, total: usize, problem: &str) {
         if total > 0 {
             (self.on_progress)(Progress { unit, done, total, problem });
@@ -171,12 +171,16 @@ impl Admin {
         &self,
         step: impl Fn() -> F,
     ) -> Result<T> {
-        let (env, mut deadline) = (&self.directory.env, None);
+        let env = &self.directory.env;
+        let mut deadline = None;
         loop {
-            let (result, now) = (step().await, env.clock.now());
-            let is_late =
-                now >= *deadline.get_or_insert_with(|| now + RETRY_TIME.min(self.timeout));
-            if is_late || matches!(result, Ok(_) | Err(Error::Exists)) {
+            let result = step().await;
+            if matches!(result, Ok(_) | Err(Error::Exists)) {
+                return result;
+            }
+            let now = env.clock.now();
+            let deadline = *deadline.get_or_insert_with(|| now + RETRY_TIME.min(self.timeout));
+            if now >= deadline {
                 return result;
             }
             env.sleep(POLL_INTERVAL).await;
@@ -185,26 +189,29 @@ impl Admin {
 
     /// Waits until all machines that are up have adopted `version`.
     async fn wait_for_copies(&self, version: Version) {
-        let is_behind = |it: &Arc<Report>| it.version.is_some() && version.supersedes(it.version);
+        let is_behind =
+            |report: &Arc<Report>| report.version.is_some() && version.supersedes(report.version);
         while self.directory.reports().values().flatten().any(is_behind) {
             self.directory.env.sleep(POLL_INTERVAL / 2).await;
             self.directory.refresh().await;
         }
     }
 
-    /// Waits until the placement has reached `version`, and `remaining` returns 0.
+    /// Waits until the placement has reached `version`, and `count_remaining` returns 0.
     pub(super) async fn wait(
         &self,
         version: Version,
         unit: &str,
         limit: Duration,
-        remaining: impl Fn(&Survey) -> usize,
+        count_remaining: impl Fn(&Survey) -> usize,
     ) -> Result<()> {
         let env = &self.directory.env;
-        let (deadline, mut total) = (env.clock.now() + limit.min(self.timeout), 0);
+        let deadline = env.clock.now() + limit.min(self.timeout);
+        let mut total = 0;
         loop {
             let survey = Survey::take(&self.directory).await?;
-            let (current, remaining) = (survey.placement.version, remaining(&survey));
+            let current = survey.placement.version;
+            let remaining = count_remaining(&survey);
             ensure!(
                 current.generation <= version.generation,
                 Incomplete,
@@ -214,9 +221,10 @@ impl Admin {
                 timeout(env, PROPAGATION_TIME, self.wait_for_copies(current)).await;
                 return Ok(());
             }
+
             total = total.max(remaining);
-            let (done, problems) =
-                (total - remaining, ClusterStatus::new(&survey).problems.join("; "));
+            let done = total - remaining;
+            let problems = ClusterStatus::new(&survey).problems.join("; ");
             self.report(unit, done, total, &problems);
             if env.clock.now() >= deadline {
                 let message = format!("only {done} of {total} {unit} so far. {problems}");
@@ -231,4 +239,11 @@ impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Admin({:?})", self.directory.addresses())
     }
+}
+
+/// Returns the number of replicas that the drain of `machines` has yet to move.
+fn count_replicas_to_move(placement: &Placement, machines: &[Endpoint]) -> usize {
+    let hosts = placement.groups().flat_map(|(_, assignment)| assignment.hosts());
+    // A machine that has joined again is not draining.
+    hosts.filter(|host| machines.contains(host) && !placement.is_active(host)).count()
 }

@@ -76,40 +76,22 @@ pub struct GroupStatus {
 impl ClusterStatus {
     pub(super) fn new(survey: &Survey) -> Self {
         let placement = &*survey.placement;
-        let group = |(group, it): (Group, &Assignment)| {
-            let Assignment { replicas, joining, leaving, .. } = it.clone();
-            let leader = survey.leader(group).map(|it| it.status.id.endpoint().clone());
-            GroupStatus {
-                group,
-                name: placement.group_name(group),
-                is_created: !it.is_new() && !it.is_missing(),
-                leader,
-                replicas,
-                joining,
-                leaving,
-            }
-        };
-        let groups = Vec::from_iter(placement.groups().map(group));
-        let machines =
-            Vec::from_iter(placement.machines.keys().map(|it| machine_status(survey, &groups, it)));
+        let groups = Vec::from_iter(
+            placement.groups().map(|(group, assignment)| group_status(survey, group, assignment)),
+        );
+        let machines = Vec::from_iter(
+            placement.machines.keys().map(|address| machine_status(survey, &groups, address)),
+        );
+
         let mut problems =
-            Vec::from_iter(machines.iter().filter_map(|it| machine_problem(survey, it)));
-        problems.extend(by_cause(placement, |group, it| group_problem(survey, group, it)));
-        let mut warnings = by_cause(placement, |group, it| {
-            let voters = survey.leader(group).map(|leader| leader.status.conf.peers().iter());
-            let voters = voters.map(|it| it.map(PeerId::endpoint).cloned().collect());
-            let zone = placement.zone_with_quorum(voters.as_ref().unwrap_or(&it.replicas))?;
-            Some(format!("zone {zone} holds a quorum"))
-        });
-        let (with_zone, without): (Vec<_>, Vec<_>) =
-            placement.machines.keys().partition(|it| placement.zone(it).is_some());
-        if !with_zone.is_empty() && !without.is_empty() {
-            warnings.push(format!("no zone is set on {}", list(without)));
-        }
-        let (name, settings) = (placement.name.clone(), placement.settings);
+            Vec::from_iter(machines.iter().filter_map(|machine| machine_problem(survey, machine)));
+        problems.extend(by_cause(survey, group_problem));
+        let mut warnings = by_cause(survey, group_warning);
+        warnings.extend(missing_zones_warning(placement));
+
         Self {
-            name,
-            settings,
+            name: placement.name.clone(),
+            settings: placement.settings,
             is_balanced: placement.is_balanced(),
             problems,
             warnings,
@@ -125,23 +107,42 @@ impl ClusterStatus {
     }
 }
 
+fn group_status(survey: &Survey, group: Group, assignment: &Assignment) -> GroupStatus {
+    GroupStatus {
+        group,
+        name: survey.placement.group_name(group),
+        is_created: assignment.is_created(),
+        leader: survey.leader(group).map(|leader| leader.status.id.endpoint().clone()),
+        replicas: assignment.replicas.clone(),
+        joining: assignment.joining.clone(),
+        leaving: assignment.leaving.clone(),
+    }
+}
+
 fn machine_status(survey: &Survey, groups: &[GroupStatus], address: &Endpoint) -> MachineStatus {
-    let (machine, peer) =
-        (survey.placement.machines[address].clone(), PeerId::from(address.clone()));
-    let is_not_ready = |group: &Group| {
-        let is_voter = survey.leader(*group).is_some_and(|it| it.status.conf.contains(&peer));
-        is_voter && !survey.replica(*group, address).is_some_and(NodeReport::is_ready)
-    };
+    let machine = survey.placement.machines[address].clone();
+    let hosted = survey.placement.shards.iter().filter(|shard| shard.is_hosted_on(address));
+    let shards = groups.iter().filter(|status| status.group != Group::Placement);
+    let led = shards.filter(|shard| shard.leader.as_ref() == Some(address));
+    let mut not_ready = survey.placement.all_groups();
+    not_ready.retain(|group| is_unready_voter(survey, *group, address));
     MachineStatus {
         address: address.clone(),
         zone: machine.zone,
         metadata: machine.metadata,
-        is_up: survey.machines[address].is_ok(),
+        is_up: survey.is_up(address),
         is_draining: machine.is_draining,
-        shards: survey.placement.shards.iter().filter(|it| it.is_hosted_on(address)).count(),
-        leaders: groups[1..].iter().filter(|it| it.leader.as_ref() == Some(address)).count(),
-        not_ready: groups.iter().map(|it| it.group).filter(is_not_ready).collect(),
+        shards: hosted.count(),
+        leaders: led.count(),
+        not_ready,
     }
+}
+
+/// Returns whether the leader of `group` has a voter on `machine` that is down or not ready.
+fn is_unready_voter(survey: &Survey, group: Group, machine: &Endpoint) -> bool {
+    let peer = PeerId::from(machine.clone());
+    let is_voter = survey.leader(group).is_some_and(|leader| leader.status.conf.contains(&peer));
+    is_voter && !survey.replica(group, machine).is_some_and(NodeReport::is_ready)
 }
 
 /// Returns at most one problem, however many groups it affects.
@@ -161,50 +162,73 @@ fn machine_problem(
         return Some(format!("{group} on {address} {problem}"));
     }
     let node = survey.replica(*not_ready.first()?, address);
-    let reason =
-        node.and_then(|it| it.failed_checks.values().next()).map_or("it is starting", |it| it);
+    let failed_check = node.and_then(|node| node.failed_checks.values().next());
+    let reason = failed_check.map_or("it is starting", String::as_str);
     Some(format!("{address} is not ready in {}: {reason}", Group::describe(not_ready)))
 }
 
 fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Option<String> {
     let Placement { restoring, settings, .. } = &*survey.placement;
-    let voters = survey.leader(group).map(|leader| {
-        let sizes = [&leader.status.conf, &leader.status.old_conf].map(|it| it.peers().len());
-        sizes.into_iter().filter(|size| *size > 0).min().unwrap_or(0)
-    });
-    let is_gone = |id| survey.machines.values().flatten().all(|it| it.directory_id != id);
-    let is_creator_gone = match assignment.origin {
-        Some(Origin::Bootstrap { directory_id, .. }) => is_gone(directory_id),
-        _ => false,
+    if assignment.is_missing() {
+        return Some(match restoring {
+            Some(_) => "not restored yet".into(),
+            None => "no data until `cluster restore` or `cluster recreate`".into(),
+        });
+    }
+
+    let leader = survey.leader(group);
+    if leader.is_none() && is_creator_gone(survey, assignment) {
+        let problem =
+            "the machine that creates it is down or wiped: start it, or run `cluster recover`";
+        return Some(problem.into());
+    }
+    if assignment.is_new() {
+        return Some("being created".into());
+    }
+    let Some(leader) = leader else { return Some("no quorum".into()) };
+    let voters = count_voters(leader);
+    (voters < settings.replicas).then(|| format!("only {voters} of {} replicas", settings.replicas))
+}
+
+/// Returns whether a group is to be bootstrapped by a data directory that no machine reports.
+fn is_creator_gone(survey: &Survey, assignment: &Assignment) -> bool {
+    let Some(Origin::Bootstrap { directory_id, .. }) = assignment.origin else { return false };
+    survey.machines.values().flatten().all(|report| report.directory_id != directory_id)
+}
+
+/// Returns the number of voters. During a joint configuration, it is that of the smaller side.
+fn count_voters(leader: &NodeReport) -> usize {
+    let sizes = [leader.status.conf.peers().len(), leader.status.old_conf.peers().len()];
+    sizes.into_iter().filter(|size| *size > 0).min().unwrap_or(0)
+}
+
+fn group_warning(survey: &Survey, group: Group, assignment: &Assignment) -> Option<String> {
+    let voters = match survey.leader(group) {
+        Some(leader) => leader.status.conf.peers().iter().map(PeerId::endpoint).cloned().collect(),
+        None => assignment.replicas.clone(),
     };
-    Some(match voters {
-        _ if assignment.is_missing() && restoring.is_some() => "not restored yet".into(),
-        _ if assignment.is_missing() => {
-            "no data until `cluster restore` or `cluster recreate`".into()
-        }
-        None if is_creator_gone => {
-            "the machine that creates it is down or wiped: start it, or run `cluster recover`"
-                .into()
-        }
-        _ if assignment.is_new() => "being created".into(),
-        None => "no quorum".into(),
-        Some(count) if count < settings.replicas => {
-            format!("only {count} of {} replicas", settings.replicas)
-        }
-        Some(_) => return None,
-    })
+    let zone = survey.placement.zone_with_quorum(&voters)?;
+    Some(format!("zone {zone} holds a quorum"))
+}
+
+/// Warns if some machines have a zone, and others do not.
+fn missing_zones_warning(placement: &Placement) -> Option<String> {
+    let (with_zone, without_zone): (Vec<_>, Vec<_>) =
+        placement.machines.keys().partition(|machine| placement.zone(machine).is_some());
+    let is_mixed = !with_zone.is_empty() && !without_zone.is_empty();
+    is_mixed.then(|| format!("no zone is set on {}", list(without_zone)))
 }
 
 /// Returns one line for each distinct cause, with its groups.
 fn by_cause(
-    placement: &Placement,
-    cause: impl Fn(Group, &Assignment) -> Option<String>,
+    survey: &Survey,
+    find_cause: impl Fn(&Survey, Group, &Assignment) -> Option<String>,
 ) -> Vec<String> {
     let mut causes = BTreeMap::<_, Vec<_>>::new();
-    for (group, cause) in
-        placement.groups().filter_map(|(group, it)| Some((group, cause(group, it)?)))
-    {
-        causes.entry(cause).or_default().push(group);
+    for (group, assignment) in survey.placement.groups() {
+        if let Some(cause) = find_cause(survey, group, assignment) {
+            causes.entry(cause).or_default().push(group);
+        }
     }
     causes.iter().map(|(cause, groups)| format!("{}: {cause}", Group::describe(groups))).collect()
 }
@@ -212,16 +236,18 @@ fn by_cause(
 impl Group {
     /// Formats sorted groups, as in `placement, shards 0-3, 7`.
     pub fn describe(groups: &[Self]) -> String {
-        let number =
-            |group: &Self| if let Self::Shard(number) = group { Some(*number) } else { None };
-        let numbers = Vec::from_iter(groups.iter().filter_map(number));
+        let numbers = Vec::from_iter(groups.iter().filter_map(|group| match group {
+            Self::Placement => None,
+            Self::Shard(number) => Some(*number),
+        }));
         if numbers.len() <= 1 {
             return list(groups);
         }
-        let ranges = numbers.chunk_by(|a, b| a + 1 == *b).map(|range| match range {
-            [first, .., last] => format!("{first}-{last}"),
-            single => list(single),
-        });
+        let ranges =
+            numbers.chunk_by(|number, next| number + 1 == *next).map(|range| match range {
+                [first, .., last] => format!("{first}-{last}"),
+                single => list(single),
+            });
         let prefix = if numbers.len() < groups.len() { "placement, " } else { "" };
         format!("{prefix}shards {}", list(ranges))
     }

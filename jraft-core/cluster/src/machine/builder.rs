@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
@@ -12,17 +13,21 @@ use jraft_core::{GroupId, NodeOptions, Runtime};
 use parking_lot::Mutex;
 
 use super::data_dir::{DataDir, Membership};
-use super::host::{Host, INTERVAL};
+use super::host::Host;
 use super::{handlers, lifecycle, monitor, services};
 use crate::admin::{Admin, InitOptions};
 use crate::app::Sharded;
 use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
-use crate::directory::{Directory, parse_addresses};
+use crate::directory::{Directory, OwnMachine, parse_addresses};
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::Machine;
 use crate::protocol::Report;
 use crate::sync::{TaskGuard, Watch, random_id, until};
+
+/// How long the machines of an existing cluster get to contact a new one, before it creates a
+/// cluster for development.
+const CONTACT_TIME: Duration = Duration::from_secs(1);
 
 /// A running machine of a cluster. It dereferences to a [`ClusterClient`], which calls any shard.
 ///
@@ -54,7 +59,7 @@ impl<P> Cluster<P> {
 
     /// Returns the operations of `jraft-admin cluster`.
     pub fn admin(&self) -> Admin {
-        Admin::with_seeds(&self.host.runtime, [self.host.me.clone()].into())
+        admin_of(&self.host)
     }
 
     /// Returns the runtime of this machine, for example to add metrics.
@@ -190,38 +195,21 @@ impl ClusterBuilder {
         let (host, membership) = self.open().await?;
         handlers::register::<S>(&host)?;
         monitor::register(&host);
-        let (client, (running, stop)) =
-            (ClusterClient::new(&host.directory), tokio::sync::oneshot::channel());
-        let task = lifecycle::run(
-            Arc::clone(&host),
-            membership,
-            services::shards::<S>(&host, &client),
-            stop,
-        );
+
+        let client = ClusterClient::new(&host.directory);
+        let (running, stop) = tokio::sync::oneshot::channel();
+        let start_shard = services::shards::<S>(&host, &client);
+        let task = lifecycle::run(Arc::clone(&host), membership, start_shard, stop);
         let cluster = Cluster { client, host: Arc::clone(&host), running, outcome: Arc::default() };
         let outcome = Arc::clone(&cluster.outcome);
         host.env.spawn_on_loop("machine", async move { outcome.set(Some(task.await)) });
-        let joined =
-            async {
-                let joined = || host.wait_until(|_| true);
-                // The machines of an existing cluster get time to contact this one.
-                if let Some(shards) = development_shards
-                    && until(joined(), host.env.sleep(4 * INTERVAL)).await.is_some()
-                {
-                    let options = InitOptions { min_machines: Some(1), ..InitOptions::default() };
-                    cluster.admin().init(shards, options).await.or_else(|error| {
-                        if error == Error::Exists { Ok(()) } else { Err(error) }
-                    })?;
-                }
-                joined().await;
-                Ok(())
-            };
+
         tokio::select! {
             biased;
-            result = joined => result,
-            error = cluster.stopped() => Err(error),
+            joined = wait_until_joined(&host, development_shards) => joined?,
+            error = cluster.stopped() => return Err(error),
         }
-        .map(|()| cluster)
+        Ok(cluster)
     }
 
     #[inline(never)]
@@ -244,23 +232,19 @@ impl ClusterBuilder {
             name.parse::<GroupId>()?;
             machine.validate()?;
             options.validate()?;
-            let new_runtime = || {
-                Runtime::builder()
-                    .options(options.runtime.clone())
-                    .metrics(MetricsLevel::Totals)
-                    .build()
+
+            let runtime = match self.runtime {
+                Some(runtime) => runtime,
+                None => default_runtime(&options)?,
             };
-            let runtime = self.runtime.map_or_else(new_runtime, Ok)?;
-            let directory = Directory::new(
-                &runtime,
-                parse_addresses(&self.seeds)?,
-                Some((name.clone(), me.clone())),
-            );
+            let own = OwnMachine { cluster_name: name.clone(), address: me.clone() };
+            let directory = Directory::new(&runtime, parse_addresses(&self.seeds)?, Some(own));
             let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
             let (data, membership) = DataDir::open(root, &me).await?;
             if let Some(membership) = &membership {
                 directory.update(Arc::clone(&membership.placement))?;
             }
+
             let report = Report {
                 name,
                 address: me.clone(),
@@ -293,4 +277,29 @@ impl ClusterBuilder {
             Ok((host.into(), membership))
         })
     }
+}
+
+fn default_runtime(options: &NodeOptions) -> Result<Runtime> {
+    Ok(Runtime::builder().options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?)
+}
+
+fn admin_of(host: &Host) -> Admin {
+    Admin::with_seeds(&host.runtime, [host.me.clone()].into())
+}
+
+/// Waits until the machine is part of a cluster. With `development_shards`, creates one if it finds
+/// none.
+async fn wait_until_joined(host: &Host, development_shards: Option<usize>) -> Result<()> {
+    let joined = || host.wait_until(|_| true);
+    if let Some(shards) = development_shards
+        && until(joined(), host.env.sleep(CONTACT_TIME)).await.is_some()
+    {
+        let options = InitOptions { min_machines: Some(1), ..InitOptions::default() };
+        match admin_of(host).init(shards, options).await {
+            Ok(()) | Err(Error::Exists) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    joined().await;
+    Ok(())
 }

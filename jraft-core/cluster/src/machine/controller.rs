@@ -1,10 +1,12 @@
 //! The tasks beside a replica of the placement group. They keep no state of their own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::AppHandle;
 use jraft_core::admin::CliService;
+use jraft_core::members::Endpoint;
 
 use super::host::{Host, INTERVAL};
 use crate::error::{Result, list};
@@ -22,7 +24,7 @@ pub(super) async fn run(host: Arc<Host>, handle: AppHandle<PlacementApp>) {
 /// Passes each committed placement to the directory, from which the other machines fetch it.
 async fn publish(host: &Host, handle: &AppHandle<PlacementApp>) {
     loop {
-        if let Ok(Some(placement)) = handle.read_local(|state| state.0.clone()).await
+        if let Ok(Some(placement)) = handle.read_local(PlacementApp::placement).await
             && placement.version.supersedes(host.directory.version())
         {
             drop(host.directory.update(placement));
@@ -32,6 +34,7 @@ async fn publish(host: &Host, handle: &AppHandle<PlacementApp>) {
 }
 
 async fn move_replicas(host: &Host, handle: &AppHandle<PlacementApp>) {
+    // The last input for which there was nothing to do. Planning is costly, so it is not repeated.
     let mut idle_input = None;
     loop {
         let input = Some((host.directory.version(), host.directory.availability()));
@@ -49,7 +52,7 @@ async fn move_replicas(host: &Host, handle: &AppHandle<PlacementApp>) {
 }
 
 async fn next_change(host: &Host, handle: &AppHandle<PlacementApp>) -> Result<Option<Change>> {
-    let Some(placement) = handle.read_local(|state| state.0.clone()).await? else {
+    let Some(placement) = handle.read_local(PlacementApp::placement).await? else {
         let first = host.placement()?;
         let is_own = first.group_name(Group::Placement) == *handle.node().group();
         return Ok(is_own.then_some(Change::Start(first)));
@@ -66,15 +69,20 @@ async fn move_leaders(host: &Host) {
     loop {
         host.env.sleep(LEADER_BALANCE_INTERVAL).await;
         let Ok(placement) = host.placement() else { continue };
-        let is_up = |machine: &&_| host.directory.report(machine).is_ok();
-        let machines = Vec::from_iter(placement.machines.keys().filter(is_up).cloned());
-        let leaders = host.directory.leaders();
-        let counts = Vec::from_iter(
-            machines.iter().map(|it| leaders.values().filter(|leader| *leader == it).count()),
-        );
-        if counts.iter().max().copied() > counts.iter().min().map(|min| min + 1) {
+        let machines_up =
+            placement.machines.keys().filter(|machine| host.directory.report(machine).is_ok());
+        let machines_up = Vec::from_iter(machines_up.cloned());
+        if !are_leaders_balanced(&host.directory.leaders(), &machines_up) {
             // Groups whose members are changing reject a transfer, until a later round.
-            drop(cli.rebalance_everywhere(&machines).await);
+            drop(cli.rebalance_everywhere(&machines_up).await);
         }
     }
+}
+
+/// Returns whether none of `machines` leads at least two groups more than another.
+fn are_leaders_balanced(leaders: &BTreeMap<Group, Endpoint>, machines: &[Endpoint]) -> bool {
+    let count_led = |machine| leaders.values().filter(|leader| *leader == machine).count();
+    let counts = Vec::from_iter(machines.iter().map(count_led));
+    let Some(fewest) = counts.iter().min() else { return true };
+    counts.iter().all(|count| *count <= fewest + 1)
 }

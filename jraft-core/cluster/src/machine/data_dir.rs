@@ -58,15 +58,19 @@ impl DataDir {
             disk.create_dir_durable(path)?;
             Ok(disk.lock(&path.join("LOCK"))?)
         });
-        let (lock, file) = (Mutex::new(Some(lock.await?)), root.join(FILE));
+        let lock = Mutex::new(Some(lock.await?));
         if root.join(LOST_MARKER).exists().await? {
             return Err(Error::Lost);
         }
+
+        let file = root.join(FILE);
         let id = random_id(&root.runtime.env(), "data directory");
         let dir = Self { root, address: address.clone(), id, lock };
         if !file.exists().await? {
-            return dir.save(None).await.map(|()| (dir, None));
+            dir.save(None).await?;
+            return Ok((dir, None));
         }
+
         let invalid = |error: Error| {
             error.map_message(|message| format!("{message}. Delete this file to fetch a new copy"))
         };
@@ -86,15 +90,19 @@ impl DataDir {
     }
 
     pub(super) async fn save(&self, membership: Option<Membership>) -> Result<()> {
-        let address = self.address.clone();
-        self.root
-            .join(FILE)
-            .write_json(Stored { format: FORMAT, address, directory_id: self.id, membership })
-            .await
+        self.assert_locked();
+        let stored = Stored {
+            format: FORMAT,
+            address: self.address.clone(),
+            directory_id: self.id,
+            membership,
+        };
+        self.root.join(FILE).write_json(stored).await
     }
 
     /// Keeps the machine from starting again, even if it cannot reach any other.
     pub(super) async fn mark_lost(&self) -> Result<()> {
+        self.assert_locked();
         // An empty file also fits on a full disk.
         self.root.join(LOST_MARKER).write_chunk(0, "".into()).await
     }
@@ -113,6 +121,7 @@ impl DataDir {
 
     /// Deletes the log and the databases, whose files still have the contents of deleted replicas.
     pub(super) async fn delete_data(&self) -> Result<()> {
+        self.assert_locked();
         let raft = self.raft();
         self.uploads().remove().await?;
         self.root
@@ -121,9 +130,8 @@ impl DataDir {
                 let deleted = root.join("deleted");
                 disk.remove_tree(&deleted)?;
                 if disk.exists(&raft).map_err(Error::storage)? {
-                    disk.rename(&raft, &deleted)
-                        .and_then(|()| disk.sync_dir(root))
-                        .map_err(Error::storage)?;
+                    disk.rename(&raft, &deleted).map_err(Error::storage)?;
+                    disk.sync_dir(root).map_err(Error::storage)?;
                 }
                 Ok(disk.remove_tree(&deleted)?)
             })
@@ -132,5 +140,13 @@ impl DataDir {
 
     pub(super) fn unlock(&self) {
         self.lock.lock().take();
+    }
+
+    /// After `unlock`, the directory may belong to another process.
+    fn assert_locked(&self) {
+        assert!(
+            self.lock.lock().is_some(),
+            "a machine changes its directory only while it is locked"
+        );
     }
 }

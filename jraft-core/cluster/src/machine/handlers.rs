@@ -14,7 +14,7 @@ use super::membership::confirm_removal;
 use crate::app::Sharded;
 use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::files::read_chunk;
-use crate::placement::Placement;
+use crate::placement::{Assignment, Placement, Version};
 use crate::protocol::{
     FileInfo, Install, Probe, ProbeResponse, ReadSnapshot, ReleaseSnapshot, Rpc,
 };
@@ -73,31 +73,36 @@ async fn probe(
 ) -> Result<ProbeResponse> {
     let is_trusted = is_trusted(sender.as_deref());
     ensure!(is_trusted || allows_client(sender.as_deref()), AccessDenied, "access is denied");
+
     let own = host.directory.version();
     let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));
-    if let Some(address) = request.sender.filter(|_| is_trusted) {
+    if is_trusted && let Some(address) = request.sender {
         *host.unprobed_for.lock() = Duration::ZERO;
         if may_know_more {
             host.directory.add_hint(address);
         }
     }
-    let placement =
-        host.directory.placement.get().filter(|it| it.version.supersedes(request.known));
+
+    let placement = host.directory.placement.get();
+    let placement = placement.filter(|placement| placement.version.supersedes(request.known));
     Ok(ProbeResponse { report: host.report(), placement })
 }
 
 async fn install(host: Arc<Host>, Install(placement): Install, _: Sender) -> Result<()> {
-    let generation = (placement.version.cluster_id, placement.version.generation);
-    let is_installed =
-        |it: &Placement| (it.version.cluster_id, it.version.generation) == generation;
+    let Version { cluster_id, generation, .. } = placement.version;
+    let is_installed = |current: &Placement| {
+        current.version.cluster_id == cluster_id && current.version.generation == generation
+    };
     host.directory.update(placement)?;
     ensure!(
         is_installed(&*host.directory.current()?),
         OtherCluster,
         "it has another cluster, or a later recovery"
     );
+
     let adopted = timeout(&host.env, Install::TIMEOUT / 2, host.wait_until(is_installed)).await;
-    adopted.map(drop).ok_or_else(|| Error::Unavailable("it has not adopted the placement".into()))
+    ensure!(adopted.is_some(), Unavailable, "it has not adopted the placement");
+    Ok(())
 }
 
 async fn save_snapshot(
@@ -106,22 +111,26 @@ async fn save_snapshot(
     _: Sender,
 ) -> Result<SavedSnapshot> {
     let node = host.node(&group)?;
+    // After a linearizable read, all acknowledged writes are applied.
     node.read(|| ()).await?;
     let index = node.snapshot().await?.index;
+
     // The shard has another name in the cluster that restores it.
     let table = SnapshotTable { group: None, ..saved(&node, index).await?.table().clone() };
-    let info = |file: &SnapshotFile| {
-        let (bytes, crc32) =
-            file.size_and_crc.ok_or_else(|| Error::Failed("a file has no checksum".into()))?;
-        Ok(FileInfo { name: file.name.clone(), bytes, crc32 })
-    };
-    let files = table.files.iter().map(info).collect::<Result<_>>()?;
+    let files = table.files.iter().map(file_info).collect::<Result<_>>()?;
     let table = encode_table(&table).map_err(|reason| Error::Failed(reason.into()))?;
     Ok(SavedSnapshot { index, table: table.into(), files })
 }
 
+fn file_info(file: &SnapshotFile) -> Result<FileInfo> {
+    let (bytes, crc32) =
+        file.size_and_crc.ok_or_else(|| Error::Failed("a file has no checksum".into()))?;
+    Ok(FileInfo { name: file.name.clone(), bytes, crc32 })
+}
+
+/// Returns the snapshot that was saved at `index`, and keeps it for [`SNAPSHOT_IDLE_TIME`].
 async fn saved(node: &Node, index: LogIndex) -> Result<Arc<dyn SnapshotFiles>> {
-    let files = node.backup().await.filter(|it| it.table().last.id.index == index);
+    let files = node.backup().await.filter(|files| files.table().last.id.index == index);
     let files = files.ok_or_else(|| {
         Error::Unavailable("a restart or another backup has replaced the snapshot".into())
     })?;
@@ -151,7 +160,7 @@ async fn release_snapshot(
 async fn upload(host: Arc<Host>, request: Upload, _: Sender) -> Result<()> {
     let Upload { directory_id, backup_id, shard, file, offset, data } = request;
     ensure!(directory_id == host.data.id, Storage, "it has lost its data directory meanwhile");
-    let is_missing = host.placement()?.shards.get(shard).is_some_and(|it| it.is_missing());
+    let is_missing = host.placement()?.shards.get(shard).is_some_and(Assignment::is_missing);
     ensure!(is_missing, InvalidInput, "shard {shard} has replicas");
     host.data.upload(backup_id, shard).join_checked(&file)?.write_chunk(offset, data).await
 }

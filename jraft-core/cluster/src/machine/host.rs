@@ -1,6 +1,6 @@
 //! The state that the tasks of a machine share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,11 +37,18 @@ pub(super) struct Host {
     pub(super) placement: Watch<Option<Arc<Placement>>>,
     /// The replicas that are stored here or are about to be, each with its node while that runs.
     pub(super) replicas: Mutex<BTreeMap<Group, Option<Node>>>,
-    /// Since when a step for a group has failed, and why, once that is to be reported.
-    pub(super) problems: Mutex<BTreeMap<Group, (MonoTime, Option<String>)>>,
+    /// The groups for which the last attempt of a step has failed.
+    pub(super) problems: Mutex<BTreeMap<Group, Problem>>,
     /// The time since another machine has last probed this one.
     pub(super) unprobed_for: Mutex<Duration>,
     pub(super) report: Mutex<Arc<Report>>,
+}
+
+/// A step that keeps failing.
+pub(super) struct Problem {
+    since: MonoTime,
+    /// The latest error, once the step has failed for [`REPORT_AFTER`].
+    reported: Option<String>,
 }
 
 impl Host {
@@ -56,7 +63,9 @@ impl Host {
         &self,
         condition: impl Fn(&Placement) -> bool,
     ) -> Arc<Placement> {
-        self.placement.wait_for(|placement| placement.filter(|it| condition(it))).await
+        self.placement
+            .wait_for(|placement| placement.filter(|placement| condition(placement)))
+            .await
     }
 
     pub(super) fn node(&self, name: &GroupId) -> Result<Node> {
@@ -70,46 +79,82 @@ impl Host {
         Arc::clone(&self.report.lock())
     }
 
+    /// Records that the replica of `group` runs as `node`.
+    pub(super) fn on_replica_started(&self, group: Group, node: &Node) {
+        let previous = self.replicas.lock().insert(group, Some(node.clone()));
+        assert!(previous.flatten().is_none(), "a machine runs at most one node of {group}");
+    }
+
     /// Records the result of a step that is repeated until it succeeds, and returns whether it has.
     pub(super) fn record(&self, group: Group, action: &str, result: Result<()>) -> bool {
-        let (mut problems, now) = (self.problems.lock(), self.env.clock.now());
+        let mut problems = self.problems.lock();
+        let now = self.env.clock.now();
         let Err(error) = result else {
             problems.remove(&group);
             return true;
         };
-        let (since, reported) = problems.entry(group).or_insert((now, None));
-        let message = format!("cannot {action}: {error}");
-        if now.since(*since) >= REPORT_AFTER && reported.replace(message.clone()).is_none() {
-            slog::warn!(self.env.log, "{group}: {message}");
+
+        let problem = problems.entry(group).or_insert(Problem { since: now, reported: None });
+        if now.since(problem.since) >= REPORT_AFTER {
+            let message = format!("cannot {action}: {error}");
+            if problem.reported.is_none() {
+                slog::warn!(self.env.log, "{group}: {message}");
+            }
+            problem.reported = Some(message);
         }
         false
     }
 
+    /// Returns the error of each step that has failed for [`REPORT_AFTER`].
+    pub(super) fn reported_problems(&self) -> BTreeMap<Group, String> {
+        let problems = self.problems.lock();
+        problems
+            .iter()
+            .filter_map(|(group, problem)| Some((*group, problem.reported.clone()?)))
+            .collect()
+    }
+
     pub(super) fn update_report(&self) {
         // The version is read first, so that the report has all replicas which that version starts.
-        let version = self.placement.get().map(|it| it.version);
+        let version = self.placement.get().map(|placement| placement.version);
         let nodes = self.replicas.lock().clone();
-        let problems = self.problems.lock().clone().into_iter();
-        let problems = BTreeMap::from_iter(problems.filter_map(|(group, it)| Some((group, it.1?))));
-        let state = |group, node: &Option<Node>| match node {
-            None if problems.contains_key(group) => ReplicaState::Failed,
-            None => ReplicaState::Starting,
-            Some(node) if node.is_leader() => ReplicaState::Leader,
-            Some(node) if node.leader().is_some() => ReplicaState::Follower,
-            Some(_) => ReplicaState::Leaderless,
-        };
-        let is_low =
-            |node: &Node| node.status().disk_full.is_some() || node.metrics().log.is_low_on_space;
+        let problems = self.reported_problems();
+
+        let peers = if version.is_none() { self.directory.addresses() } else { BTreeSet::new() };
+        let mut replicas = BTreeMap::new();
+        for (group, node) in &nodes {
+            let state = match node {
+                Some(node) => state_of(node),
+                None if problems.contains_key(group) => ReplicaState::Failed,
+                None => ReplicaState::Starting,
+            };
+            replicas.insert(*group, state);
+        }
         let report = Arc::new(Report {
             version,
-            peers: version.map_or_else(|| self.directory.addresses(), |_| [].into()),
-            replicas: nodes.iter().map(|(group, node)| (*group, state(group, node))).collect(),
+            peers,
+            replicas,
             // All shards have the same disk.
-            is_low_on_space: nodes.values().flatten().next_back().is_some_and(is_low),
+            is_low_on_space: nodes.values().flatten().next_back().is_some_and(is_low_on_space),
             problems: problems.into_iter().take(MAX_PROBLEMS).collect(),
             ..Report::clone(&self.report())
         });
+
         self.directory.record(self.me.clone(), Ok(Arc::clone(&report)));
         *self.report.lock() = report;
     }
+}
+
+fn state_of(node: &Node) -> ReplicaState {
+    if node.is_leader() {
+        ReplicaState::Leader
+    } else if node.leader().is_some() {
+        ReplicaState::Follower
+    } else {
+        ReplicaState::Leaderless
+    }
+}
+
+fn is_low_on_space(node: &Node) -> bool {
+    node.status().disk_full.is_some() || node.metrics().log.is_low_on_space
 }

@@ -23,6 +23,8 @@ const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often a machine logs why it is still waiting, in attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 120;
+/// The attempt after which it first does. A machine whose cluster is up has joined by then.
+const FIRST_LOGGED_ATTEMPT: u32 = 8;
 
 /// Runs the machine until `stop` resolves or it must stop, and shuts it down.
 #[inline(never)]
@@ -40,6 +42,7 @@ pub(super) fn run(
             .unwrap_or_else(|| Error::Unavailable("this machine has shut down".into()));
         host.directory.closed.set(Some(reason.clone()));
         host.replicas.lock().clear();
+
         if reason == Error::Lost
             && let Err(error) = host.data.mark_lost().await
         {
@@ -50,6 +53,8 @@ pub(super) fn run(
             cleanup = host.data.delete_data().await;
         }
         host.data.unlock();
+
+        // A drain counts as a success, so it must not hide that the cleanup has failed.
         if reason == Error::Drained { cleanup.and(result) } else { result.and(cleanup) }
     })
 }
@@ -61,7 +66,9 @@ async fn serve(
 ) -> Result<()> {
     host.runtime.listen(host.listen.to_string()).await?;
     // A machine that is lost or a duplicate should find that out before it starts a replica.
-    tokio::join!(biased; check_address(host), host.directory.refresh()).0?;
+    let (address_check, ()) = tokio::join!(biased; check_address(host), host.directory.refresh());
+    address_check?;
+
     let as_member = async {
         let membership = match membership {
             Some(membership) => membership,
@@ -127,7 +134,8 @@ async fn join(host: &Host) -> Result<Membership> {
             Ok(placement) if placement.machines.contains_key(&host.me) => {
                 find_stored_replicas(host, &placement).await?;
                 let membership = Membership { id: placement.machines[&host.me].id, placement };
-                return host.data.save(Some(membership.clone())).await.map(|()| membership);
+                host.data.save(Some(membership.clone())).await?;
+                return Ok(membership);
             }
             // It was drained before it learned that it had joined. `supervise` stops it.
             Ok(placement) if is_drained(host, &placement, host.data.id) => {
@@ -145,7 +153,7 @@ async fn join(host: &Host) -> Result<Membership> {
         };
         attempts += 1;
         if let Err(error) = result
-            && attempts % ATTEMPTS_PER_LOG_LINE == 8
+            && attempts % ATTEMPTS_PER_LOG_LINE == FIRST_LOGGED_ATTEMPT
         {
             warn!(host.env.log, "waiting to join a cluster, or for `cluster init`: {error}");
         }
@@ -154,11 +162,11 @@ async fn join(host: &Host) -> Result<Membership> {
 }
 
 fn is_member(host: &Host, placement: &Placement, id: u64) -> bool {
-    placement.machines.get(&host.me).is_some_and(|it| it.id == id)
+    placement.machines.get(&host.me).is_some_and(|machine| machine.id == id)
 }
 
 fn is_drained(host: &Host, placement: &Placement, id: u64) -> bool {
-    placement.drained.contains(&(host.me.clone(), id))
+    placement.has_drained_id(&host.me, id)
 }
 
 /// Returns whether the placement neither lists this machine nor records its drain.
@@ -167,21 +175,28 @@ fn is_lost(host: &Host, placement: &Placement, id: u64) -> bool {
 }
 
 async fn wait_until_lost(host: &Host, id: u64) {
-    host.directory.placement.wait_for(|it| it.filter(|it| is_lost(host, it, id))).await;
+    let if_lost = |placement: Option<Arc<Placement>>| {
+        placement.filter(|placement| is_lost(host, placement, id))
+    };
+    host.directory.placement.wait_for(if_lost).await;
 }
 
 /// Updates this machine's zone and metadata in the placement.
 async fn keep_registered(host: &Host, id: u64) -> ! {
     let own = Machine { id, ..host.report().machine.clone() };
-    let is_outdated =
-        |it: &Machine| it.id == id && (&it.zone, &it.metadata) != (&own.zone, &own.metadata);
     loop {
         let placement =
-            host.wait_until(|it| it.machines.get(&host.me).is_some_and(is_outdated)).await;
+            host.wait_until(|placement| has_outdated_entry(host, placement, &own)).await;
         let change = Change::Register(host.me.clone(), own.clone());
         drop(host.placement_group.change(&placement, change).await);
         host.env.sleep(4 * INTERVAL).await;
     }
+}
+
+/// Returns whether the placement lists this machine with another zone or other metadata than `own`.
+fn has_outdated_entry(host: &Host, placement: &Placement, own: &Machine) -> bool {
+    let Some(listed) = placement.machines.get(&host.me) else { return false };
+    listed.id == own.id && (listed.zone != own.zone || listed.metadata != own.metadata)
 }
 
 /// Records the replicas in the data directory. They run until their groups confirm their removal.
@@ -192,8 +207,10 @@ async fn find_stored_replicas(host: &Host, placement: &Placement) -> Result<()> 
             host.replicas.lock().insert(*group, None);
             continue;
         }
+
+        // Any other group must be the placement group of another generation.
         let generation = name.as_str().strip_prefix(&(placement.name_prefix() + "placement-"));
-        let generation = generation.and_then(|it| it.parse::<u64>().ok());
+        let generation = generation.and_then(|suffix| suffix.parse::<u64>().ok());
         ensure!(
             generation.is_some(),
             OtherCluster,
@@ -212,7 +229,8 @@ async fn run_replicas(
     mut saved: Membership,
     start_shard: &StartShard,
 ) -> Result<()> {
-    let (id, placement) = (saved.id, adopt_newest(host, &mut saved).await);
+    let id = saved.id;
+    let placement = adopt_newest(host, &mut saved).await;
     find_stored_replicas(host, &placement).await?;
     info!(host.env.log, "this machine is part of the cluster {}", placement.name);
     host.placement.set(Some(placement));
@@ -225,10 +243,11 @@ async fn run_replicas(
 
 /// Starts a task for each replica that is assigned or stored.
 async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Result<()> {
-    let (mut tasks, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut tasks = FuturesUnordered::new();
+    let mut running = BTreeSet::new();
     loop {
         let placement = host.placement()?;
-        let mut groups = placement.groups_where(|it| it.is_hosted_on(&host.me));
+        let mut groups = placement.groups_where(|assignment| assignment.is_hosted_on(&host.me));
         groups.extend(host.replicas.lock().keys());
         if is_drained(host, &placement, id) {
             ensure!(
@@ -241,19 +260,25 @@ async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Resul
                 return Err(Error::Drained);
             }
         }
-        for group in groups.into_iter().filter(|group| running.insert(*group)) {
+
+        for group in groups {
+            if !running.insert(group) {
+                continue;
+            }
             host.replicas.lock().insert(group, None);
             tasks.push(async move { replica::run(host, group, start_shard).await.map(|()| group) });
         }
+
         tokio::select! {
             biased;
             Some(deleted) = tasks.next() => {
                 let group = deleted?;
-                running.remove(&group);
+                let was_running = running.remove(&group);
+                assert!(was_running, "each replica has exactly one task");
                 host.replicas.lock().remove(&group);
                 host.problems.lock().remove(&group);
             }
-            _ = host.wait_until(|it| it.version != placement.version) => {}
+            _ = host.wait_until(|newest| newest.version != placement.version) => {}
         }
     }
 }
@@ -262,7 +287,10 @@ async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Resul
 async fn follow_placement(host: &Host, mut saved: Membership) -> ! {
     loop {
         let version = saved.placement.version;
-        host.directory.placement.wait_for(|it| it.filter(|it| it.version != version)).await;
+        host.directory
+            .placement
+            .wait_for(|newest| newest.filter(|newest| newest.version != version))
+            .await;
         host.placement.set(Some(adopt_newest(host, &mut saved).await));
         if saved.placement.version == version {
             host.env.sleep(SAVE_RETRY_DELAY).await;
@@ -272,26 +300,30 @@ async fn follow_placement(host: &Host, mut saved: Membership) -> ! {
 
 /// Persists the newest placement, and returns the one on which the replicas may act.
 async fn adopt_newest(host: &Host, saved: &mut Membership) -> Arc<Placement> {
-    let (id, old) = (saved.id, Arc::clone(&saved.placement));
-    let is_new = |it: &Arc<Placement>| it.version != old.version && !is_lost(host, it, id);
-    let Some(newest) = host.directory.placement.get().filter(is_new) else { return old };
-    if let Err(error) =
-        host.data.save(Some(Membership { id, placement: Arc::clone(&newest) })).await
-    {
+    let id = saved.id;
+    let old = Arc::clone(&saved.placement);
+    let Some(newest) = host.directory.placement.get() else { return old };
+    if newest.version == old.version || is_lost(host, &newest, id) {
+        return old;
+    }
+
+    let membership = Membership { id, placement: Arc::clone(&newest) };
+    if let Err(error) = host.data.save(Some(membership)).await {
         warn!(host.env.log, "cannot save the placement"; "error" => %error);
         // A machine with a full disk must be able to delete replicas, unless it would bootstrap
         // them again after a crash.
-        let bootstraps = |group| replica::own_origin(host, &old, group).is_some();
-        return if old.groups_where(Assignment::is_new).into_iter().any(bootstraps) {
-            old
-        } else {
-            newest
-        };
+        return if bootstraps_any_group(host, &old) { old } else { newest };
     }
     saved.placement = Arc::clone(&newest);
-    if !newest.shards.iter().any(|it| it.is_missing() || it.is_new()) {
+
+    if newest.are_all_shards_created() {
         // The next placement repeats this.
         drop(host.data.uploads().remove().await);
     }
     newest
+}
+
+fn bootstraps_any_group(host: &Host, placement: &Placement) -> bool {
+    let new_groups = placement.groups_where(Assignment::is_new);
+    new_groups.into_iter().any(|group| replica::own_origin(host, placement, group).is_some())
 }

@@ -2,6 +2,9 @@
 //!
 //! Only the group's own leader changes its members, so changes never compete. It compares them
 //! continually, and thereby also undoes a change that a former leader made on outdated information.
+//!
+//! The tests `member_keeps_replica_while_its_move_is_blocked` and `random_episodes` of `jraft-sim`
+//! check that the members reach the desired replicas despite faults.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +13,14 @@ use jraft_core::{Configuration, Node, PeerId};
 
 use super::host::Host;
 use crate::error::{Result, ensure};
-use crate::placement::{Assignment, Change, Group, Placement};
+use crate::placement::{Change, Group, Placement};
 use crate::protocol::{ConfirmRemoval, ReplicaState};
 use crate::sync::until;
 
+/// The cluster ID of a replica whose log has none yet.
+pub(super) const NO_HISTORY: u64 = 0;
+
+/// Changes the members of a group that `node` leads, if necessary, and reports that it has settled.
 pub(super) async fn reconcile(
     host: &Host,
     placement: &Placement,
@@ -21,9 +28,13 @@ pub(super) async fn reconcile(
     node: &Node,
 ) -> Result<()> {
     let members = node.members()?;
-    let needs_change = |it: &&Assignment| !it.is_settled() || it.replicas != voters(&members);
-    let Some(desired) = placement.assignment(group).filter(needs_change) else { return Ok(()) };
-    for machine in desired.replicas.difference(&voters(&members)) {
+    let voters = voters(&members);
+    let Some(desired) = placement.assignment(group) else { return Ok(()) };
+    if desired.is_settled() && desired.replicas == voters {
+        return Ok(());
+    }
+
+    for machine in desired.replicas.difference(&voters) {
         let state = host.directory.report(machine)?.replicas.get(&group).copied();
         ensure!(
             state >= Some(ReplicaState::Leaderless),
@@ -34,7 +45,8 @@ pub(super) async fn reconcile(
     // An outdated copy could move the group back to machines that have deleted their replicas.
     let current = host.placement_group.group(placement)?.query(group).await?;
     ensure!(current.as_ref() == Some(desired), Unavailable, "this machine's placement is outdated");
-    let superseded = host.wait_until(|it| it.assignment(group) != Some(desired));
+
+    let superseded = host.wait_until(|newest| newest.assignment(group) != Some(desired));
     match until(superseded, commit_members(node, members, &desired.replicas)).await {
         Some(result) => result?,
         None => return Ok(node.cancel_change().await?),
@@ -49,7 +61,8 @@ pub(super) async fn reconcile(
 /// that may have been committed in the sender's.
 pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Result<()> {
     let node = host.node(&request.group)?;
-    let (members, id) = (node.members()?, node.status().cluster_id);
+    let members = node.members()?;
+    let id = node.status().cluster_id;
     let voters = voters(&members);
     ensure!(
         !voters.contains(&request.machine),
@@ -57,8 +70,10 @@ pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Res
         "{} is still a member",
         request.machine
     );
-    // The fork says nothing about the entries of an older history than the parent. 0 is no history.
-    let is_inherited = [0, id.parent].contains(&request.history) && request.last_log <= id.fork;
+
+    // The fork says nothing about the entries of an older history than the parent.
+    let is_inherited =
+        [NO_HISTORY, id.parent].contains(&request.history) && request.last_log <= id.fork;
     ensure!(
         request.history == id.current || is_inherited,
         Failed,

@@ -8,75 +8,112 @@ use jraft_core::{Node, Runtime};
 use super::host::Host;
 use crate::placement::{Assignment, Placement};
 
-type Gauge = (&'static str, &'static str, fn(&Host, &Placement) -> usize);
+struct Gauge {
+    name: &'static str,
+    help: &'static str,
+    read: fn(&Host, &Placement) -> usize,
+}
 
 const GAUGES: [Gauge; 7] = [
-    ("cluster_machines", "Machines of the cluster", |_, placement| placement.machines.len()),
-    ("cluster_machines_down", "Machines that do not respond to this one", |host, _| {
-        host.directory.availability().down.len()
-    }),
-    (
-        "cluster_groups_without_leader",
-        "Groups without a leader that this machine reaches",
-        |host, _| host.directory.availability().leaderless.len(),
-    ),
-    ("cluster_groups_moving", "Groups whose replicas are changing", |_, placement| {
-        placement.groups_where(|it| !it.is_settled()).len()
-    }),
-    ("cluster_groups_blocked", "Groups whose move keeps failing on this machine", |host, _| {
-        host.problems.lock().values().filter(|(_, reported)| reported.is_some()).count()
-    }),
-    ("cluster_groups_under_replicated", "Groups with too few replicas", |_, placement| {
-        placement.groups_where(|it| it.replicas.len() < placement.settings.replicas).len()
-    }),
-    (
-        "cluster_groups_with_quorum_in_zone",
-        "Groups whose quorum is within one zone",
-        |_, placement| {
-            placement.groups_where(|it| placement.zone_with_quorum(&it.replicas).is_some()).len()
-        },
-    ),
+    Gauge {
+        name: "cluster_machines",
+        help: "Machines of the cluster",
+        read: |_, placement| placement.machines.len(),
+    },
+    Gauge {
+        name: "cluster_machines_down",
+        help: "Machines that do not respond to this one",
+        read: |host, _| host.directory.availability().down.len(),
+    },
+    Gauge {
+        name: "cluster_groups_without_leader",
+        help: "Groups without a leader that this machine reaches",
+        read: |host, _| host.directory.availability().leaderless.len(),
+    },
+    Gauge {
+        name: "cluster_groups_moving",
+        help: "Groups whose replicas are changing",
+        read: |_, placement| placement.groups_where(|assignment| !assignment.is_settled()).len(),
+    },
+    Gauge {
+        name: "cluster_groups_blocked",
+        help: "Groups whose move keeps failing on this machine",
+        read: |host, _| host.reported_problems().len(),
+    },
+    Gauge {
+        name: "cluster_groups_under_replicated",
+        help: "Groups with too few replicas",
+        read: |_, placement| count_under_replicated(placement),
+    },
+    Gauge {
+        name: "cluster_groups_with_quorum_in_zone",
+        help: "Groups whose quorum is within one zone",
+        read: |_, placement| count_with_quorum_in_zone(placement),
+    },
 ];
 
 /// Adds the metrics of a machine without samples, for the table in the documentation.
 #[doc(hidden)]
 pub fn describe_metrics(runtime: &Runtime) {
-    GAUGES
-        .iter()
-        .for_each(|(name, help, _)| runtime.register_metric(name, help, || Samples::gauge(None)));
+    for Gauge { name, help, .. } in GAUGES {
+        runtime.register_metric(name, help, || Samples::gauge(None));
+    }
 }
 
 pub(super) fn register(host: &Arc<Host>) {
-    for (name, help, read) in GAUGES {
+    for Gauge { name, help, read } in GAUGES {
         let weak = Arc::downgrade(host);
         host.runtime.register_metric(name, help, move || {
-            let read =
-                |host: Arc<Host>| Some(read(&host, &*host.directory.placement.get()?) as f64);
-            Samples::gauge(weak.upgrade().and_then(read))
+            let value = weak.upgrade().and_then(|host| {
+                let placement = host.directory.placement.get()?;
+                Some(read(&host, &placement) as f64)
+            });
+            Samples::gauge(value)
         });
     }
+
     let weak = Arc::downgrade(host);
-    host.runtime.set_readiness_check(move || {
-        weak.upgrade()
-            .map_or_else(|| vec!["this machine has stopped".into()], |it| readiness_problems(&it))
+    host.runtime.set_readiness_check(move || match weak.upgrade() {
+        Some(host) => readiness_problems(&host),
+        None => vec!["this machine has stopped".into()],
     });
 }
 
+fn count_under_replicated(placement: &Placement) -> usize {
+    let wanted = placement.settings.replicas;
+    placement.groups_where(|assignment| assignment.replicas.len() < wanted).len()
+}
+
+fn count_with_quorum_in_zone(placement: &Placement) -> usize {
+    placement
+        .groups_where(|assignment| placement.zone_with_quorum(&assignment.replicas).is_some())
+        .len()
+}
+
 pub(super) fn readiness_problems(host: &Host) -> Vec<String> {
-    let placement = match host.directory.closed.get().map_or_else(|| host.placement(), Err) {
-        Ok(placement) if placement.restoring.is_some() => {
-            return vec!["a backup is being restored".into()];
-        }
-        Ok(placement) if placement.machines.contains_key(&host.me) => placement,
-        Ok(_) => return vec!["this machine is drained".into()],
+    if let Some(reason) = host.directory.closed.get() {
+        return vec![reason.to_string()];
+    }
+    let placement = match host.placement() {
+        Ok(placement) => placement,
         Err(error) => return vec![error.to_string()],
     };
+    if placement.restoring.is_some() {
+        return vec!["a backup is being restored".into()];
+    }
+    if !placement.machines.contains_key(&host.me) {
+        return vec!["this machine is drained".into()];
+    }
+
     let nodes = host.replicas.lock().clone();
-    let problem = |(group, assignment): (_, &Assignment)| {
+    let mut problems = Vec::new();
+    for (group, assignment) in placement.groups() {
         let node = nodes.get(&group).and_then(Option::as_ref);
-        Some(format!("{group}: {}", replica_problem(host, &placement, assignment, node)?))
-    };
-    placement.groups().filter_map(problem).collect()
+        if let Some(problem) = replica_problem(host, &placement, assignment, node) {
+            problems.push(format!("{group}: {problem}"));
+        }
+    }
+    problems
 }
 
 fn replica_problem(
@@ -93,12 +130,14 @@ fn replica_problem(
     if !assignment.is_hosted_on(&host.me) || assignment.joining.contains(&host.me) {
         return None;
     }
+
     let Some(report) = node.map(Node::report) else { return Some("it is starting".into()) };
     let voters = report.status.conf.peers();
-    let has_left = report.removed || !voters.is_empty() && !voters.contains(&report.status.id);
+    let has_left = report.removed || (!voters.is_empty() && !voters.contains(&report.status.id));
     if has_left && assignment.leaving.contains(&host.me) {
         return None;
     }
+
     let wanted = placement.settings.replicas.min(placement.machines.len());
     let shortage =
         (voters.len() < wanted).then(|| format!("it has {} of {wanted} voters", voters.len()));

@@ -7,7 +7,7 @@ use jraft_core::{Configuration, GroupId, Node, PeerId, RaftError, RaftGroupServi
 use slog::info;
 
 use super::host::{Host, INTERVAL};
-use super::membership;
+use super::membership::{self, NO_HISTORY};
 use super::services::{self, Service, StartShard};
 use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::placement::{Group, Origin, Placement, Source};
@@ -32,14 +32,15 @@ enum End {
 pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard) -> Result<()> {
     loop {
         let placement = host.placement()?;
-        let (name, origin) = (placement.group_name(group), own_origin(host, &placement, group));
+        let name = placement.group_name(group);
+        let origin = own_origin(host, &placement, group);
         let is_gone = match start(host, group, &name, origin, start_shard).await {
             Ok(service) => run_once(host, group, service, origin).await?,
             Err(error) => {
                 host.record(group, "start its replica", Err(error));
                 host.env.sleep(RETRY_DELAY).await;
                 let stored = host.runtime.stored_groups(host.data.raft()).await;
-                !is_hosted(host, group) && stored.is_ok_and(|it| !it.contains(&name))
+                !is_hosted(host, group) && stored.is_ok_and(|groups| !groups.contains(&name))
             }
         };
         if is_gone {
@@ -58,13 +59,14 @@ async fn run_once(
     origin: Option<&Origin>,
 ) -> Result<bool> {
     let Service { node, tasks, destroy } = service;
-    host.replicas.lock().insert(group, Some(node.clone()));
+    host.on_replica_started(group, &node);
     let end = tokio::select! {
         biased;
         end = serve(host, group, &node, origin) => end?,
         never = tasks => match never {},
     };
     host.replicas.lock().insert(group, None);
+
     let may_delete = match end {
         End::Restart => false,
         End::Superseded => true,
@@ -84,10 +86,9 @@ async fn delete(
     name: &GroupId,
     destroy: impl Future<Output = Result<()>>,
 ) -> bool {
-    // A full disk may have no room to record a deletion. A drained machine deletes all its files.
-    let is_drained = || host.placement().is_ok_and(|it| !it.machines.contains_key(&host.me));
     let mut result = destroy.await;
-    while !host.record(group, "delete its replica", result) && !is_drained() {
+    // A full disk may have no room to record a deletion. A drained machine deletes all its files.
+    while !host.record(group, "delete its replica", result) && !is_drained(host) {
         // A failed deletion must not keep the group's next replica from starting.
         if is_hosted(host, group) {
             return false;
@@ -100,8 +101,12 @@ async fn delete(
 }
 
 fn is_hosted(host: &Host, group: Group) -> bool {
-    host.placement()
-        .is_ok_and(|it| it.assignment(group).is_some_and(|it| it.is_hosted_on(&host.me)))
+    let Ok(placement) = host.placement() else { return false };
+    placement.assignment(group).is_some_and(|assignment| assignment.is_hosted_on(&host.me))
+}
+
+fn is_drained(host: &Host) -> bool {
+    host.placement().is_ok_and(|placement| !placement.machines.contains_key(&host.me))
 }
 
 /// Returns the origin of a group, if it requires anything of this machine.
@@ -148,11 +153,14 @@ async fn serve(host: &Host, group: Group, node: &Node, origin: Option<&Origin>) 
         // A node that has just started follows no leader, and so does not refuse.
         return Ok(End::Restart);
     }
-    let has_new_origin =
-        |it: &Placement| own_origin(host, it, group).is_some_and(|it| Some(it) != origin);
+
+    let is_superseded = |placement: &Placement| placement.group_name(group) != *node.group();
+    let has_new_origin = |placement: &Placement| {
+        own_origin(host, placement, group).is_some_and(|newest| Some(newest) != origin)
+    };
     tokio::select! {
         biased;
-        _ = host.wait_until(|it| it.group_name(group) != *node.group()) => Ok(End::Superseded),
+        _ = host.wait_until(is_superseded) => Ok(End::Superseded),
         _ = host.wait_until(has_new_origin) => Ok(End::Restart),
         error = wait_for_failure(node) => Err(error),
         result = run_until_removed(host, group, node) => result.map(|()| End::Removed),
@@ -182,7 +190,7 @@ async fn force(host: &Host, node: &Node, origin: Option<&Origin>) -> Result<()> 
     let own_history = node.status().cluster_id.latest();
     let reset = |voters| node.reset_peers(Configuration::new(voters, Vec::new()));
     match origin {
-        Some(Origin::Bootstrap { source: Source::Recreated, .. }) if own_history == 0 => {
+        Some(Origin::Bootstrap { source: Source::Recreated, .. }) if own_history == NO_HISTORY => {
             reset(vec![node.id().clone()]).await?;
         }
         Some(Origin::Forced { voters, history }) if own_history == *history => {
@@ -214,9 +222,11 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
             host.record(group, "change its members", result);
         } else if is_hosted(host, group) {
             host.problems.lock().remove(&group);
-        } else if host.record(group, "delete its replica", confirm_removal(host, group, node).await)
-        {
-            return Ok(());
+        } else {
+            let result = confirm_removal(host, group, node).await;
+            if host.record(group, "delete its replica", result) {
+                return Ok(());
+            }
         }
     }
 }
@@ -226,8 +236,11 @@ async fn confirm_removal(host: &Host, group: Group, node: &Node) -> Result<()> {
     let status = node.status();
     let leader = host.directory.leaders().remove(&group);
     let leader = leader.ok_or_else(|| Error::Unavailable("the group has no leader".into()))?;
-    let (history, last_log) = (status.cluster_id.latest(), status.last_log);
-    let request =
-        ConfirmRemoval { group: status.group, machine: host.me.clone(), history, last_log };
+    let request = ConfirmRemoval {
+        group: status.group,
+        machine: host.me.clone(),
+        history: status.cluster_id.latest(),
+        last_log: status.last_log,
+    };
     call(&host.runtime, &leader, &request).await
 }

@@ -49,23 +49,33 @@ pub(super) type StartShard =
     Box<dyn Fn(RaftGroupBuilder, usize) -> BoxFuture<'static, Result<Service>> + Send + Sync>;
 
 pub(super) fn shards<S: Sharded>(host: &Arc<Host>, cluster: &ClusterClient<S::Api>) -> StartShard {
-    let shared = (Arc::clone(host), cluster.clone(), Handle::try_current().ok());
+    let host = Arc::clone(host);
+    let cluster = cluster.clone();
+    let tokio = Handle::try_current().ok();
     Box::new(move |builder, shard| {
-        let (host, cluster, tokio) = shared.clone();
+        let host = Arc::clone(&host);
+        let cluster = cluster.clone();
+        let tokio = tokio.clone();
         Box::pin(async move {
             let service = S::start(builder).await?;
             let replica = service.handle().clone();
             let leader =
                 Leader::<S> { shard, replica: replica.clone(), cluster, env: host.env.clone() };
-            service.serve_async::<S::Api, _>(S::allow, move |it| S::query(replica.clone(), it))?;
+            service.serve_async::<S::Api, _>(S::allow, move |query| {
+                S::query(replica.clone(), query)
+            })?;
             Ok(Service::new(service, run_leader_task(host, leader, tokio)))
         })
     })
 }
 
 async fn run_leader_task<S: Sharded>(host: Arc<Host>, leader: Leader<S>, tokio: Option<Handle>) {
-    // Until then, a write would be acknowledged by one replica alone.
-    host.wait_until(|it| it.shards.get(leader.shard).is_some_and(|it| !it.is_new())).await;
+    // While the shard is being created, a write would be acknowledged by one replica alone.
+    host.wait_until(|placement| {
+        placement.shards.get(leader.shard).is_some_and(|assignment| !assignment.is_new())
+    })
+    .await;
+
     let (mut guard, task) =
         guarded(async move { leader.replica.while_leading(|_| lead(&leader)).await });
     // On the event loop, a task that blocks would stall all groups.
@@ -95,7 +105,7 @@ pub(super) async fn start_placement(
     let service = builder.start_app(PlacementApp::default()).await?;
     service.serve::<PlacementApp>(
         |sender, _| is_trusted(sender),
-        |state, group| state.0.as_ref()?.assignment(group).cloned(),
+        |state, group| state.placement()?.assignment(group).cloned(),
     )?;
     let tasks = controller::run(Arc::clone(host), service.handle().clone());
     Ok(Service::new(service, tasks))

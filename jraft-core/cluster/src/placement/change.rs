@@ -1,4 +1,6 @@
 //! The state machine of the placement group.
+//!
+//! A change that fails has no effect, which the test `rejected_change_has_no_effect` checks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +11,7 @@ use jraft_core::members::Endpoint;
 use jraft_core::{App, Status};
 use serde::{Deserialize, Serialize};
 
-use super::state::{Assignment, Group, MAX_MACHINES, Machine, Placement, Version};
+use super::state::{Assignment, DrainedMachine, Group, MAX_MACHINES, Machine, Placement, Version};
 use crate::error::{Error, Result, ensure, list};
 
 /// A command of the placement group. Each is safe to repeat.
@@ -31,8 +33,15 @@ pub(crate) enum Change {
     OnlyAt(Version, Box<Self>),
 }
 
+/// The placement, or `None` until [`Change::Start`] is applied.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct PlacementApp(pub(crate) Option<Arc<Placement>>);
+pub(crate) struct PlacementApp(pub(super) Option<Arc<Placement>>);
+
+impl PlacementApp {
+    pub(crate) fn placement(&self) -> Option<Arc<Placement>> {
+        self.0.clone()
+    }
+}
 
 impl App for PlacementApp {
     type Command = Change;
@@ -48,9 +57,12 @@ impl App for PlacementApp {
             }
         };
         next.apply(change).and_then(|()| next.validate()).map_err(|error| error.to_status())?;
+
         next.remove_drained_machines();
         next.version.changes += 1;
-        Ok(self.0.insert(next.into()).version)
+        let version = next.version;
+        self.0 = Some(next.into());
+        Ok(version)
     }
 }
 
@@ -78,18 +90,7 @@ impl Placement {
                 ensure!(old.is_missing(), InvalidInput, "{group} has replicas");
                 *old = Assignment { epoch: old.epoch + 1, ..new };
             }
-            Change::Settle(group, epoch) => {
-                let it = self.existing(group)?;
-                ensure!(
-                    it.epoch == epoch,
-                    Unavailable,
-                    "the replicas of {group} have changed again"
-                );
-                (it.joining, it.leaving, it.origin) = Default::default();
-                if !self.shards.iter().any(|it| it.is_missing() || it.is_new()) {
-                    self.restoring = None;
-                }
-            }
+            Change::Settle(group, epoch) => self.settle(group, epoch)?,
             Change::OnlyAt(version, change) => {
                 ensure!(version == self.version, Unavailable, "the placement has changed");
                 self.apply(*change)?;
@@ -103,12 +104,22 @@ impl Placement {
             .ok_or_else(|| Error::InvalidInput(format!("there is no {group}").into()))
     }
 
-    fn register(&mut self, address: Endpoint, machine: Machine) -> Result<()> {
+    fn settle(&mut self, group: Group, epoch: u64) -> Result<()> {
+        let assignment = self.existing(group)?;
         ensure!(
-            !self.drained.contains(&(address.clone(), machine.id)),
-            InvalidInput,
-            "{address} is drained"
+            assignment.epoch == epoch,
+            Unavailable,
+            "the replicas of {group} have changed again"
         );
+        assignment.settle();
+        if self.are_all_shards_created() {
+            self.restoring = None;
+        }
+        Ok(())
+    }
+
+    fn register(&mut self, address: Endpoint, machine: Machine) -> Result<()> {
+        ensure!(!self.has_drained_id(&address, machine.id), InvalidInput, "{address} is drained");
         let entry = self.machines.entry(address).or_insert_with(|| machine.clone());
         ensure!(
             entry.id == machine.id,
@@ -132,7 +143,8 @@ impl Placement {
                 }
             }
         }
-        let remaining = self.machines.values().filter(|it| !it.is_draining).count();
+
+        let remaining = self.count_active_machines();
         ensure!(
             remaining >= self.settings.replicas,
             InvalidInput,
@@ -143,11 +155,19 @@ impl Placement {
         Ok(())
     }
 
+    /// Removes the draining machines that host no replica, and records them as drained.
     fn remove_drained_machines(&mut self) {
-        let used: BTreeSet<_> = self.groups().flat_map(|(_, it)| it.hosts()).cloned().collect();
-        let drained = self.machines.extract_if(.., |id, it| it.is_draining && !used.contains(id));
-        self.drained.extend(drained.map(|(address, machine)| (address, machine.id)));
-        // A machine whose record is gone takes itself for lost, and keeps its files.
-        self.drained.drain(..self.drained.len().saturating_sub(MAX_MACHINES));
+        let hosts: BTreeSet<_> =
+            self.groups().flat_map(|(_, assignment)| assignment.hosts()).cloned().collect();
+        let removed = self
+            .machines
+            .extract_if(.., |address, machine| machine.is_draining && !hosts.contains(address));
+        for (address, machine) in removed {
+            self.drained.push(DrainedMachine { address, id: machine.id });
+        }
+
+        // A machine whose record is gone counts as lost, and keeps its files.
+        let excess = self.drained.len().saturating_sub(MAX_MACHINES);
+        self.drained.drain(..excess);
     }
 }

@@ -13,6 +13,11 @@
 //! Only the creation and the recovery of a cluster bypass the placement group. Each starts a
 //! *generation*, with a new placement group, and its placement supersedes all earlier ones.
 
+// The tests of `jraft-sim` check these rules: `member_keeps_replica_while_its_move_is_blocked` the
+// steps of a move, and `lost_machines_that_have_quorum_stop_when_partition_heals` the generations.
+// This module asserts nothing about a placement, because one comes from a peer or a disk, and
+// because a panic in `PlacementApp::apply` would halt the group on all its members.
+
 mod change;
 mod planner;
 mod state;
@@ -22,4 +27,4 @@ mod tests;
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
 pub use self::state::{Assignment, Group, Machine, Placement, SLOTS, Settings, Version};
-pub(crate) use self::state::{MAX_MACHINES, MAX_SHARDS, Origin, Source};
+pub(crate) use self::state::{DrainedMachine, MAX_MACHINES, MAX_SHARDS, Origin, Source};

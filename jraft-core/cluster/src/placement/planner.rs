@@ -29,23 +29,48 @@ pub(crate) struct Planner<'a> {
     /// The placement after the moves that are planned so far.
     pub(crate) placement: Placement,
     availability: &'a Availability,
-    /// For each machine, the number of its shards, and of the replicas that are moving to it.
-    loads: BTreeMap<Endpoint, (usize, usize)>,
+    loads: BTreeMap<Endpoint, Load>,
     moves: Vec<(Group, Replicas)>,
+}
+
+/// The work of one machine. Loads are compared by their shards first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    /// The number of shards of which it is a desired replica.
+    shards: usize,
+    /// The number of replicas that are moving to it.
+    incoming: usize,
+}
+
+/// The drawbacks of giving a machine the next replica of a group, most important first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_draining: bool,
+    /// The number of the replicas chosen so far that are in its zone.
+    replicas_in_zone: usize,
+    is_new_replica: bool,
+    /// Whether it must download the group. One that is leaving still has its copy.
+    needs_copy: bool,
+    is_down: bool,
+    load: Load,
 }
 
 impl Placement {
     /// Returns whether no replica is moving, and none would move if all machines were healthy.
     pub fn is_balanced(&self) -> bool {
-        self.groups().all(|(_, it)| it.is_settled())
+        self.groups().all(|(_, assignment)| assignment.is_settled())
             && Planner::new(self, &Availability::default()).next_change().is_none()
     }
 }
 
 impl<'a> Planner<'a> {
     pub(crate) fn new(placement: &Placement, availability: &'a Availability) -> Self {
-        let (placement, loads, moves) = (placement.clone(), BTreeMap::new(), Vec::new());
-        let mut planner = Self { placement, availability, loads, moves };
+        let mut planner = Self {
+            placement: placement.clone(),
+            availability,
+            loads: BTreeMap::new(),
+            moves: Vec::new(),
+        };
         planner.count_loads();
         planner
     }
@@ -55,8 +80,12 @@ impl<'a> Planner<'a> {
         if let Some(machine) = self.machine_to_replace() {
             return Some(Change::Drain([machine.clone()].into()));
         }
-        let groups: Vec<_> = self.movable_groups().map(|(group, it)| (group, it.clone())).collect();
-        groups.iter().for_each(|(group, assignment)| self.repair(*group, assignment));
+
+        let groups: Vec<_> =
+            self.movable_groups().map(|(group, assignment)| (group, assignment.clone())).collect();
+        for (group, assignment) in &groups {
+            self.repair(*group, assignment);
+        }
         while let Some((group, replicas)) = self.balance() {
             self.assign(group, replicas);
         }
@@ -71,85 +100,123 @@ impl<'a> Planner<'a> {
 
     /// Returns a machine that has been down for too long, if its drain can complete.
     fn machine_to_replace(&self) -> Option<&Endpoint> {
-        let Self { placement, availability, .. } = self;
+        let placement = &self.placement;
         let limit = placement.settings.replace_after?;
-        let is_draining = placement.machines.values().any(|it| it.is_draining);
-        if is_draining || self.targets().count() < placement.settings.replicas {
+        if placement.is_any_machine_draining()
+            || self.targets().count() < placement.settings.replicas
+        {
             return None;
         }
-        let has_quorums = |machine: &&Endpoint| {
-            let groups = placement.groups_where(|it| it.is_hosted_on(machine));
-            groups.iter().all(|group| !availability.leaderless.contains(group))
-        };
-        placement.machines.keys().filter(|it| self.is_down_for(it, limit)).find(has_quorums)
+        placement.machines.keys().find(|machine| {
+            self.is_down_for(machine, limit) && self.has_leader_in_all_groups(machine)
+        })
+    }
+
+    fn has_leader_in_all_groups(&self, machine: &Endpoint) -> bool {
+        let groups = self.placement.groups_where(|assignment| assignment.is_hosted_on(machine));
+        groups.iter().all(|group| !self.availability.leaderless.contains(group))
     }
 
     /// Moves a group off draining machines, spreads it over zones, and corrects its size.
     fn repair(&mut self, group: Group, current: &Assignment) {
         let best = self.best_replicas(current);
-        let has_room = |machine| self.load(machine).1 < MAX_INCOMING;
+
         // A move in progress may be unable to finish before this change.
-        let may_start = !current.is_settled() || best.difference(&current.replicas).all(has_room);
+        let may_start = !current.is_settled()
+            || best.difference(&current.replicas).all(|machine| self.can_start_move_to(machine));
         let min_len = current.replicas.len().min(self.placement.settings.replicas);
         if best != current.replicas && best.len() >= min_len && may_start {
             self.assign(group, best);
         }
     }
 
+    /// Chooses the replicas of a group one by one. Returns fewer if there are too few candidates.
     fn best_replicas(&self, current: &Assignment) -> Replicas {
-        let placement = &self.placement;
-        let can_stay = |machine: &&Endpoint| {
-            let is_stuck = self.is_down_for(machine, REDIRECT_AFTER)
-                || self.availability.low_on_space.contains(*machine);
-            current.relies_on(machine) || !is_stuck
-        };
         let mut best = Replicas::new();
-        for _ in 0..placement.settings.replicas {
-            let rank = |machine: &&Endpoint| {
-                let risk =
-                    (!placement.is_active(machine), placement.count_in_zone_of(machine, &best));
-                let cost = (!current.replicas.contains(*machine), !current.is_hosted_on(machine));
-                (risk, cost, self.availability.down.contains_key(*machine), self.load(machine))
+        for _ in 0..self.placement.settings.replicas {
+            let staying = current.hosts().filter(|machine| self.can_stay(machine, current));
+            let candidates =
+                staying.chain(self.targets()).filter(|machine| !best.contains(*machine));
+            let Some(next) = candidates.min_by_key(|machine| self.rank(machine, current, &best))
+            else {
+                break;
             };
-            let candidates = current.hosts().filter(can_stay).chain(self.targets());
-            let next = candidates.filter(|it| !best.contains(*it)).min_by_key(rank).cloned();
-            best.extend(next);
+            best.insert(next.clone());
         }
         best
+    }
+
+    /// Returns whether a host of a group is a member, or can still become one.
+    fn can_stay(&self, machine: &Endpoint, current: &Assignment) -> bool {
+        let is_stuck = self.is_down_for(machine, REDIRECT_AFTER)
+            || self.availability.low_on_space.contains(machine);
+        current.relies_on(machine) || !is_stuck
+    }
+
+    fn rank(&self, machine: &Endpoint, current: &Assignment, chosen: &Replicas) -> Rank {
+        Rank {
+            is_draining: !self.placement.is_active(machine),
+            replicas_in_zone: self.placement.count_in_zone_of(machine, chosen),
+            is_new_replica: !current.replicas.contains(machine),
+            needs_copy: !current.is_hosted_on(machine),
+            is_down: self.availability.down.contains_key(machine),
+            load: self.load(machine),
+        }
     }
 
     /// Moves a shard to a machine with at least two shards fewer, unless that is worse for zones.
     fn balance(&self) -> Option<(Group, Replicas)> {
         // While a machine is down or draining, moves would add to the risk, and might be undone.
-        let is_draining = self.placement.machines.values().any(|it| it.is_draining);
-        if is_draining || !self.availability.down.is_empty() {
+        if self.placement.is_any_machine_draining() || !self.availability.down.is_empty() {
             return None;
         }
+
         let mut machines = Vec::from_iter(self.placement.machines.keys());
         machines.sort_by_key(|machine| self.load(machine));
-        let targets = machines.iter().filter(|to| self.is_target(to));
-        let (to, next) = targets.into_iter().find_map(|to| {
-            let is_fuller = |from: &&&Endpoint| self.load(from).0 > self.load(to).0 + 1;
-            let mut sources = machines.iter().rev().take_while(is_fuller);
-            Some((to, sources.find_map(|from| self.shard_to_move(from, to))?))
-        })?;
-        (self.load(to).1 < MAX_INCOMING).then_some(next)
+        for to in machines.iter().filter(|machine| self.is_target(machine)) {
+            let min_shards = self.load(to).shards + 2;
+            let mut sources =
+                machines.iter().rev().take_while(|from| self.load(from).shards >= min_shards);
+            if let Some(next_move) = sources.find_map(|from| self.shard_to_move(from, to)) {
+                return self.can_start_move_to(to).then_some(next_move);
+            }
+        }
+        None
     }
 
+    /// Returns a shard that can move between these machines, and its replicas after the move.
     fn shard_to_move(&self, from: &Endpoint, to: &Endpoint) -> Option<(Group, Replicas)> {
-        let shards = self.movable_groups().filter(|(group, _)| *group != Group::Placement);
-        let can_move = |it: &Assignment| it.is_settled() && it.relies_on(from) && !it.relies_on(to);
-        shards.filter(|(_, it)| can_move(it)).find_map(|(group, it)| {
-            let mut replicas = it.replicas.clone();
+        for (group, assignment) in self.movable_groups() {
+            let can_move = group != Group::Placement
+                && assignment.is_settled()
+                && assignment.relies_on(from)
+                && !assignment.relies_on(to);
+            if !can_move {
+                continue;
+            }
+
+            let mut replicas = assignment.replicas.clone();
             replicas.remove(from);
-            let [before, after] =
-                [from, to].map(|it| self.placement.count_in_zone_of(it, &replicas));
-            replicas.insert(to.clone());
-            (after <= before).then_some((group, replicas))
-        })
+            let in_old_zone = self.placement.count_in_zone_of(from, &replicas);
+            let in_new_zone = self.placement.count_in_zone_of(to, &replicas);
+            if in_new_zone <= in_old_zone {
+                replicas.insert(to.clone());
+                assert_eq!(
+                    replicas.len(),
+                    assignment.replicas.len(),
+                    "a move keeps the size of a group"
+                );
+                return Some((group, replicas));
+            }
+        }
+        None
     }
 
     fn assign(&mut self, group: Group, replicas: Replicas) {
+        debug_assert!(
+            self.are_new_hosts_targets(group, &replicas),
+            "only a healthy machine receives a replica"
+        );
         if let Some(assignment) = self.placement.assignment_mut(group) {
             assignment.set_replicas(replicas.clone());
             self.moves.push((group, replicas));
@@ -157,19 +224,28 @@ impl<'a> Planner<'a> {
         }
     }
 
+    fn are_new_hosts_targets(&self, group: Group, replicas: &Replicas) -> bool {
+        let Some(current) = self.placement.assignment(group) else { return true };
+        replicas.iter().all(|machine| current.is_hosted_on(machine) || self.is_target(machine))
+    }
+
     fn count_loads(&mut self) {
-        let mut loads = BTreeMap::<_, (usize, usize)>::new();
-        for machine in self.placement.shards.iter().flat_map(|it| &it.replicas) {
-            loads.entry(machine.clone()).or_default().0 += 1;
+        let mut loads = BTreeMap::<_, Load>::new();
+        for machine in self.placement.shards.iter().flat_map(|shard| &shard.replicas) {
+            loads.entry(machine.clone()).or_default().shards += 1;
         }
-        for machine in self.movable_groups().flat_map(|(_, it)| &it.joining) {
-            loads.entry(machine.clone()).or_default().1 += 1;
+        for machine in self.movable_groups().flat_map(|(_, assignment)| &assignment.joining) {
+            loads.entry(machine.clone()).or_default().incoming += 1;
         }
         self.loads = loads;
     }
 
-    fn load(&self, machine: &Endpoint) -> (usize, usize) {
+    fn load(&self, machine: &Endpoint) -> Load {
         self.loads.get(machine).copied().unwrap_or_default()
+    }
+
+    fn can_start_move_to(&self, machine: &Endpoint) -> bool {
+        self.load(machine).incoming < MAX_INCOMING
     }
 
     /// Returns the groups that can complete a move. Any other would occupy its target indefinitely.
@@ -177,7 +253,7 @@ impl<'a> Planner<'a> {
         let leaderless = &self.availability.leaderless;
         self.placement
             .groups()
-            .filter(|(group, it)| !leaderless.contains(group) && !it.is_missing())
+            .filter(|(group, assignment)| !leaderless.contains(group) && !assignment.is_missing())
     }
 
     fn targets(&self) -> impl Iterator<Item = &Endpoint> {

@@ -15,6 +15,8 @@ use crate::error::{Result, ensure};
 pub const SLOTS: usize = 16_384;
 pub(crate) const MAX_SHARDS: usize = 1024;
 pub(crate) const MAX_MACHINES: usize = 256;
+/// The limit of the numbers in a [`Version`], up to which JSON can represent them exactly.
+const VERSION_LIMIT: u64 = 1 << 53;
 
 /// A Raft group of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,8 +92,8 @@ pub struct Placement {
     pub placement_group: Assignment,
     /// The replicas of each shard.
     pub shards: Vec<Assignment>,
-    /// The addresses and IDs of the machines that were drained most recently.
-    pub(crate) drained: Vec<(Endpoint, u64)>,
+    /// The machines that were drained most recently, oldest first.
+    pub(crate) drained: Vec<DrainedMachine>,
     /// The ID of the backup that is being restored into a new cluster.
     pub(crate) restoring: Option<u64>,
     /// The ID of the cluster in which the data was created. A restore keeps it.
@@ -114,7 +116,7 @@ pub struct Machine {
 impl Machine {
     pub(crate) fn validate(&self) -> Result<()> {
         ensure!(
-            self.zone.iter().all(|it| it.len() <= 128),
+            self.zone.iter().all(|zone| zone.len() <= 128),
             InvalidInput,
             "a zone may have at most 128 bytes"
         );
@@ -124,6 +126,27 @@ impl Machine {
             "the metadata may have at most 1,024 bytes"
         );
         Ok(())
+    }
+}
+
+/// The record of a machine that has left the cluster. It is serialized as a pair.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(Endpoint, u64)", into = "(Endpoint, u64)")]
+pub(crate) struct DrainedMachine {
+    pub(crate) address: Endpoint,
+    /// Its [`Machine::id`].
+    pub(crate) id: u64,
+}
+
+impl From<(Endpoint, u64)> for DrainedMachine {
+    fn from((address, id): (Endpoint, u64)) -> Self {
+        Self { address, id }
+    }
+}
+
+impl From<DrainedMachine> for (Endpoint, u64) {
+    fn from(machine: DrainedMachine) -> Self {
+        (machine.address, machine.id)
     }
 }
 
@@ -218,15 +241,42 @@ impl Placement {
 
     /// Returns the groups whose assignment satisfies `condition`.
     pub(crate) fn groups_where(&self, condition: impl Fn(&Assignment) -> bool) -> Vec<Group> {
-        self.groups().filter(|(_, it)| condition(it)).map(|(group, _)| group).collect()
+        self.groups()
+            .filter(|(_, assignment)| condition(assignment))
+            .map(|(group, _)| group)
+            .collect()
     }
 
-    pub(crate) fn is_active(&self, machine: &Endpoint) -> bool {
-        self.machines.get(machine).is_some_and(|it| !it.is_draining)
+    pub(crate) fn all_groups(&self) -> Vec<Group> {
+        self.groups().map(|(group, _)| group).collect()
     }
 
-    pub(crate) fn has_drained(&self, machine: &Endpoint) -> bool {
-        self.drained.iter().any(|(address, _)| address == machine)
+    /// Returns whether no shard is missing or being created.
+    pub(crate) fn are_all_shards_created(&self) -> bool {
+        self.shards.iter().all(Assignment::is_created)
+    }
+
+    /// Returns whether the machine at `address` is part of the cluster, and is not being drained.
+    pub(crate) fn is_active(&self, address: &Endpoint) -> bool {
+        self.machines.get(address).is_some_and(|machine| !machine.is_draining)
+    }
+
+    pub(crate) fn count_active_machines(&self) -> usize {
+        self.machines.values().filter(|machine| !machine.is_draining).count()
+    }
+
+    pub(crate) fn is_any_machine_draining(&self) -> bool {
+        self.machines.values().any(|machine| machine.is_draining)
+    }
+
+    /// Returns whether any machine with this address was drained recently.
+    pub(crate) fn has_drained(&self, address: &Endpoint) -> bool {
+        self.drained.iter().any(|machine| machine.address == *address)
+    }
+
+    /// Returns whether the machine with this address and this ID was drained recently.
+    pub(crate) fn has_drained_id(&self, address: &Endpoint, id: u64) -> bool {
+        self.drained.iter().any(|machine| machine.address == *address && machine.id == id)
     }
 
     pub(crate) fn zone(&self, machine: &Endpoint) -> Option<&str> {
@@ -245,7 +295,8 @@ impl Placement {
 
     /// Returns the zone that holds a quorum of the replicas, if one does.
     pub(crate) fn zone_with_quorum(&self, replicas: &BTreeSet<Endpoint>) -> Option<&str> {
-        let has_quorum = |it: &&Endpoint| 2 * self.count_in_zone_of(it, replicas) > replicas.len();
+        let has_quorum =
+            |machine: &&Endpoint| 2 * self.count_in_zone_of(machine, replicas) > replicas.len();
         self.zone(replicas.iter().find(has_quorum)?)
     }
 
@@ -272,18 +323,18 @@ impl Placement {
             InvalidInput,
             "a cluster has at most {MAX_MACHINES} machines"
         );
-        let is_too_short = self.settings.replace_after.is_some_and(|it| it.as_secs() < 10);
+        let is_too_short = self.settings.replace_after.is_some_and(|time| time.as_secs() < 10);
         ensure!(
             !is_too_short,
             InvalidInput,
             "a machine must be down for at least 10 s before it is replaced"
         );
         ensure!(
-            self.version.generation.max(self.version.changes) < 1 << 53,
+            self.version.generation.max(self.version.changes) < VERSION_LIMIT,
             InvalidInput,
             "invalid version"
         );
-        for host in self.groups().flat_map(|(_, it)| it.hosts()) {
+        for host in self.groups().flat_map(|(_, assignment)| assignment.hosts()) {
             ensure!(
                 self.machines.contains_key(host),
                 InvalidInput,
@@ -324,10 +375,25 @@ impl Assignment {
         matches!(self.origin, Some(Origin::Bootstrap { .. }))
     }
 
+    /// Returns whether the group has been created or restored.
+    pub(crate) fn is_created(&self) -> bool {
+        !self.is_missing() && !self.is_new()
+    }
+
+    /// Starts a move to `replicas`. Every other host remains one until the group has settled.
     pub(crate) fn set_replicas(&mut self, replicas: BTreeSet<Endpoint>) {
+        let members = &self.replicas - &self.joining;
+        let hosts = &self.replicas | &self.leaving;
         self.epoch += 1;
-        self.joining = &replicas - &(&self.replicas - &self.joining);
-        self.leaving = &(&self.replicas | &self.leaving) - &replicas;
+        self.joining = &replicas - &members;
+        self.leaving = &hosts - &replicas;
         self.replicas = replicas;
+    }
+
+    /// Ends a move, a creation or a recovery, once the members are the desired replicas.
+    pub(crate) fn settle(&mut self) {
+        self.joining.clear();
+        self.leaving.clear();
+        self.origin = None;
     }
 }

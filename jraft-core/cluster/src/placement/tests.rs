@@ -124,7 +124,10 @@ fn dead_machines_are_replaced_one_at_a_time_and_only_with_quorums() {
     assert!(!model.plan());
     model.availability.leaderless.clear();
     model.converge();
-    assert_eq!(model.placement().drained, [0, 1].map(|it| (address(it), 0)));
+    assert_eq!(
+        model.placement().drained,
+        [0, 1].map(|number| DrainedMachine { address: address(number), id: 0 })
+    );
 }
 
 #[test]
@@ -168,4 +171,16 @@ fn slots_of_shards_cover_all_slots() {
             (0..shards).flat_map(|shard| placement.slots(shard).map(move |slot| (slot, shard)));
         assert!(owners.eq((0..SLOTS).map(|slot| (slot, placement.shard_of(slot)))));
     }
+}
+
+#[test]
+fn drained_machine_is_serialized_as_pair() {
+    let machine = DrainedMachine { address: address(1), id: 7 };
+    let json = serde_json::to_string(&machine).unwrap();
+    assert_eq!(json, r#"["m01:1",7]"#);
+    assert_eq!(serde_json::from_str::<DrainedMachine>(&json).unwrap(), machine);
+    assert_eq!(
+        rmp_serde::to_vec_named(&machine).unwrap(),
+        rmp_serde::to_vec_named(&(address(1), 7_u64)).unwrap()
+    );
 }
