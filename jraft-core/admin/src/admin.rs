@@ -69,8 +69,6 @@ impl Admin {
         }
         output.json["not_covered"] = json!({});
         for (address, listing) in &inventory.processes {
-            // Any other process is known only from the outdated configuration of a removed member.
-            let is_current = || self.is_in_peers(address) || inventory.has_member_at(address);
             let gap = match listing {
                 Listing::Listed { hidden: 0 } => continue,
                 Listing::Listed { hidden } => {
@@ -79,7 +77,9 @@ impl Admin {
                         count_of(*hidden, "group")
                     )
                 }
-                Listing::Unsupported(error) | Listing::Failed(error) if is_current() => {
+                Listing::Unsupported(error) | Listing::Failed(error)
+                    if self.is_current(inventory, address) =>
+                {
                     let has_failed = matches!(listing, Listing::Failed(_));
                     output = output.fail_if(has_failed && !lost.contains(address));
                     let is_stale = has_failed && !inventory.has_member_at(address);
@@ -94,6 +94,12 @@ impl Admin {
         }
         output
     }
+
+    /// Returns whether `process` is still part of the cluster. Any other is known only from the
+    /// outdated configuration of a removed member.
+    fn is_current(&self, inventory: &Inventory, process: &Endpoint) -> bool {
+        self.is_in_peers(process) || inventory.has_member_at(process)
+    }
 }
 
 /// Returns the addresses of the voters and learners.
@@ -103,11 +109,12 @@ pub(crate) fn endpoints(conf: &Configuration) -> Vec<Endpoint> {
 
 /// Fails unless `process` has listed its nodes under that address.
 pub(crate) fn check_listed(inventory: &Inventory, process: &Endpoint) -> Result<(), Failure> {
-    match inventory.processes.get(process).map(Listing::error) {
-        Some(None) => Ok(()),
-        Some(Some(error)) => Err(Failure::rejected(error.clone())),
-        None => Err(Failure::invalid(format!(
-            "the nodes at {process} have another address: see `status`"
-        ))),
+    let Some(listing) = inventory.processes.get(process) else {
+        let message = format!("the nodes at {process} have another address: see `status`");
+        return Err(Failure::invalid(message));
+    };
+    match listing.error() {
+        Some(error) => Err(Failure::rejected(error.clone())),
+        None => Ok(()),
     }
 }

@@ -249,7 +249,8 @@ impl std::str::FromStr for TransferTarget {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text == "best" { Ok(Self(None)) } else { parse_peer(text).map(|peer| Self(Some(peer))) }
+        let target = if text == "best" { None } else { Some(parse_peer(text)?) };
+        Ok(Self(target))
     }
 }
 

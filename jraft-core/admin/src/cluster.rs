@@ -106,19 +106,23 @@ impl InitArgs {
         let mut options = InitOptions::default();
         options.min_machines = self.machines;
         options.settings.replicas = self.replicas;
-        options.settings.replace_after = self.replace_after.0;
+        options.settings.replace_after = self.replace_after.time;
         options
     }
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ReplaceAfter(Option<Duration>);
+pub(crate) struct ReplaceAfter {
+    /// `None` for `never`.
+    time: Option<Duration>,
+}
 
 impl std::str::FromStr for ReplaceAfter {
     type Err = humantime::DurationError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        (text != "never").then(|| humantime::parse_duration(text)).transpose().map(Self)
+        let time = if text == "never" { None } else { Some(humantime::parse_duration(text)?) };
+        Ok(Self { time })
     }
 }
 
@@ -136,41 +140,32 @@ impl From<Error> for Failure {
 impl ClusterCommand {
     pub(crate) async fn run(&self, admin: Admin, bar: &ProgressBar) -> Result<Output, Failure> {
         let admin = admin.on_progress(show_progress(bar.clone()));
-        let files = |action, info: BackupInfo| {
-            Output::new(
-                format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes)),
-                json!(info),
-            )
-        };
-        Ok(match self {
+        match self {
             Self::Init { shards, if_absent, options } => {
                 match admin.init(*shards, options.options()).await {
-                    Err(error @ Error::Exists) if *if_absent => {
-                        Output::new(error.to_string(), json!({ "created": false }))
+                    Ok(()) => {
+                        let text = format!("created a cluster with {}", count_of(*shards, "shard"));
+                        Ok(Output::new(text, json!({ "created": true })))
                     }
-                    result => result.map(|()| {
-                        Output::new(
-                            format!("created a cluster with {}", count_of(*shards, "shard")),
-                            json!({ "created": true }),
-                        )
-                    })?,
+                    Err(error @ Error::Exists) if *if_absent => {
+                        Ok(Output::new(error.to_string(), json!({ "created": false })))
+                    }
+                    Err(error) => Err(error.into()),
                 }
             }
-            Self::Status => status_output(&admin.status().await?),
+            Self::Status => Ok(status_output(&admin.status().await?)),
             Self::Drain { machines } => {
                 admin.drain(machines).await?;
-                Output::new(
-                    format!("drained and removed {}", join(machines)),
-                    json!({ "drained": machines }),
-                )
+                let text = format!("drained and removed {}", join(machines));
+                Ok(Output::new(text, json!({ "drained": machines })))
             }
-            Self::ReplaceAfter { time: ReplaceAfter(time) } => {
+            Self::ReplaceAfter { time: ReplaceAfter { time } } => {
                 admin.set_replace_after(*time).await?;
-                Output::new(format_replacement(*time), json!({ "replace_after": time }))
+                Ok(Output::new(format_replacement(*time), json!({ "replace_after": time })))
             }
-            Self::Backup { dir } => files("saved", admin.backup(dir).await?),
+            Self::Backup { dir } => Ok(backup_output("saved", admin.backup(dir).await?)),
             Self::Restore { dir, options } => {
-                files("restored", admin.restore(dir, options.options()).await?)
+                Ok(backup_output("restored", admin.restore(dir, options.options()).await?))
             }
             Self::Recover { lost, dry_run, yes } => {
                 let plan = admin.plan_recovery(lost).await?;
@@ -181,18 +176,21 @@ impl ClusterCommand {
                     eprintln!("{}", format_recovery(&plan));
                     confirm(*yes || plan == Recovery::default(), "Type yes to continue:")
                 })?;
-                admin.recover(&plan).await.map(|()| recovered(&plan))?
+                admin.recover(&plan).await?;
+                Ok(recovery_output(&plan))
             }
-            Self::Recreate { yes } => recreate(&admin, *yes).await?,
-        })
+            Self::Recreate { yes } => recreate(&admin, *yes).await,
+        }
     }
 }
 
 async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> {
-    let missing = admin.status().await?.groups.into_iter().filter(|it| it.replicas.is_empty());
-    let missing = Group::describe(&Vec::from_iter(missing.map(|it| it.group)));
+    let groups = admin.status().await?.groups;
+    let missing = groups.iter().filter(|status| status.replicas.is_empty());
+    let missing = Group::describe(&Vec::from_iter(missing.map(|status| status.group)));
     let prompt = format!("This starts {missing} EMPTY, and rules out a restore. Type yes:");
     confirm(is_confirmed || missing.is_empty(), &prompt)?;
+
     let shards = admin.recreate().await?;
     let text = format!("recreated {}", count_of(shards.len(), "shard"));
     Ok(Output::new(text, json!({ "recreated": shards })))
@@ -208,59 +206,76 @@ fn show_progress(bar: ProgressBar) -> impl Fn(Progress<'_>) {
         bar.set_length(total as u64);
         bar.set_position(done as u64);
         bar.set_message(message);
-        let is_new = last_line
-            .lock()
-            .is_ok_and(|mut last| std::mem::replace(&mut *last, line.clone()) != line);
-        if is_new && !io::stderr().is_terminal() {
+
+        let Ok(mut last_line) = last_line.lock() else { return };
+        if *last_line != line && !io::stderr().is_terminal() {
             eprintln!("{line}");
         }
+        *last_line = line;
     }
 }
 
+fn backup_output(action: &str, info: BackupInfo) -> Output {
+    let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
+    Output::new(text, json!(info))
+}
+
 fn status_output(status: &ClusterStatus) -> Output {
-    let has_lost_quorum = status.groups.iter().any(|it| it.is_created && it.leader.is_none());
-    let hint = "If machines are lost for good, see `cluster recover --help`.";
-    let output = Output::new(format_status(status), json!(status));
-    Output { hint: has_lost_quorum.then(|| hint.to_owned()), ..output }
-        .fail_if(!status.is_healthy())
+    let mut output = Output::new(format_status(status), json!(status));
+    if status.groups.iter().any(|group| group.is_created && group.leader.is_none()) {
+        output.hint =
+            Some("If machines are lost for good, see `cluster recover --help`.".to_owned());
+    }
+    output.fail_if(!status.is_healthy())
 }
 
 fn format_status(status: &ClusterStatus) -> String {
-    let row = |it: &MachineStatus| {
-        let state = match (it.is_up, it.not_ready.is_empty()) {
-            (false, _) => "down",
-            (true, false) => "not ready",
-            (true, true) => "up",
-        };
-        let state = if it.is_draining { format!("{state}, draining") } else { state.to_owned() };
-        [
-            it.address.to_string(),
-            or_dash(it.zone.as_ref()),
-            it.shards.to_string(),
-            it.leaders.to_string(),
-            state,
-            it.metadata.clone(),
-        ]
-    };
-    let header = ["MACHINE", "ZONE", "SHARDS", "LEADS", "STATE", "METADATA"].map(String::from);
-    let rows = Vec::from_iter([header].into_iter().chain(status.machines.iter().map(row)));
+    let mut rows =
+        vec![["MACHINE", "ZONE", "SHARDS", "LEADS", "STATE", "METADATA"].map(String::from)];
+    rows.extend(status.machines.iter().map(machine_row));
     let mut lines = align(&rows, |column| matches!(column, 2 | 3));
-    let moving = status.groups.iter().filter(|it| !it.joining.is_empty() || !it.leaving.is_empty());
-    let balance = match moving.count() {
-        _ if status.is_balanced => "balanced".to_owned(),
+
+    // The first group is the placement group.
+    let shards = count_of(status.groups.len() - 1, "shard");
+    let replicas = count_of(status.settings.replicas, "replica");
+    let balance = format_balance(status);
+    let replacement = format_replacement(status.settings.replace_after);
+    lines.push(format!("\n{}: {shards} with {replicas}, {balance}; {replacement}", status.name));
+
+    lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));
+    lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.join("\n")
+}
+
+fn machine_row(machine: &MachineStatus) -> [String; 6] {
+    let health = if !machine.is_up {
+        "down"
+    } else if machine.not_ready.is_empty() {
+        "up"
+    } else {
+        "not ready"
+    };
+    let state = if machine.is_draining { format!("{health}, draining") } else { health.to_owned() };
+    [
+        machine.address.to_string(),
+        or_dash(machine.zone.as_ref()),
+        machine.shards.to_string(),
+        machine.leaders.to_string(),
+        state,
+        machine.metadata.clone(),
+    ]
+}
+
+fn format_balance(status: &ClusterStatus) -> String {
+    if status.is_balanced {
+        return "balanced".to_owned();
+    }
+    let moving =
+        status.groups.iter().filter(|group| !group.joining.is_empty() || !group.leaving.is_empty());
+    match moving.count() {
         0 => "not balanced".to_owned(),
         count => format!("{count} moving"),
-    };
-    let (shards, settings) = (count_of(status.groups.len() - 1, "shard"), status.settings);
-    lines.push(format!(
-        "\n{}: {shards} with {}, {balance}; {}",
-        status.name,
-        count_of(settings.replicas, "replica"),
-        format_replacement(settings.replace_after)
-    ));
-    lines.extend(status.problems.iter().map(|it| format!("problem: {it}")));
-    lines.extend(status.warnings.iter().map(|it| format!("warning: {it}")));
-    lines.join("\n")
+    }
 }
 
 fn format_replacement(time: Option<Duration>) -> String {
@@ -278,25 +293,26 @@ fn format_recovery(plan: &Recovery) -> String {
             join(&plan.lost)
         ));
     }
-    lines.push(match (plan.forced.len(), plan.missing.len()) {
-        (0, 0) => "Every shard has a quorum, so this loses no further writes.".to_owned(),
-        _ => "These shards lose any write that only the lost machines stored:".to_owned(),
-    });
-    for it in &plan.forced {
-        let note = if it.was_voter { "" } else { ", which was no voter and may be FAR BEHIND" };
+    if plan.forced.is_empty() && plan.missing.is_empty() {
+        lines.push("Every shard has a quorum, so this loses no further writes.".to_owned());
+    } else {
+        lines.push("These shards lose any write that only the lost machines stored:".to_owned());
+    }
+    for shard in &plan.forced {
+        let note = if shard.was_voter { "" } else { ", which was no voter and may be FAR BEHIND" };
         lines.push(format!(
             "  {}: continues from entry {} on {}{note}",
-            it.group, it.last_index, it.machine
+            shard.group, shard.last_index, shard.machine
         ));
     }
     if !plan.missing.is_empty() {
         lines.push(format!("  {}: NO READABLE COPY", Group::describe(&plan.missing)));
     }
-    lines.extend(plan.warnings.iter().map(|it| format!("warning: {it}")));
+    lines.extend(plan.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n")
 }
 
-fn recovered(plan: &Recovery) -> Output {
+fn recovery_output(plan: &Recovery) -> Output {
     let (text, hint) = match &plan.missing[..] {
         [] => (
             "all shards serve".to_owned(),

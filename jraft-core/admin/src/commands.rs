@@ -79,6 +79,7 @@ impl Admin {
                 results.entry(group.group.clone()).or_insert(Err(error));
             }
         }
+
         let mut output = summarize("transferred the leadership of", &results);
         for process in health.processes.iter().filter(|process| process.groups > 0) {
             output.text += &format!(

@@ -51,12 +51,12 @@ async fn run(args: &Args) -> Result<Output, Failure> {
         updated_bar.set_length(total as u64);
         updated_bar.set_position(finished as u64);
     });
-    let (peers, group) = (args.peers.clone(), args.group.clone());
+
     let admin = Admin {
         cli,
         runtime,
-        peers,
-        group,
+        peers: args.peers.clone(),
+        group: args.group.clone(),
         election_wait: args.election_wait(),
         timeout: args.operation_timeout(),
     };

@@ -27,10 +27,12 @@ pub(crate) struct Members<'a> {
 impl Members<'_> {
     pub(crate) async fn run(&self, command: &GroupCommand) -> Result<Output, Failure> {
         use GroupCommand::{Leader, Learners, Peers};
-        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let Admin { cli, peers, .. } = self.admin;
+        let group = self.group;
         if !matches!(command, Leader | Peers { .. } | Learners { .. }) {
             self.prepare_change().await?;
         }
+
         let voters = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
         let learners = |learners: Vec<PeerId>| Output::peers("learners", &learners);
         Ok(match command {
@@ -70,9 +72,11 @@ impl Members<'_> {
     /// Transfers leadership and waits for the new leader, because SOFAJRaft responds as soon as the
     /// transfer starts.
     async fn transfer(&self, to: Option<&PeerId>) -> Result<Output, Failure> {
-        let (Admin { cli, peers, runtime, .. }, group) = (self.admin, self.group);
+        let Admin { cli, peers, runtime, .. } = self.admin;
+        let group = self.group;
         let old = self.wait_for_leader(LEADER_TIMEOUT).await?;
         cli.transfer_leader(group, peers, to).await?;
+
         let env = runtime.env();
         let deadline = env.clock.now() + LEADER_TIMEOUT;
         while env.clock.now() < deadline {
@@ -104,27 +108,27 @@ impl Members<'_> {
     ) -> Result<Vec<PeerId>, Failure> {
         reject_learners(new)?;
         let old = self.members().await?;
-        let tolerance = |conf: &Configuration| conf.peers().len() - conf.quorum();
-        if tolerance(new) < tolerance(&old) {
+
+        if failure_tolerance(new) < failure_tolerance(&old) {
             let prompt = format!(
                 "Changing {} from {} to {} voters lowers its failure tolerance from {} to {}.\n\
                  To swap one voter for another, use `replace`. Type yes to continue:",
                 self.group,
                 old.peers().len(),
                 new.peers().len(),
-                tolerance(&old),
-                tolerance(new),
+                failure_tolerance(&old),
+                failure_tolerance(new),
             );
             confirm(is_confirmed, &prompt)?;
         }
-        let voters = self.admin.cli.change_peers(self.group, &self.admin.peers, new.peers()).await;
-        voters.map_err(Failure::from)
+        Ok(self.admin.cli.change_peers(self.group, &self.admin.peers, new.peers()).await?)
     }
 
     /// Replaces the voter `old` with `new`. Does nothing if `new` has already replaced `old`.
     pub(crate) async fn replace(&self, old: &PeerId, new: &PeerId) -> Result<Output, Failure> {
         self.prepare_change().await?;
-        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let Admin { cli, peers, .. } = self.admin;
+        let group = self.group;
         let members = self.members().await?;
         // `contains` matches only voters, not learners.
         if !members.contains(old) {
@@ -142,6 +146,7 @@ impl Members<'_> {
             let message = format!("{new} is already a voter, so the group would lose a member");
             return Err(Failure::invalid(message).hint("If that is intended, use `remove`."));
         }
+
         if members.is_learner(new) {
             self.check_learner_responds(new).await?;
             let learner = slice::from_ref(new);
@@ -153,11 +158,13 @@ impl Members<'_> {
         // to readmit it. The leader responds once the voter has caught up.
         if old != new {
             voters.retain(|voter| voter != old);
-            voters.push(inherit_priority(new, cli.node_report(group, new).await.ok().as_ref()));
+            let new_node = cli.node_report(group, new).await.ok();
+            voters.push(inherit_priority(new, new_node.as_ref()));
         }
-        let voters = cli.change_peers(group, peers, &voters).await;
-        let hint = format!("Retry `replace {old} {new}`.");
-        Ok(Output::voters_after_change(&voters.map_err(|error| Failure::from(error).hint(hint))?))
+        match cli.change_peers(group, peers, &voters).await {
+            Ok(voters) => Ok(Output::voters_after_change(&voters)),
+            Err(error) => Err(Failure::from(error).hint(format!("Retry `replace {old} {new}`."))),
+        }
     }
 
     /// Fails during a joint configuration, in which the leader already lists the new voters
@@ -177,7 +184,8 @@ impl Members<'_> {
     }
 
     async fn remove_learner(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
-        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let Admin { cli, peers, .. } = self.admin;
+        let group = self.group;
         let members = self.members().await?;
         if members.contains(peer) {
             return Err(Failure::invalid(format!("{peer} is a voter: use `remove`")));
@@ -199,10 +207,12 @@ impl Members<'_> {
 
     /// Promotes a learner to voter. Does nothing if `peer` is already a voter.
     async fn promote(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
-        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let Admin { cli, peers, .. } = self.admin;
+        let group = self.group;
         let members = self.members().await?;
         if members.contains(peer) {
-            return self.check_change_committed().await.map(|()| members.peers().to_vec());
+            self.check_change_committed().await?;
+            return Ok(members.peers().to_vec());
         }
         if !members.is_learner(peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
@@ -214,14 +224,21 @@ impl Members<'_> {
     }
 }
 
+/// Returns the number of voters that can fail without the loss of the quorum.
+fn failure_tolerance(conf: &Configuration) -> usize {
+    conf.peers().len() - conf.quorum()
+}
+
 fn leader_output(leader: &PeerId) -> Output {
     Output::new(leader.to_string(), json!({ "leader": leader }))
 }
 
 /// Returns `peer`, with the priority that its `node` was started with unless it specifies one.
 pub(crate) fn inherit_priority(peer: &PeerId, node: Option<&NodeReport>) -> PeerId {
-    let node = node.filter(|node| peer.priority() < 0 && node.status.id == *peer);
-    node.map_or(peer, |node| &node.status.id).clone()
+    match node {
+        Some(node) if peer.priority() < 0 && node.status.id == *peer => node.status.id.clone(),
+        _ => peer.clone(),
+    }
 }
 
 pub(crate) fn reject_learners(voters: &Configuration) -> Result<(), Failure> {

@@ -57,26 +57,71 @@ impl Output {
         }
         self
     }
+
+    fn into_json(mut self) -> Value {
+        if let Some(hint) = self.hint {
+            self.json["hint"] = json!(hint);
+        }
+        self.json
+    }
+
+    fn print_text(&self, out: &mut dyn Write, err: &mut dyn Write) -> io::Result<()> {
+        if !self.text.is_empty() {
+            writeln!(out, "{}", self.text)?;
+        }
+        if let Some(hint) = &self.hint {
+            writeln!(err, "{hint}")?;
+        }
+        Ok(())
+    }
 }
 
 /// A command that was rejected, or whose outcome is unknown.
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: Status,
-    is_unknown: bool,
+    outcome: Outcome,
     /// Partial results, or a next step for the operator.
     hint: Option<String>,
+}
+
+/// Whether an operation that has failed may have changed anything.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    Rejected,
+    Unknown,
+}
+
+impl Outcome {
+    const fn of(error: &Error) -> Self {
+        if error.is_rejected() { Self::Rejected } else { Self::Unknown }
+    }
+
+    /// Returns the value of the field `outcome` in JSON.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Rejected => "rejected",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    const fn exit_code(self) -> u8 {
+        match self {
+            Self::Rejected => EXIT_FAILURE,
+            Self::Unknown => EXIT_UNKNOWN,
+        }
+    }
 }
 
 impl Failure {
     /// Creates the failure of a command that changed nothing, such as a query.
     pub(crate) const fn rejected(status: Status) -> Self {
-        Self { status, is_unknown: false, hint: None }
+        Self { status, outcome: Outcome::Rejected, hint: None }
     }
 
     /// Creates the failure of a command that has changed something, and may still succeed.
     pub(crate) const fn unknown(status: Status) -> Self {
-        Self { status, is_unknown: true, hint: None }
+        Self { status, outcome: Outcome::Unknown, hint: None }
     }
 
     /// Creates the failure of a command that is not valid in the group's current state.
@@ -88,11 +133,36 @@ impl Failure {
         self.hint = Some(hint.into());
         self
     }
+
+    fn to_json(&self) -> Value {
+        json!({
+            "outcome": self.outcome.name(),
+            "code": self.status.error().name(),
+            "message": self.status.message(),
+            "hint": self.hint,
+        })
+    }
+
+    fn print_text(&self, err: &mut dyn Write) -> io::Result<()> {
+        let prefix = match self.outcome {
+            Outcome::Rejected => "rejected",
+            Outcome::Unknown => "outcome unknown",
+        };
+        let message = self.status.message();
+        match self.status.error() {
+            RaftError::UNKNOWN => writeln!(err, "{prefix}: {message}")?,
+            code => writeln!(err, "{prefix}: {message} ({code})")?,
+        }
+        if let Some(hint) = &self.hint {
+            writeln!(err, "{hint}")?;
+        }
+        Ok(())
+    }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
+        Self { outcome: Outcome::of(&error), status: error.into(), hint: None }
     }
 }
 
@@ -106,35 +176,47 @@ pub(crate) fn rejection(code: RaftError, message: String) -> Error {
     Rejection::Invalid(Status::new(code, message)).into()
 }
 
+/// The groups that have failed with the same outcome and code.
+struct SharedError<'a> {
+    groups: Vec<&'a GroupId>,
+    first_message: &'a str,
+}
+
 /// Counts the groups that succeeded, after the words `action`. Adds one line for each kind of
 /// error, with its groups and the message of the first.
 pub(crate) fn summarize(action: &str, results: &GroupResults) -> Output {
-    let (mut succeeded, mut errors) = (Vec::new(), Vec::new());
-    for (group, result) in results {
-        match result {
-            Ok(()) => succeeded.push(group),
-            Err(error) => errors.push((group, error)),
-        }
-    }
-    let mut kinds: BTreeMap<_, (Vec<&GroupId>, &str)> = BTreeMap::new();
+    let mut succeeded = Vec::new();
     let mut failed = BTreeMap::new();
-    for (group, error) in &errors {
-        let (code, message) = (error.status().error().name(), error.status().message());
-        let outcome = if error.is_rejected() { "rejected" } else { "unknown" };
-        kinds.entry((outcome, code)).or_insert((Vec::new(), message)).0.push(group);
-        failed.insert(group, json!({ "outcome": outcome, "code": code, "message": message }));
+    let mut kinds = BTreeMap::new();
+    for (group, result) in results {
+        let Err(error) = result else {
+            succeeded.push(group);
+            continue;
+        };
+        let outcome = Outcome::of(error);
+        let code = error.status().error().name();
+        let message = error.status().message();
+        let kind = kinds
+            .entry((outcome, code))
+            .or_insert(SharedError { groups: Vec::new(), first_message: message });
+        kind.groups.push(group);
+        let json = json!({ "outcome": outcome.name(), "code": code, "message": message });
+        failed.insert(group, json);
     }
-    let mut text = format!("{action} {}", count_of(succeeded.len(), "group"));
-    for ((outcome, code), (groups, message)) in kinds {
-        let outcome = if outcome == "unknown" { "outcome unknown" } else { "failed" };
-        let (count, names) = (count_of(groups.len(), "group"), list_names(&groups));
-        text += &format!("\n{outcome} in {count} ({names}): {message} ({code})");
+
+    let text = format!("{action} {}", count_of(succeeded.len(), "group"));
+    let mut output = Output::new(text, json!({ "succeeded": succeeded, "failed": failed }));
+    for ((outcome, code), SharedError { groups, first_message }) in kinds {
+        let prefix = match outcome {
+            Outcome::Rejected => "failed",
+            Outcome::Unknown => "outcome unknown",
+        };
+        let count = count_of(groups.len(), "group");
+        let names = list_names(&groups);
+        output.text += &format!("\n{prefix} in {count} ({names}): {first_message} ({code})");
+        output.exit_code = output.exit_code.max(outcome.exit_code());
     }
-    let output = Output::new(text, json!({ "succeeded": succeeded, "failed": failed }));
-    if errors.iter().any(|(_, error)| !error.is_rejected()) {
-        return Output { exit_code: EXIT_UNKNOWN, ..output };
-    }
-    output.fail_if(!errors.is_empty())
+    output
 }
 
 pub(crate) fn list_names(groups: &[&GroupId]) -> String {
@@ -157,16 +239,19 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
 /// Prompts for confirmation unless `is_confirmed` is set. Fails on EOF or any input other than
 /// `yes`.
 pub(crate) fn confirm(is_confirmed: bool, prompt: &str) -> Result<(), Failure> {
-    let mut input = String::new();
-    if is_confirmed
-        || writeln!(io::stderr(), "{prompt}").is_ok()
-            && io::stdin().read_line(&mut input).is_ok()
-            && input.trim() == "yes"
-    {
+    if is_confirmed || ask(prompt).is_ok_and(|input| input.trim() == "yes") {
         return Ok(());
     }
     let status = Status::new(RaftError::ECANCELED, "not confirmed: nothing changed");
     Err(Failure::rejected(status).hint("Run it again and type yes, or add --yes in a script."))
+}
+
+/// Prints `prompt`, and reads one line.
+fn ask(prompt: &str) -> io::Result<String> {
+    writeln!(io::stderr(), "{prompt}")?;
+    let mut input = String::new();
+    io::stdin().read_line(&mut input)?;
+    Ok(input)
 }
 
 /// Aligns the cells of a table, and returns its lines. The columns for which `is_number` holds are
@@ -177,13 +262,21 @@ pub(crate) fn align<const N: usize>(
 ) -> Vec<String> {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
-    let format_cell = |(column, cell): (usize, &String)| match widths[column] {
-        width if is_number(column) => format!("{cell:>width$}  "),
-        width => format!("{cell:<width$}  "),
-    };
-    let format_row =
-        |row: &[String; N]| row.iter().enumerate().map(format_cell).collect::<String>();
-    rows.iter().map(|row| format_row(row).trim_end().to_owned()).collect()
+
+    let mut lines = Vec::new();
+    for row in rows {
+        let mut line = String::new();
+        for (column, cell) in row.iter().enumerate() {
+            let width = widths[column];
+            line += &if is_number(column) {
+                format!("{cell:>width$}  ")
+            } else {
+                format!("{cell:<width$}  ")
+            };
+        }
+        lines.push(line.trim_end().to_owned());
+    }
+    lines
 }
 
 /// Prints results to `out`, and errors and hints to `err`. With `json`, prints exactly one line to
@@ -194,41 +287,15 @@ pub(crate) fn print(
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<ExitCode> {
-    let Failure { status, is_unknown, hint } = match result {
-        Ok(mut output) if json => {
-            if let Some(hint) = output.hint {
-                output.json["hint"] = json!(hint);
-            }
-            writeln!(out, "{}", output.json)?;
-            return Ok(ExitCode::from(output.exit_code));
-        }
-        Ok(output) => {
-            if !output.text.is_empty() {
-                writeln!(out, "{}", output.text)?;
-            }
-            if let Some(hint) = output.hint {
-                writeln!(err, "{hint}")?;
-            }
-            return Ok(ExitCode::from(output.exit_code));
-        }
-        Err(failure) => failure,
+    let exit_code = match &result {
+        Ok(output) => output.exit_code,
+        Err(failure) => failure.outcome.exit_code(),
     };
-    let (outcome, exit_code) =
-        if is_unknown { ("unknown", EXIT_UNKNOWN) } else { ("rejected", EXIT_FAILURE) };
-    if json {
-        let code = status.error().name();
-        let message = status.message();
-        let line = json!({ "outcome": outcome, "code": code, "message": message, "hint": hint });
-        writeln!(out, "{line}")?;
-    } else {
-        let prefix = if is_unknown { "outcome unknown" } else { "rejected" };
-        match status.error() {
-            RaftError::UNKNOWN => writeln!(err, "{prefix}: {}", status.message())?,
-            code => writeln!(err, "{prefix}: {} ({code})", status.message())?,
-        }
-        if let Some(hint) = hint {
-            writeln!(err, "{hint}")?;
-        }
+    match result {
+        Ok(output) if json => writeln!(out, "{}", output.into_json())?,
+        Ok(output) => output.print_text(out, err)?,
+        Err(failure) if json => writeln!(out, "{}", failure.to_json())?,
+        Err(failure) => failure.print_text(err)?,
     }
     Ok(ExitCode::from(exit_code))
 }

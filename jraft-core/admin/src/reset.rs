@@ -4,7 +4,7 @@ use jraft_core::admin::GroupResults;
 use jraft_core::admin::health::NodeReportExt;
 use jraft_core::admin::health::{Group, Inventory, Listing};
 use jraft_core::members::Endpoint;
-use jraft_core::status::NodeReport;
+use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{Configuration, Error, GroupId, PeerId, RaftError, Rejection, Status};
 
 use crate::admin::{Admin, check_listed, endpoints};
@@ -34,14 +34,16 @@ impl Admin {
         is_confirmed: bool,
     ) -> Result<Output, Failure> {
         reject_learners(survivors)?;
-        let (inventory, processes) =
-            (&self.inventory(survivors.peers()).await?, endpoints(survivors));
+        let inventory = &self.inventory(survivors.peers()).await?;
+        let processes = endpoints(survivors);
         for process in &processes {
             // The first election needs the votes of all voters.
             check_listed(inventory, process)
                 .map_err(|failure| failure.hint("All SURVIVORS must be running."))?;
         }
-        let (mut resets, mut results) = (Vec::new(), GroupResults::new());
+
+        let mut resets = Vec::new();
+        let mut results = GroupResults::new();
         for (name, group) in &inventory.groups {
             let plan = match self.group {
                 Some(_) => plan_exact_voters(group, survivors)?,
@@ -54,9 +56,12 @@ impl Admin {
                         async move { (name.clone(), self.force(name, &voters, &nodes).await) },
                     );
                 }
-                Plan::Fail(error) => drop(results.insert(name.clone(), Err(error))),
+                Plan::Fail(error) => {
+                    results.insert(name.clone(), Err(error));
+                }
             }
         }
+
         let prompt = format!(
             "This removes the unlisted members from {} without consensus. Writes that only they \
              stored will be lost. If they are still running, the groups will split in two.\n\
@@ -66,6 +71,7 @@ impl Admin {
         confirm(is_confirmed || resets.is_empty(), &prompt)?;
         results.extend(self.cli.run_for_groups(resets, CONCURRENT_RESETS).await);
         self.verify_leaders(inventory, survivors, &mut results).await;
+
         let mut output = summarize("forced the configuration of", &results);
         if inventory.groups.is_empty() {
             output = Output { text: "no groups found".to_owned(), ..output }.fail_if(true);
@@ -108,19 +114,18 @@ impl Admin {
         let deadline = env.clock.now() + self.election_wait;
         let mut pending: Vec<&GroupId> = before.groups.keys().collect();
         pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));
-        let has_leader = |group: &Group| {
-            // Another group with this name may run at the addresses of lost members.
-            let survivor = most_up_to_date(group, survivors.peers());
-            group.leader_with_quorum(survivor.unwrap_or_else(|| group.view())).is_some()
-        };
+
         loop {
-            let now = self.try_inventory(survivors.peers()).await;
-            pending.retain(|name| !now.groups.get(*name).is_some_and(has_leader));
+            let current = self.try_inventory(survivors.peers()).await;
+            pending.retain(|name| {
+                !current.groups.get(*name).is_some_and(|group| has_leader(group, survivors))
+            });
             if pending.is_empty() || env.clock.now() >= deadline {
                 break;
             }
             env.sleep(LEADER_POLL_INTERVAL).await;
         }
+
         for group in pending {
             let advice = "no leader with a quorum yet; `status` shows the reason";
             let error = if results.contains_key(group) {
@@ -137,17 +142,26 @@ impl Admin {
     }
 }
 
+/// Returns whether the group of `survivors` has a leader with a quorum.
+fn has_leader(group: &Group, survivors: &Configuration) -> bool {
+    // Another group with this name may run at the addresses of lost members.
+    let survivor = most_up_to_date(group, survivors.peers());
+    group.leader_with_quorum(survivor.unwrap_or_else(|| group.view())).is_some()
+}
+
 /// Plans to make `voters` the only members, whether or not they are members now.
 fn plan_exact_voters<'a>(group: &'a Group, voters: &Configuration) -> Result<Plan<'a>, Failure> {
     // Another group with this name may run at the addresses of lost members. Its leader is ignored.
     let best = most_up_to_date(group, voters.peers());
     if let Some(leader) = best.and_then(|best| group.leader_with_quorum(best)) {
-        if leader.status.conf.diff(voters) == (Vec::new(), Vec::new()) {
+        let (added, removed) = voters.diff(&leader.status.conf);
+        if added.is_empty() && removed.is_empty() {
             return Ok(Plan::Keep);
         }
         let message = format!("the group has a leader, {}: use `change`", leader.status.id);
         return Err(Failure::invalid(message));
     }
+
     group.check_same_group_among(|peer| voters.contains(peer)).map_err(Failure::rejected)?;
     let nodes = group.nodes.values().filter(|node| node.may_have_log()).map(|node| &node.status.id);
     let nodes = nodes.filter(|node| voters.contains(node)).collect();
@@ -165,33 +179,50 @@ fn plan_surviving_voters<'a>(
     if let Err(error) = group.check_same_group() {
         return Ok(Plan::Fail(Rejection::Invalid(error).into()));
     }
-    let survives = |peer: &&PeerId| survivors.contains(peer.endpoint());
-    let counts =
-        |peer: &PeerId| survives(&peer) && group.nodes.get(peer).is_some_and(NodeReport::has_data);
-    let lacks_quorum =
-        |node: &NodeReport| !node.status.conf.is_empty() && !node.status.is_quorum(counts);
+
     let view = group.view();
     // In a joint configuration, an old voter may have the most complete log.
-    let is_voter =
-        |peer: &&PeerId| view.status.conf.contains(peer) || view.status.old_conf.contains(peer);
-    let all_voters = || view.status.members().filter(is_voter);
-    let voters: Vec<PeerId> = all_voters().filter(survives).cloned().collect();
+    let all_voters = view.status.members().filter(|peer| is_voter(&view.status, peer)).cloned();
+    let (voters, lost_voters): (Vec<PeerId>, Vec<PeerId>) =
+        all_voters.partition(|peer| survivors.contains(peer.endpoint()));
     // An interrupted run may have forced the configuration on only some of the survivors.
     let nodes = group.nodes.values().filter(|node| {
-        voters.contains(&node.status.id) && node.may_have_log() && lacks_quorum(node)
+        voters.contains(&node.status.id)
+            && node.may_have_log()
+            && lacks_quorum(group, node, survivors)
     });
     let nodes: Vec<&PeerId> = nodes.map(|node| &node.status.id).collect();
-    if !lacks_quorum(view) && (nodes.is_empty() || group.leader_with_quorum(view).is_some()) {
+    if !lacks_quorum(group, view, survivors)
+        && (nodes.is_empty() || group.leader_with_quorum(view).is_some())
+    {
         return Ok(Plan::Keep);
     }
-    let is_running =
-        |peer: &&PeerId| inventory.processes.get(peer.endpoint()).is_none_or(Listing::is_reachable);
-    if let Some(peer) = all_voters().filter(|peer| !survives(peer)).find(is_running) {
+
+    if let Some(peer) = lost_voters.iter().find(|peer| may_be_running(inventory, peer)) {
         let name = &view.status.group;
         let message = format!("{peer} is a running voter of {name}: add it to SURVIVORS");
         return Err(Failure::invalid(message));
     }
     Ok(plan_force(group, voters, nodes))
+}
+
+/// Returns whether `node` has a configuration in which the survivors with data are no quorum.
+fn lacks_quorum(group: &Group, node: &NodeReport, survivors: &[Endpoint]) -> bool {
+    let survives_with_data = |peer: &PeerId| {
+        survivors.contains(peer.endpoint())
+            && group.nodes.get(peer).is_some_and(NodeReport::has_data)
+    };
+    !node.status.conf.is_empty() && !node.status.is_quorum(survives_with_data)
+}
+
+/// Returns whether `peer` is a voter in the configuration of `node`, or on either side of it if
+/// that is joint.
+fn is_voter(node: &NodeStatus, peer: &PeerId) -> bool {
+    node.conf.contains(peer) || node.old_conf.contains(peer)
+}
+
+fn may_be_running(inventory: &Inventory, peer: &PeerId) -> bool {
+    inventory.processes.get(peer.endpoint()).is_none_or(Listing::is_reachable)
 }
 
 /// Plans to force `voters` on `nodes`, unless a voter is missing or omitted, or none has data.
@@ -217,19 +248,25 @@ fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
 
 /// Returns a running node outside `voters` that could elect another leader, or has a longer log.
 fn omitted_voter<'a>(group: &'a Group, voters: &[PeerId]) -> Option<&'a PeerId> {
-    let best = most_up_to_date(group, voters).map(|best| &best.status);
-    let mut omitted = group.nodes.values().filter(|node| {
-        let id = &node.status.id;
-        let may_vote = node.may_have_log() && !node.removed && !node.status.conf.is_learner(id);
-        may_vote && !voters.contains(id)
-    });
-    let node = omitted.find(|node| {
-        let (id, Some(best)) = (&node.status.id, best) else { return true };
-        let is_voter = best.conf.contains(id) || best.old_conf.contains(id);
-        !best.cluster_id.conflicts_with(node.status.cluster_id)
-            && (is_voter || node.is_sofajraft() || node.status.last_log > best.last_log)
-    });
-    node.map(|node| &node.status.id)
+    let best = most_up_to_date(group, voters);
+    let mut omitted =
+        group.nodes.values().filter(|node| may_vote(node) && !voters.contains(&node.status.id));
+    let node =
+        omitted.find(|node| best.is_none_or(|best| may_have_newer_writes(node, &best.status)))?;
+    Some(&node.status.id)
+}
+
+fn may_vote(node: &NodeReport) -> bool {
+    node.may_have_log() && !node.removed && !node.status.conf.is_learner(&node.status.id)
+}
+
+/// Returns whether `node` is in the group of `best`, and may have acknowledged writes that `best`
+/// lacks.
+fn may_have_newer_writes(node: &NodeReport, best: &NodeStatus) -> bool {
+    !best.cluster_id.conflicts_with(node.status.cluster_id)
+        && (is_voter(best, &node.status.id)
+            || node.is_sofajraft()
+            || node.status.last_log > best.last_log)
 }
 
 /// Returns the node among `peers` with the most recent log, if any of them has a log.

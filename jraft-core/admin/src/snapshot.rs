@@ -25,7 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Admin {
     /// Saves a snapshot of each group on one of `on`, or on any member if that is empty.
     pub(crate) async fn snapshot(&self, on: &Configuration) -> Result<Output, Failure> {
-        let (inventory, processes) = (&self.inventory(on.peers()).await?, endpoints(on));
+        let inventory = &self.inventory(on.peers()).await?;
+        let processes = endpoints(on);
         for process in &processes {
             check_listed(inventory, process)?;
             let is_member = inventory
@@ -36,14 +37,19 @@ impl Admin {
                 return Err(Failure::rejected(inventory.not_a_member(process)));
             }
         }
-        let (mut snapshots, mut members) = (Vec::new(), BTreeMap::new());
+
+        let mut snapshots = Vec::new();
+        let mut members = BTreeMap::new();
         for (name, group) in &inventory.groups {
             let member = choose_member(group, &processes);
-            members.extend(member.map(|member| (name, &member.status.id)));
+            if let Some(member) = member {
+                members.insert(name, &member.status.id);
+            }
             snapshots.push(async move { (name.clone(), self.snapshot_one(group, member).await) });
         }
         let results = self.cli.run_for_groups(snapshots, CONCURRENT_SNAPSHOTS).await;
         members.retain(|group, _| results[*group].is_ok());
+
         let mut output = summarize("saved a snapshot of", &results).fail_if(results.is_empty());
         let mut by_process: BTreeMap<&Endpoint, Vec<&GroupId>> = BTreeMap::new();
         for (group, member) in &members {
@@ -73,6 +79,7 @@ impl Admin {
             self.wait_until_applied(&member.status, index).await;
         }
         self.cli.snapshot(name, peer).await?;
+
         group.check_same_group().map_err(Rejection::Invalid)?;
         let problem = match required {
             None => "may lack acknowledged writes: no leader with a quorum was found".to_owned(),
@@ -83,7 +90,8 @@ impl Admin {
                 if saved >= required {
                     return Ok(());
                 }
-                format!("lacks {} entries: try another member", required.0 - saved.0)
+                let missing_entries = required.0 - saved.0;
+                format!("lacks {missing_entries} entries: try another member")
             }
         };
         Err(rejection(RaftError::ESTALE, format!("{peer} saved a snapshot that {problem}")))

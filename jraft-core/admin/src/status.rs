@@ -45,7 +45,8 @@ impl Admin {
             }
             groups.retain(|group| inventory.groups[&group.group].member_at(address).is_some());
         }
-        groups.sort_by(|a, b| a.group.cmp(&b.group));
+        groups.sort_by(|left, right| left.group.cmp(&right.group));
+
         let mut rows = vec![
             ["GROUP", "LEADER", "TERM", "COMMITTED", "TOLERANCE", "MEMBERS", "PROBLEMS"]
                 .map(str::to_owned),
@@ -70,10 +71,13 @@ impl Admin {
 pub(crate) fn format_processes(health: &ClusterHealth) -> String {
     let mut rows = vec![["PROCESS", "GROUPS", "LEADERS", "UNHEALTHY", ""].map(str::to_owned)];
     for process in &health.processes {
-        let [groups, leaders, unhealthy] =
-            [process.groups, process.leaders, process.unhealthy].map(|count| count.to_string());
-        let warnings = process.warnings.join("; ");
-        rows.push([process.address.to_string(), groups, leaders, unhealthy, warnings]);
+        rows.push([
+            process.address.to_string(),
+            process.groups.to_string(),
+            process.leaders.to_string(),
+            process.unhealthy.to_string(),
+            process.warnings.join("; "),
+        ]);
     }
     let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
     let mut text = format!("{}\n\n{table}\n", health.summary);
@@ -94,10 +98,14 @@ fn format_members(group: &GroupHealth) -> String {
     if group.leader.is_some() && !unhealthy.is_empty() {
         text += &format!(" Unhealthy: {}", unhealthy.join(", "));
     }
-    let versions: BTreeSet<u32> = group.members.iter().filter_map(|it| it.app_version).collect();
+
+    let versions: BTreeSet<u32> =
+        group.members.iter().filter_map(|member| member.app_version).collect();
     for member in &group.members {
         text += &format!("\n{}  {}", member.peer, describe_member(member));
-        if let Some(version) = member.app_version.filter(|_| versions.len() > 1) {
+        if versions.len() > 1
+            && let Some(version) = member.app_version
+        {
             text += &format!("; app version {version}");
         }
     }

@@ -25,7 +25,10 @@ impl Admin {
     pub(crate) async fn top(&self, once: bool) -> Output {
         let is_interactive = !once && io::stdout().is_terminal();
         let mut health = self.assess(&self.try_inventory(&[]).await, /* previous */ None);
-        while !is_interactive || redraw(&format_top(&health)) {
+        loop {
+            if is_interactive && !redraw(&format_top(&health)) {
+                return Output::new(String::new(), json!({}));
+            }
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
             let inventory = self.try_inventory(&[]).await;
             health = self.assess(&inventory, Some(&health));
@@ -34,7 +37,6 @@ impl Admin {
                 return self.add_coverage(output.fail_if(!health.is_healthy()), &inventory, &[]);
             }
         }
-        Output::new(String::new(), json!({}))
     }
 
     /// Serves the status page until interrupted.
@@ -67,8 +69,12 @@ fn format_top(health: &ClusterHealth) -> String {
     let rate = |rate: Option<f64>| or_dash(rate.map(|rate| format!("{rate:.0}")));
     let mut rows = vec![["GROUP", "LEADER", "COMMITS/S", "PROBLEMS"].map(str::to_owned)];
     for group in health.groups.iter().take(TOP_GROUPS) {
-        let (name, leader) = (group.group.to_string(), or_dash(group.leader.as_ref()));
-        rows.push([name, leader, rate(group.load.commits_per_s), group.causes()]);
+        rows.push([
+            group.group.to_string(),
+            or_dash(group.leader.as_ref()),
+            rate(group.load.commits_per_s),
+            group.causes(),
+        ]);
     }
     rows.push(["all".to_owned(), String::new(), rate(health.commits_per_s), String::new()]);
     format!("{}\n\n{}", format_processes(health), align(&rows, |column| column == 2).join("\n"))
@@ -82,15 +88,15 @@ fn format_group(group: &GroupHealth) -> String {
     let queued = load.queued.map(|count| format!("{count} queued"));
     let load: Vec<String> = [commits, latency, queued].into_iter().flatten().collect();
     text += &format!("{}\n\n", load.join(", "));
+
     let mut rows = vec![HEADERS.map(str::to_owned)];
     rows.extend(group.members.iter().map(row_cells));
-    let warnings = group.members.iter().map(|member| &member.warnings[..]);
-    let header_warnings: &[String] = &[];
-    let warnings = std::iter::once(header_warnings).chain(warnings);
-    for (line, warnings) in align(&rows, |column| column >= 2).iter().zip(warnings) {
-        text += line;
-        text.push('\n');
-        for warning in warnings {
+    let lines = align(&rows, |column| column >= 2);
+    let (header, member_lines) = lines.split_first().expect("the table has a header");
+    text += &format!("{header}\n");
+    for (line, member) in member_lines.iter().zip(&group.members) {
+        text += &format!("{line}\n");
+        for warning in &member.warnings {
             text += &format!("    {warning}\n");
         }
     }
@@ -99,12 +105,15 @@ fn format_group(group: &GroupHealth) -> String {
 
 fn row_cells(member: &MemberHealth) -> [String; 7] {
     let replication = member.replication.as_ref();
+    let last_contact =
+        replication.map(|replication| Duration::from_millis(replication.last_contact_ms));
+    let round_trip_us = replication.and_then(|replication| replication.round_trip_us);
     [
         member.peer.to_string(),
         member.label(),
         or_dash(member.describe_lag(|lag| lag.to_string())),
-        or_dash(replication.map(|it| format_duration(Duration::from_millis(it.last_contact_ms)))),
-        or_dash(replication.and_then(|it| it.round_trip_us).map(format_micros)),
+        or_dash(last_contact.map(format_duration)),
+        or_dash(round_trip_us.map(format_micros)),
         or_dash(member.fsync_p99_us.map(format_micros)),
         or_dash(member.apply_p99_us.map(format_micros)),
     ]

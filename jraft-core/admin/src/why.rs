@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader, timeline};
 use jraft_core::{RaftError, Status};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::admin::Admin;
 use crate::args::WhyArgs;
@@ -49,6 +49,7 @@ impl Admin {
         let start_time = args.since.map_or(0, |period| {
             now.saturating_sub(period.as_millis().try_into().unwrap_or(u64::MAX))
         });
+
         let mut output = match Vec::from_iter(evidence.groups.values())[..] {
             [records] if args.timeline => print_timeline(records, start_time),
             [records] => explain_group(records, args, start_time),
@@ -117,10 +118,11 @@ fn selected_changes(records: &[Record], args: &WhyArgs, start_time: u64) -> Vec<
 }
 
 fn explain_group(records: &[Record], args: &WhyArgs, start_time: u64) -> Output {
-    let (no_leader, changes) =
-        (explain_no_leader(records), selected_changes(records, args, start_time));
-    let diagnoses = || no_leader.iter().chain(&changes);
-    let mut output = join_paragraphs(diagnoses().map(|it| (it.code, describe(it))));
+    let no_leader = explain_no_leader(records);
+    let changes = selected_changes(records, args, start_time);
+    let diagnoses = no_leader.iter().chain(&changes);
+    let mut output =
+        join_paragraphs(diagnoses.map(|diagnosis| (diagnosis.code, describe(diagnosis))));
     output.json = json!({ "no_leader": no_leader, "changes": changes });
     output
 }
@@ -139,16 +141,24 @@ fn explain_groups(evidence: &Evidence, args: &WhyArgs, start_time: u64) -> Outpu
             });
             cause.groups.insert(group);
             if diagnosis.at > cause.latest.at {
-                (cause.latest, cause.latest_group) = (diagnosis, group);
+                cause.latest = diagnosis;
+                cause.latest_group = group;
             }
         }
     }
+
     let mut causes: Vec<_> = causes.into_values().collect();
-    causes.sort_by_key(|it| (it.latest.old_leader.is_some(), Reverse(it.latest.at)));
-    let mut output = join_paragraphs(causes.iter().map(|it| (it.latest.code, describe_shared(it))));
-    let to_json = |SharedCause { groups, latest, latest_group }: SharedCause<'_>| json!({ "code": latest.code, "groups": groups, "example": latest_group, "latest": latest });
-    output.json = json!({ "causes": causes.into_iter().map(to_json).collect::<Vec<_>>() });
+    causes.sort_by_key(|cause| (cause.latest.old_leader.is_some(), Reverse(cause.latest.at)));
+    let mut output =
+        join_paragraphs(causes.iter().map(|cause| (cause.latest.code, describe_shared(cause))));
+
+    output.json = json!({ "causes": causes.iter().map(shared_cause_json).collect::<Vec<_>>() });
     output
+}
+
+fn shared_cause_json(cause: &SharedCause<'_>) -> Value {
+    let SharedCause { groups, latest, latest_group } = cause;
+    json!({ "code": latest.code, "groups": groups, "example": latest_group, "latest": latest })
 }
 
 /// Returns an output with the texts of diagnoses, whose exit code shows if a cause is unknown.

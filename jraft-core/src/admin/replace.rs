@@ -58,7 +58,9 @@ impl CliService {
     /// ```no_run
     /// # async fn example(cli: jraft_core::admin::CliService)
     /// # -> Result<(), Box<dyn std::error::Error>> {
-    /// let (seeds, old, new) = (["a:8081".parse()?], "c:8081".parse()?, "d:8081".parse()?);
+    /// let seeds = ["a:8081".parse()?];
+    /// let old = "c:8081".parse()?;
+    /// let new = "d:8081".parse()?;
     /// for (group, result) in cli.replace_everywhere(&seeds, &old, &new).await? {
     ///     if let Err(error) = result {
     ///         eprintln!("{group}: {error}");
@@ -88,6 +90,7 @@ impl CliService {
                 let message = format!("the old and the new address are both {old}");
                 return Err(Rejection::Invalid(Status::new(RaftError::EINVAL, message)));
             }
+
             let new_nodes = match self.list_groups(new).await {
                 Ok(nodes) => Some(nodes),
                 Err(error) if error.status().is(RaftError::ENOENT) => None,
@@ -98,19 +101,16 @@ impl CliService {
             let new_nodes = new_nodes.map(|nodes| {
                 nodes.into_iter().map(|node| (node.status.group, node.status.id)).collect()
             });
+
             let seeds = seeds.iter().chain([old]).filter(|seed| *seed != new);
             let seeds: Vec<PeerId> = seeds.cloned().map(PeerId::from).collect();
             let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
             inventory.check_any_listed().map_err(rejection::from_remote_status)?;
+
             let replacement = &Replacement { cli: self, old, new, new_nodes };
             let mut changes = Vec::new();
             for (name, group) in &inventory.groups {
-                // The leader's configuration may be uncommitted, so also consider its followers.
-                let term = group.view().status.term;
-                let mut nodes = group.nodes.values().map(|node| &node.status);
-                if group.member_at(old).is_some()
-                    || nodes.any(|node| node.term == term && member_at(&node.conf, old).is_some())
-                {
+                if may_have_member_at(group, old) {
                     changes.push(async move { (name.clone(), replacement.run(group).await) });
                 }
             }
@@ -121,19 +121,26 @@ impl CliService {
             {
                 return Err(Rejection::Invalid(inventory.not_a_member(old)));
             }
+
             let mut results = self.run_for_groups(changes, CONCURRENT_CHANGES).await;
             for name in waiting {
-                if inventory
-                    .groups
-                    .get(&name)
-                    .is_none_or(|group| group.view().status.conf.is_empty())
-                {
+                let group = inventory.groups.get(&name);
+                if group.is_none_or(|group| group.view().status.conf.is_empty()) {
                     results.entry(name).or_insert_with(|| Err(no_member_found(new)));
                 }
             }
             Ok(results)
         })
     }
+}
+
+/// Returns whether `group` has a member at `process`. The leader's configuration may be
+/// uncommitted, so this also considers those of its followers.
+fn may_have_member_at(group: &Group, process: &Endpoint) -> bool {
+    let term = group.view().status.term;
+    let mut nodes = group.nodes.values().map(|node| &node.status);
+    group.member_at(process).is_some()
+        || nodes.any(|node| node.term == term && member_at(&node.conf, process).is_some())
 }
 
 fn no_member_found(new: &Endpoint) -> Error {
@@ -160,7 +167,9 @@ impl Replacement<'_> {
         let mut peers: Vec<PeerId> = view.members().cloned().collect();
         peers.sort_by_key(|peer| *peer != view.id);
         let conf = Configuration::new(peers, Vec::new());
-        let (mut attempts, mut unknown_outcome) = (0, None);
+
+        let mut attempts = 0;
+        let mut unknown_outcome = None;
         loop {
             attempts += 1;
             let leader = self.cli.wait_for_leader(group, &conf, LEADER_TIMEOUT).await;
@@ -212,7 +221,8 @@ impl Replacement<'_> {
         members: &Configuration,
         new: &PeerId,
     ) -> Result<(), Error> {
-        let (cli, leader) = (self.cli, &Configuration::new(vec![leader.clone()], Vec::new()));
+        let cli = self.cli;
+        let leader = &Configuration::new(vec![leader.clone()], Vec::new());
         let set_voters = |peers, expected| {
             cli.change_membership(group, leader, CliCommand::ChangePeersIf { peers, expected })
         };
@@ -227,10 +237,12 @@ impl Replacement<'_> {
                 rejection::from_remote_status(Status::new(RaftError::EINVAL, message)).into()
             );
         }
+
         if members.is_learner(old) {
             cli.add_learners(group, leader, slice::from_ref(new)).await?;
             return cli.remove_learners(group, leader, slice::from_ref(old)).await.map(drop);
         }
+
         let mut learners = members.learners().to_vec();
         if members.is_learner(new) {
             learners = cli.remove_learners(group, leader, slice::from_ref(new)).await?;
