@@ -12,7 +12,7 @@ use jraft_core::{NodeOptions, Runtime, RuntimeBuilder, TlsFiles};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::app::Sharded;
-use crate::error::{Result, ensure, failed};
+use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::machine::{Cluster, ClusterBuilder};
 use crate::sync::until;
 
@@ -100,21 +100,24 @@ impl MachineArgs {
     fn builder_boxed<'a>(
         &'a self,
         name: &'a str,
-        runtime: RuntimeBuilder,
+        mut runtime: RuntimeBuilder,
         mut options: NodeOptions,
     ) -> BoxFuture<'a, Result<(ClusterBuilder, Option<StatusPort>)>> {
         Box::pin(async move {
             let listen = self.raft_listen.as_ref().unwrap_or(&self.raft);
             ensure!(
                 self.insecure || self.tls.cert.is_some() || is_loopback(listen)?,
+                InvalidInput,
                 "anyone who can reach {listen} could read and write: add --cert, --key and --ca, or \
                  --insecure"
             );
-            self.set
-                .iter()
-                .try_for_each(|pair| options.set_pair(pair).map(drop))
-                .map_err(failed)?;
-            let runtime = self.tls_files().into_iter().fold(runtime, RuntimeBuilder::tls);
+            for pair in &self.set {
+                options.set_pair(pair)?;
+            }
+
+            if let Some(files) = self.tls_files() {
+                runtime = runtime.tls(files);
+            }
             let runtime =
                 runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
             // A machine must not look ready while it opens its data directory.
@@ -126,15 +129,17 @@ impl MachineArgs {
                 Some(address) => Some(runtime.serve_status(address).await?),
                 None => None,
             };
-            let builder = Cluster::builder(name, &self.raft.to_string())
+
+            let mut builder = Cluster::builder(name, &self.raft.to_string())
                 .listen(&listen.to_string())
                 .seeds(self.seeds.as_deref().unwrap_or_default())
                 .zone(self.zone.as_deref().unwrap_or_default())
                 .data_dir(&self.data)
                 .options(options)
                 .runtime(&runtime);
-            let builder =
-                self.dev.into_iter().fold(builder, ClusterBuilder::create_for_development);
+            if let Some(shards) = self.dev {
+                builder = builder.create_for_development(shards);
+            }
             let status = status.map(|port| {
                 port.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])
             });
@@ -179,12 +184,19 @@ impl TlsArgs {
     /// # Errors
     /// Fails if a file is invalid.
     pub fn runtime(&self) -> Result<Runtime> {
-        Ok(self.files().into_iter().fold(Runtime::builder(), RuntimeBuilder::tls).build()?)
+        let mut builder = Runtime::builder();
+        if let Some(files) = self.files() {
+            builder = builder.tls(files);
+        }
+        Ok(builder.build()?)
     }
 
     fn files(&self) -> Option<TlsFiles> {
-        let files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
-        Some(self.server_name.iter().fold(files, TlsFiles::server_name).members(&self.member_names))
+        let mut files = TlsFiles::new(self.cert.as_ref()?, self.key.as_ref()?, self.ca.as_ref()?);
+        if let Some(name) = &self.server_name {
+            files = files.server_name(name);
+        }
+        Some(files.members(&self.member_names))
     }
 }
 
@@ -194,9 +206,10 @@ impl TlsArgs {
 /// Fails if the name cannot be resolved.
 pub fn is_loopback(address: &Endpoint) -> Result<bool> {
     let resolved = address.to_string().to_socket_addrs();
-    let mut resolved =
-        resolved.map_err(|error| failed(format!("cannot resolve {address}: {error}")))?;
-    Ok(resolved.all(|it| it.ip().is_loopback()))
+    let mut resolved = resolved.map_err(|error| {
+        Error::InvalidInput(ErrorDetails::new(format!("cannot resolve {address}: {error}"), error))
+    })?;
+    Ok(resolved.all(|socket| socket.ip().is_loopback()))
 }
 
 /// Returns a future that resolves on Ctrl-C or SIGTERM, or when the terminal closes. Needs Tokio.
@@ -204,11 +217,19 @@ pub fn is_loopback(address: &Endpoint) -> Result<bool> {
 /// # Errors
 /// Fails if the signal handlers cannot be installed.
 pub fn shutdown_signal() -> Result<impl Future<Output = ()>> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Error::failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Error::failed)?;
     // `nohup` redirects the output, and a handler would undo its effect.
     let has_terminal = std::io::stdout().is_terminal();
     let mut hang_up =
-        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })?;
-    Ok(async move { _ = until(interrupt.recv(), until(terminate.recv(), hang_up.recv())).await })
+        signal(if has_terminal { SignalKind::hangup() } else { SignalKind::terminate() })
+            .map_err(Error::failed)?;
+    Ok(async move {
+        tokio::select! {
+            biased;
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hang_up.recv() => {}
+        }
+    })
 }

@@ -11,12 +11,13 @@ use jraft_core::{GroupId, LogId, LogIndex, RaftError, Runtime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Result, failed};
+use crate::error::{Error, ErrorDetails, Result};
 use crate::placement::{Group, Machine, Placement, Version};
 
 /// The size of the parts in which files are transferred.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 
+/// A request, with its name on the wire, who may send it, and how long its sender waits.
 pub(crate) trait Rpc: Serialize + DeserializeOwned + Send + Sync + 'static {
     type Response: Serialize + DeserializeOwned;
     const NAME: &str;
@@ -45,23 +46,28 @@ rpcs! {
     Upload -> (), Admin, 30 s;
 }
 
+/// Sends a request. An error of its handler keeps its variant.
 pub(crate) async fn call<R: Rpc>(
     runtime: &Runtime,
     to: &Endpoint,
     request: &R,
 ) -> Result<R::Response> {
     match runtime.user_client().invoke(to, encode::<R>(request)?, R::TIMEOUT).await {
-        Ok(response) => rmp_serde::from_slice(&response.body).map_err(failed),
+        Ok(response) => rmp_serde::from_slice(&response.body).map_err(Error::failed),
         Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
-            Err(failed(format!("{to} is not a machine of a sharded cluster")))
+            let message = format!("{to} is not a machine of a sharded cluster");
+            Err(Error::InvalidInput(ErrorDetails::new(message, RpcError::Remote(status))))
         }
-        Err(RpcError::Remote(status)) => Err(failed(format!("{to}: {}", status.message()))),
+        Err(RpcError::Remote(status)) => {
+            let message = format!("{to}: {}", status.message());
+            Err(Error::from(RpcError::Remote(status)).map_message(|_| message))
+        }
         Err(error) => Err(error.into()),
     }
 }
 
 pub(crate) fn encode<R: Rpc>(body: &impl Serialize) -> Result<UserMessage> {
-    Ok(UserMessage::new(R::NAME, rmp_serde::to_vec_named(body).map_err(failed)?))
+    Ok(UserMessage::new(R::NAME, rmp_serde::to_vec_named(body).map_err(Error::failed)?))
 }
 
 /// Returns whether a sender is a machine or an administrator. Without TLS, anyone is.
@@ -105,6 +111,14 @@ pub(crate) struct Report {
     pub(crate) problems: BTreeMap<Group, String>,
 }
 
+impl Report {
+    /// Returns the generation in which the machine runs its replicas, once it is a member.
+    pub(crate) fn generation(&self) -> Option<u64> {
+        self.version.map(|version| version.generation)
+    }
+}
+
+/// The state of a replica. The later variants are closer to serving, and are compared as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum ReplicaState {
     Starting,
@@ -157,6 +171,7 @@ pub(crate) struct ReadSnapshot {
     pub(crate) offset: u64,
 }
 
+/// Lets the machine delete the snapshot that it has saved at this index.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReleaseSnapshot(pub(crate) GroupId, pub(crate) LogIndex);
 

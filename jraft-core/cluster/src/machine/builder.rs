@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
@@ -12,17 +13,21 @@ use jraft_core::{GroupId, NodeOptions, Runtime};
 use parking_lot::Mutex;
 
 use super::data_dir::{DataDir, Membership};
-use super::host::{Host, INTERVAL};
+use super::host::Host;
 use super::{handlers, lifecycle, monitor, services};
 use crate::admin::{Admin, InitOptions};
 use crate::app::Sharded;
 use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
-use crate::directory::{Directory, parse_addresses};
-use crate::error::{Error, Result, ensure, failed};
+use crate::directory::{Directory, OwnMachine, parse_addresses};
+use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::Machine;
 use crate::protocol::Report;
 use crate::sync::{TaskGuard, Watch, random_id, until};
+
+/// How long the machines of an existing cluster get to contact a new one, before it creates a
+/// cluster for development.
+const CONTACT_TIME: Duration = Duration::from_secs(1);
 
 /// A running machine of a cluster. It dereferences to a [`ClusterClient`], which calls any shard.
 ///
@@ -54,7 +59,7 @@ impl<P> Cluster<P> {
 
     /// Returns the operations of `jraft-admin cluster`.
     pub fn admin(&self) -> Admin {
-        Admin::with_seeds(&self.host.runtime, [self.host.me.clone()].into())
+        admin_of(&self.host)
     }
 
     /// Returns the runtime of this machine, for example to add metrics.
@@ -69,7 +74,8 @@ impl<P> Cluster<P> {
     }
 
     /// Waits until the machine has stopped by itself: it was [drained](Error::Drained) or
-    /// [declared lost](Error::Lost), or its storage has failed. This method is cancel safe.
+    /// [declared lost](Error::Lost), or its [storage](Error::Storage) has failed. This method is
+    /// cancel safe.
     pub async fn stopped(&self) -> Error {
         self.outcome.wait_for(|outcome| outcome?.err()).await
     }
@@ -178,45 +184,32 @@ impl ClusterBuilder {
     /// other starts even if it reaches no machine. Dropping the future stops the machine.
     ///
     /// # Errors
-    /// Fails if a setting is invalid, if the port or the data directory cannot be opened or belongs
-    /// to another machine, or if this machine was [declared lost](Error::Lost).
+    /// - [`Error::InvalidInput`] if a setting is invalid, or if the address or the data directory
+    ///   belongs to another machine.
+    /// - [`Error::OtherCluster`] if the data directory belongs to another cluster.
+    /// - [`Error::Storage`] if the data directory is in use, corrupt or not accessible.
+    /// - [`Error::Lost`] if this machine was declared lost.
+    /// - [`Error::Failed`] if the port cannot be opened.
     pub async fn start<S: Sharded>(self) -> Result<Cluster<S::Api>> {
         let development_shards = self.development_shards;
         let (host, membership) = self.open().await?;
         handlers::register::<S>(&host)?;
         monitor::register(&host);
-        let (client, (running, stop)) =
-            (ClusterClient::new(&host.directory), tokio::sync::oneshot::channel());
-        let task = lifecycle::run(
-            Arc::clone(&host),
-            membership,
-            services::shards::<S>(&host, &client),
-            stop,
-        );
+
+        let client = ClusterClient::new(&host.directory);
+        let (running, stop) = tokio::sync::oneshot::channel();
+        let start_shard = services::shards::<S>(&host, &client);
+        let task = lifecycle::run(Arc::clone(&host), membership, start_shard, stop);
         let cluster = Cluster { client, host: Arc::clone(&host), running, outcome: Arc::default() };
         let outcome = Arc::clone(&cluster.outcome);
         host.env.spawn_on_loop("machine", async move { outcome.set(Some(task.await)) });
-        let joined =
-            async {
-                let joined = || host.wait_until(|_| true);
-                // The machines of an existing cluster get time to contact this one.
-                if let Some(shards) = development_shards
-                    && until(joined(), host.env.sleep(4 * INTERVAL)).await.is_some()
-                {
-                    let options = InitOptions { min_machines: Some(1), ..InitOptions::default() };
-                    cluster.admin().init(shards, options).await.or_else(|error| {
-                        if error == Error::Exists { Ok(()) } else { Err(error) }
-                    })?;
-                }
-                joined().await;
-                Ok(())
-            };
+
         tokio::select! {
             biased;
-            result = joined => result,
-            error = cluster.stopped() => Err(error),
+            joined = wait_until_joined(&host, development_shards) => joined?,
+            error = cluster.stopped() => return Err(error),
         }
-        .map(|()| cluster)
+        Ok(cluster)
     }
 
     #[inline(never)]
@@ -226,28 +219,32 @@ impl ClusterBuilder {
             let me = self.me.parse::<Endpoint>()?.validate_port()?;
             let listen = self.listen.unwrap_or(self.me).parse()?;
             let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&me.host());
-            ensure!(!is_wildcard, "other machines cannot connect to {me}: use it only to listen");
-            ensure!(!self.data_dir.as_os_str().is_empty(), "a machine needs a data directory");
+            ensure!(
+                !is_wildcard,
+                InvalidInput,
+                "other machines cannot connect to {me}: use it only to listen"
+            );
+            ensure!(
+                !self.data_dir.as_os_str().is_empty(),
+                InvalidInput,
+                "a machine needs a data directory"
+            );
             name.parse::<GroupId>()?;
             machine.validate()?;
-            options.validate().map_err(failed)?;
-            let new_runtime = || {
-                Runtime::builder()
-                    .options(options.runtime.clone())
-                    .metrics(MetricsLevel::Totals)
-                    .build()
+            options.validate()?;
+
+            let runtime = match self.runtime {
+                Some(runtime) => runtime,
+                None => default_runtime(&options)?,
             };
-            let runtime = self.runtime.map_or_else(new_runtime, Ok)?;
-            let directory = Directory::new(
-                &runtime,
-                parse_addresses(&self.seeds)?,
-                Some((name.clone(), me.clone())),
-            );
+            let own = OwnMachine { cluster_name: name.clone(), address: me.clone() };
+            let directory = Directory::new(&runtime, parse_addresses(&self.seeds)?, Some(own));
             let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
             let (data, membership) = DataDir::open(root, &me).await?;
             if let Some(membership) = &membership {
                 directory.update(Arc::clone(&membership.placement))?;
             }
+
             let report = Report {
                 name,
                 address: me.clone(),
@@ -280,4 +277,29 @@ impl ClusterBuilder {
             Ok((host.into(), membership))
         })
     }
+}
+
+fn default_runtime(options: &NodeOptions) -> Result<Runtime> {
+    Ok(Runtime::builder().options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?)
+}
+
+fn admin_of(host: &Host) -> Admin {
+    Admin::with_seeds(&host.runtime, [host.me.clone()].into())
+}
+
+/// Waits until the machine is part of a cluster. With `development_shards`, creates one if it finds
+/// none.
+async fn wait_until_joined(host: &Host, development_shards: Option<usize>) -> Result<()> {
+    let joined = || host.wait_until(|_| true);
+    if let Some(shards) = development_shards
+        && until(joined(), host.env.sleep(CONTACT_TIME)).await.is_some()
+    {
+        let options = InitOptions { min_machines: Some(1), ..InitOptions::default() };
+        match admin_of(host).init(shards, options).await {
+            Ok(()) | Err(Error::Exists) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    joined().await;
+    Ok(())
 }
