@@ -166,7 +166,7 @@ impl Admin {
         }
     }
 
-    /// Repeats `step` for [`RETRY_TIME`] after its first failure.
+    /// Repeats `step` for [`RETRY_TIME`] after its first failure, unless a retry cannot succeed.
     pub(super) async fn retry<T, F: Future<Output = Result<T>>>(
         &self,
         step: impl Fn() -> F,
@@ -175,7 +175,7 @@ impl Admin {
         let mut deadline = None;
         loop {
             let result = step().await;
-            if matches!(result, Ok(_) | Err(Error::Exists)) {
+            if matches!(result, Ok(_) | Err(Error::Exists | Error::AccessDenied(_))) {
                 return result;
             }
             let now = env.clock.now();
