@@ -1,17 +1,14 @@
-//! Shared test support: an in-process cluster, raw connections to its nodes, and child processes.
+//! Helpers of the suites: an in-process cluster, raw connections to its nodes, and the programs of
+//! the workspace.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 #![allow(clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "only tests call this")]
 
-#[path = "../../jraft-rpc/tests/support/certificates.rs"]
-pub mod certificates;
 pub mod cluster;
 pub mod mutants;
 pub mod programs;
 pub mod sources;
 pub mod wire;
 pub mod world;
-
-use jraft_rpc::TlsFiles;
 
 use std::io::Write;
 use std::time::Duration;

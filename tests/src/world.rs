@@ -1,11 +1,6 @@
 //! The clock and the network that the nodes of one test share.
 #![allow(clippy::disallowed_methods, reason = "this is the clock of the tests")]
 
-#[path = "../../jraft-core/spi/tests/support/paced_clock.rs"]
-mod paced_clock;
-#[path = "../../jraft-core/spi/tests/support/tokio_env.rs"]
-mod tokio_env;
-
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
@@ -16,6 +11,7 @@ use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_example::real_time;
 use jraft_rpc::Net;
 use jraft_rpc::internal::{PipeNet, TcpNet};
+use jraft_test_support::{pace_clock, tokio_env};
 use tokio::sync::oneshot;
 
 use crate::env_setting;
@@ -78,7 +74,7 @@ impl World {
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::spawn(move || {
             paused_runtime().block_on(async {
-                paced_clock::pace_clock();
+                pace_clock();
                 env_sender.send(new_env(real_time::random(), SystemTime::now())).unwrap();
                 let _ = stopped.await;
             });
@@ -196,7 +192,7 @@ fn paused_runtime() -> tokio::runtime::Runtime {
 }
 
 fn new_env(seed: u64, wall: SystemTime) -> Env {
-    tokio_env::tokio_env(seed, wall, slog::Logger::root(slog::Discard, slog::o!()))
+    tokio_env(seed, wall, slog::Logger::root(slog::Discard, slog::o!()))
 }
 
 /// A clock whose wall time is the system's, because other processes compare that time with their

@@ -1,8 +1,5 @@
 //! Tests access control in groups that use TLS, over in-memory pipes and on virtual time.
 
-#[path = "../../jraft-core/spi/tests/support/tokio_env.rs"]
-mod tokio_env;
-
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -25,7 +22,8 @@ use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
-use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_test_support::tokio_env;
 use jraft_tests::programs::root;
 use tempfile::TempDir;
 
@@ -56,7 +54,8 @@ fn access_control_matches_security_md() {
             &world.directory("foreign"),
             &certificate_and_key,
             &(other_ca_pem + &world.ca.pem()),
-        );
+        )
+        .convert(TlsFiles::new);
         // Each sender, with the columns of `table` that apply to it: 0 is "member", 1 is "admin", 2
         // is "other certificate", and 3 is "no valid certificate".
         let senders: [(&str, TlsFiles, &[usize]); 8] = [
@@ -318,7 +317,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(async {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let env = tokio_env::tokio_env(/* seed */ 1, SystemTime::now(), log);
+        let env = tokio_env(/* seed */ 1, SystemTime::now(), log);
         let dir = tempfile::tempdir().unwrap();
         let world = World { env, pipes: PipeNet::new(), ca: Authority::new("corp"), dir };
         tokio::time::timeout(Duration::from_secs(600), test(world)).await.unwrap();
@@ -364,7 +363,7 @@ impl World {
 
     /// Issues a certificate for `names`, and returns its files.
     fn certificate(&self, names: &[&str]) -> TlsFiles {
-        self.ca.issue_certificate(&self.directory(&names.concat()), names)
+        self.ca.issue_certificate(&self.directory(&names.concat()), names).convert(TlsFiles::new)
     }
 
     fn transport(&self, files: TlsFiles) -> Arc<Transport> {

@@ -1,8 +1,5 @@
 //! Checks that `--set step_down_when_vote_timedout=false` changes the behavior of `counter-server`.
 
-#[path = "../../jraft-core/tests/support/transport.rs"]
-mod transport;
-
 use std::sync::{Arc, Mutex};
 
 use clap::Parser;
@@ -11,9 +8,8 @@ use jraft_core::{NodeOptions, Term};
 use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
 use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteResponse};
+use jraft_test_support::transport::{TestTransport, not_connected};
 use jraft_tests::world::World;
-
-use transport::{TestTransport, not_connected};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentRequest {

@@ -20,7 +20,7 @@ use jraft_core::{Configuration, Runtime, TlsFiles, block_on};
 use jraft_rpc::Net;
 use jraft_rpc::internal::{TcpNet, TlsNet};
 use jraft_spi::message::RaftRequest;
-use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::program;
 use jraft_tests::until;
@@ -56,7 +56,7 @@ impl Certificates {
     /// Issues a certificate for `name` and writes it to that member's directory. Returns TLS
     /// settings that refer to the written files.
     fn issue(&self, name: &str) -> TlsFiles {
-        self.authority.issue_certificate(&self.path(name), &[HOST, name])
+        self.authority.issue_certificate(&self.path(name), &[HOST, name]).convert(TlsFiles::new)
     }
 }
 
@@ -132,7 +132,8 @@ fn certificates_and_cas_rotate_under_load() {
     ] {
         for (index, runtime) in runtimes.iter().enumerate() {
             let cert_and_key = signer.sign(&certificate_params(&[HOST, &name(index)]));
-            let files = write_tls_files(&certificates.path(&name(index)), &cert_and_key, &trusted);
+            let files = write_tls_files(&certificates.path(&name(index)), &cert_and_key, &trusted)
+                .convert(TlsFiles::new);
             // Reload now. Otherwise the runtime reloads the files within 10 s.
             runtime.change_tls(files).unwrap();
             for _ in 0..5 {
@@ -288,7 +289,8 @@ fn flood(
         &certificates.path("untrusted"),
         &untrusted.sign(&certificate_params(&["x"])),
         &both_cas,
-    );
+    )
+    .convert(TlsFiles::new);
     let net = TlsNet::new(env, cluster.world().net(), files).unwrap();
     let handshakes = Arc::new(AtomicU64::new(0));
     for (index, client) in (0..3).flat_map(|index| (0..320).map(move |client| (index, client))) {

@@ -232,6 +232,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("jraft-example/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
     // Depending on `jraft_tests` would enable the simulator hooks in benchmarks.
     ("tests/bench/", &["jraft_rpc", "jraft_storage", "jraft_spi", "jraft_tests"]),
+    // The tests of every layer depend on this package.
+    ("tests/support/", &["jraft_core", "jraft_sim", "jraft_example", "jraft_tests"]),
 ];
 
 fn forbidden_package_references(files: &[Source]) -> Vec<String> {
@@ -240,11 +242,6 @@ fn forbidden_package_references(files: &[Source]) -> Vec<String> {
         for file in files.iter().filter(|file| file.path.starts_with(dir)) {
             let code = match file.path.rsplit('.').next() {
                 Some("rs") => file.code.clone(),
-                // The examples' tests include a file of `jraft-spi`. Their own code is checked.
-                Some("toml") if *dir == "jraft-example/" => {
-                    let dependencies = file.text.split("[dev-dependencies]").next();
-                    without_hash_comments(dependencies.unwrap_or_default()).replace('-', "_")
-                }
                 Some("toml") => without_hash_comments(&file.text).replace('-', "_"),
                 _ => continue,
             };

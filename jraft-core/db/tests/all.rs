@@ -3,8 +3,6 @@
 
 mod bank;
 mod groups;
-#[path = "../../tests/support/ports.rs"]
-mod ports;
 mod processes;
 mod redb_store;
 mod rows;

@@ -178,16 +178,14 @@ impl SnapshotFiles for Snapshot {
 }
 
 #[cfg(test)]
-#[path = "../../spi/tests/contract/snapshot.rs"]
-mod contract;
-
-#[cfg(test)]
 mod tests {
-    use super::{MemorySnapshotStorage, contract};
+    use jraft_test_support::snapshot_contract;
+
+    use super::MemorySnapshotStorage;
 
     #[test]
     fn clones_share_state_and_satisfy_contract() {
-        for case in contract::CASES {
+        for case in snapshot_contract::CASES {
             let storage = MemorySnapshotStorage::new();
             case(&|| Box::new(storage.clone()));
         }

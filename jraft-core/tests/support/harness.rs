@@ -4,11 +4,6 @@
 #![allow(dead_code, reason = "not every test binary uses every helper")]
 #![allow(clippy::disallowed_methods, reason = "the harness provides the clock of the tests")]
 
-#[path = "lockstep.rs"]
-mod lockstep;
-#[path = "../../spi/tests/support/tokio_env.rs"]
-mod tokio_env;
-
 use std::cell::RefCell;
 use std::future::Future;
 use std::sync::{Arc, mpsc};
@@ -17,11 +12,11 @@ use std::time::{Duration, SystemTime};
 use jraft_spi::RuntimeOptions;
 use jraft_spi::env::{Env, SeededRng};
 use jraft_spi::rpc::RaftRpcFactory;
+use jraft_test_support::tokio_env;
 use tokio::sync::oneshot;
 
+use super::lockstep::Lockstep;
 use super::{Network, Runtime, RuntimeBuilder};
-#[allow(unused_imports, reason = "not every test binary uses every helper")]
-pub(crate) use lockstep::block;
 
 /// The time after which a test fails.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -49,8 +44,7 @@ pub(crate) fn in_virtual_time<T>(test: impl Future<Output = T>) -> T {
     let seed = std::env::var("JRAFT_TEST_SEED")
         .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED must be an unsigned integer"));
     run(/* is_virtual_time */ true, async {
-        let env =
-            tokio_env::tokio_env(seed, SystemTime::UNIX_EPOCH + WALL_AT_START, discard_logger());
+        let env = tokio_env(seed, SystemTime::UNIX_EPOCH + WALL_AT_START, discard_logger());
         let seeds = env.rng.stream("runtimes");
         CLOCK.set(Some(TestClock::Virtual(env, seeds)));
         test.await
@@ -151,7 +145,7 @@ pub(crate) fn blocking_runtime_with_log(log: slog::Logger) -> Runtime {
         "must be called inside `in_virtual_time`"
     );
     let mut env = runtime_with_log(log).env();
-    env.spawn = Arc::new(lockstep::Lockstep(env.spawn));
+    env.spawn = Arc::new(Lockstep(env.spawn));
     Runtime::builder().env(env).in_memory(&network()).options(runtime_options()).build().unwrap()
 }
 

@@ -4,6 +4,7 @@
 //! Each worker has its own thread, and a proxy task that represents it on the executor. Polling the
 //! proxy resumes the thread, and blocks the executor until the worker has to wait again. Only one
 //! thread runs at a time, so the schedule stays deterministic.
+#![allow(clippy::disallowed_methods, reason = "each worker has a real thread")]
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};

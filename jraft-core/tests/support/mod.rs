@@ -8,10 +8,9 @@ pub(crate) mod disk;
 #[cfg(feature = "wal")]
 pub(crate) mod follower;
 mod harness;
-pub(crate) mod ports;
+mod lockstep;
 pub(crate) mod recorder;
 pub(crate) mod remote_snapshot;
-pub(crate) mod transport;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -29,10 +28,14 @@ use jraft_core::{
 pub(crate) use cluster::Cluster;
 #[allow(unused_imports, reason = "the helpers in use depend on the features")]
 pub(crate) use harness::{
-    TEST_TIMEOUT, block, blocking_runtime, blocking_runtime_with_log, in_memory_runtime,
-    in_real_time, in_virtual_time, network, runtime, runtime_builder, runtime_options,
-    runtime_with_log, runtime_with_rpc, sleep_ms, wait_until,
+    TEST_TIMEOUT, blocking_runtime, blocking_runtime_with_log, in_memory_runtime, in_real_time,
+    in_virtual_time, network, runtime, runtime_builder, runtime_options, runtime_with_log,
+    runtime_with_rpc, sleep_ms, wait_until,
 };
+#[allow(unused_imports, reason = "not every test binary uses every helper")]
+pub(crate) use jraft_test_support::{ports, transport};
+#[allow(unused_imports, reason = "not every test binary uses every helper")]
+pub(crate) use lockstep::block;
 
 /// A state machine that sums the proposed numbers, and records its other callbacks in `events`.
 #[derive(Clone, Default)]

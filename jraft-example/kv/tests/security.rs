@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::{Runtime, block_on};
+use jraft_core::{Runtime, TlsFiles, block_on};
+use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
 use redis::cluster::ClusterClient;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::support::certificates::{Authority, certificate_params, write_tls_files};
 use crate::support::client::{check, check_all, info, read_until_closed, send_raw};
 use crate::support::{Cluster, program};
 
@@ -24,14 +24,15 @@ fn password_file(dir: &Path, text: &str) -> String {
 /// Returns the arguments for a certificate that `issuer` has signed, and for the `trusted` CAs.
 fn tls_args(dir: &Path, issuer: &Authority, trusted: &str) -> Vec<String> {
     fs::create_dir(dir).unwrap();
-    drop(write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted));
+    write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted);
     let files = [("cert", "own.pem"), ("key", "own.key"), ("ca", "ca.pem")];
     files.map(|(option, name)| format!("--{option}={}", dir.join(name).display())).into()
 }
 
 fn tls_runtime(dir: &Path, issuer: &Authority, trusted: &str) -> Runtime {
     fs::create_dir(dir).unwrap();
-    let files = write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted);
+    let files = write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted)
+        .convert(TlsFiles::new);
     Runtime::builder().tls(files).build().unwrap()
 }
 
@@ -142,7 +143,9 @@ fn rolling_restarts_enable_tls_with_roles() {
     let (mut cluster, ca) = (Cluster::start(3, &[]), Authority::new("ours"));
     let dir = cluster.dir.path().to_owned();
     let runtime = |name: &str| {
-        let files = ca.issue_certificate(&tempfile::tempdir_in(&dir).unwrap().keep(), &[name]);
+        let files = ca
+            .issue_certificate(&tempfile::tempdir_in(&dir).unwrap().keep(), &[name])
+            .convert(TlsFiles::new);
         Runtime::builder().tls(files).build().unwrap()
     };
     let tls = tls_args(&dir.join("machine"), &ca, &ca.pem());

@@ -2,13 +2,7 @@
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-#[cfg(feature = "tls")]
-pub mod certificates;
 pub mod mock_server;
-#[path = "../../../jraft-core/spi/tests/support/paced_clock.rs"]
-mod paced_clock;
-#[path = "../../../jraft-core/spi/tests/support/tokio_env.rs"]
-mod tokio_env;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,8 +12,6 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-#[cfg(feature = "tls")]
-use jraft_rpc::TlsFiles;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, FrameError, ResponseFrame};
 use jraft_rpc::internal::BoltRpcFactory;
 use jraft_rpc::{Accept, Net, Stream};
@@ -28,6 +20,7 @@ use jraft_spi::identity::Access;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, LogEntry, LogId, LogIndex, RaftError, RuntimeOptions, Status, Term};
+use jraft_test_support::{pace_clock, tokio_env};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -43,14 +36,14 @@ pub fn env() -> Env {
 #[allow(clippy::disallowed_methods, reason = "tests use tokio's clock directly")]
 pub fn env_with_log(log: slog::Logger) -> Env {
     let seed = 1;
-    tokio_env::tokio_env(seed, SystemTime::now(), log)
+    tokio_env(seed, SystemTime::now(), log)
 }
 
 /// Runs a test that may use sockets, on one thread. The test's clock stops while that thread is
 /// descheduled or blocked, so a heavily loaded machine does not cause spurious timeouts.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     run_with_timeout(Duration::from_secs(10), async {
-        paced_clock::pace_clock();
+        pace_clock();
         test.await
     })
 }

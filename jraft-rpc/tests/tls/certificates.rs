@@ -5,6 +5,7 @@
 //! which `write_tls_files` stores as `own.pem` and `own.key`, with the trusted CAs in `ca.pem`.
 //! `start_server` returns a listening server, called `port` in the tests.
 
+use jraft_test_support::certificates::{certificate_params, write_tls_files};
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
 use tokio::io::AsyncReadExt;
 use tokio_rustls::rustls::{
@@ -12,7 +13,6 @@ use tokio_rustls::rustls::{
 };
 
 use super::*;
-use crate::support::certificates::{certificate_params, write_tls_files};
 
 #[test]
 fn mutual_tls_passes_identity_to_processor() {
@@ -52,7 +52,9 @@ fn client_reports_untrusted_server() {
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
 
         let untrusted_ca = Authority::new("untrusted");
-        let files = untrusted_ca.issue_certificate(&fixture.create_dir("untrusted"), &["b"]);
+        let files = untrusted_ca
+            .issue_certificate(&fixture.create_dir("untrusted"), &["b"])
+            .convert(TlsFiles::new);
         let error = ping(&fixture.client(files), &port.endpoint).await.unwrap_err();
         assert!(error.contains("is not signed by a trusted CA"), "{error}");
     });
@@ -68,13 +70,15 @@ fn certificate_failures_use_certificate_error_variant() {
         let port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
-        let files_rejecting_server =
-            untrusted_ca.issue_certificate(&fixture.create_dir("server_ca"), &["b"]);
+        let files_rejecting_server = untrusted_ca
+            .issue_certificate(&fixture.create_dir("server_ca"), &["b"])
+            .convert(TlsFiles::new);
         let files_rejected_by_server = write_tls_files(
             &fixture.create_dir("client_ca"),
             &untrusted_ca.sign(&certificate_params(&["b"])),
             &both_cas,
-        );
+        )
+        .convert(TlsFiles::new);
         for files in [files_rejecting_server, files_rejected_by_server] {
             let client = fixture.client(files);
             // The second call fails with the stored error of the first connection attempt.
@@ -99,7 +103,8 @@ fn both_sides_report_untrusted_client() {
             &fixture.create_dir("untrusted"),
             &untrusted_ca.sign(&certificate_params(&["b"])),
             &both_cas,
-        );
+        )
+        .convert(TlsFiles::new);
         for failure_count in 1..=2 {
             let error = ping(&fixture.client(files.clone()), &port.endpoint).await.unwrap_err();
             assert!(error.contains("does not trust the CA of our certificate"), "{error}");
@@ -123,7 +128,8 @@ fn both_sides_report_untrusted_client() {
             params.not_after = date_time_ymd(end_year, 1, 1);
             let pair = fixture.authority.sign(&params);
             let files =
-                write_tls_files(&fixture.create_dir("client"), &pair, &fixture.authority.pem());
+                write_tls_files(&fixture.create_dir("client"), &pair, &fixture.authority.pem())
+                    .convert(TlsFiles::new);
             let mut env = env();
             FakeWallClock::install(&mut env, client_year);
             let error =
@@ -143,8 +149,11 @@ fn reports_recreated_ca_with_same_name() {
         let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         // The fixture's CA is also named "first".
         let recreated_ca = Authority::new("first");
-        let client = fixture
-            .client(recreated_ca.issue_certificate(&fixture.create_dir("recreated"), &["b"]));
+        let client = fixture.client(
+            recreated_ca
+                .issue_certificate(&fixture.create_dir("recreated"), &["b"])
+                .convert(TlsFiles::new),
+        );
         let error = ping(&client, &port.endpoint).await.unwrap_err();
         let reason = "is signed by a different CA with the same name as a trusted CA";
         assert!(error.contains(reason), "{error}");
@@ -154,7 +163,8 @@ fn reports_recreated_ca_with_same_name() {
             &fixture.create_dir("both"),
             &recreated_ca.sign(&certificate_params(&["b"])),
             &both_cas,
-        );
+        )
+        .convert(TlsFiles::new);
         let error = ping(&fixture.client(files), &port.endpoint).await.unwrap_err();
         let alert = "it trusts a different CA with the same name as our certificate's CA";
         assert!(error.contains(alert), "{error}");
@@ -232,10 +242,11 @@ fn startup_errors_name_the_invalid_file() {
             (valid_pair.clone(), &ca_pem[..ca_pem.len() / 2].to_owned(), "ca.pem: "),
             ([valid_pair[0].clone(), "x".repeat(2 << 20)], &ca_pem, "own.key: file is larger than"),
         ] {
-            let error = startup_error(write_tls_files(&path, &pair, ca_certs));
+            let error =
+                startup_error(write_tls_files(&path, &pair, ca_certs).convert(TlsFiles::new));
             assert!(error.contains(expected), "{expected:?} is not in {error:?}");
         }
-        let files = write_tls_files(&path, &valid_pair, &ca_pem);
+        let files = write_tls_files(&path, &valid_pair, &ca_pem).convert(TlsFiles::new);
         // A DNS name cannot contain spaces.
         let error = startup_error(files.clone().members(["orders_0 or so"]));
         assert!(error.contains("neither a DNS name nor a URI"), "{error}");

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use crate::support::certificates::Authority;
 use crate::support::*;
 use jraft_rpc::internal::{BoltRpcFactory, PipeNet, TlsNet};
 use jraft_rpc::{Net, TlsFiles};
@@ -21,6 +20,7 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, RuntimeOptions};
+use jraft_test_support::certificates::Authority;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
@@ -47,7 +47,9 @@ impl TlsFixture {
     /// Issues a certificate for these subject names, and returns the TLS configuration that uses
     /// it.
     fn issue_certificate(&self, names: &[&str]) -> TlsFiles {
-        self.authority.issue_certificate(&self.create_dir(&names.join("").replace('/', "_")), names)
+        self.authority
+            .issue_certificate(&self.create_dir(&names.join("").replace('/', "_")), names)
+            .convert(TlsFiles::new)
     }
 
     fn net(&self, env: &Env, files: TlsFiles) -> Arc<TlsNet> {

@@ -1,9 +1,9 @@
 //! Reloading certificates while connections are open.
 
+use jraft_test_support::certificates::{certificate_params, write_tls_files};
 use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 
 use super::*;
-use crate::support::certificates::{certificate_params, write_tls_files};
 
 /// Slightly longer than the reload interval of 10 s.
 const RELOAD_WAIT_MS: u64 = 11_000;
@@ -48,25 +48,32 @@ fn revokes_connections_of_removed_ca_or_name() {
         let new_ca = Authority::new("second");
         let both_cas = fixture.authority.pem() + &new_ca.pem();
         let cert_and_key = fixture.authority.sign(&certificate_params(&["server"]));
-        let files = write_tls_files(&fixture.create_dir("server"), &cert_and_key, &both_cas);
+        let files = write_tls_files(&fixture.create_dir("server"), &cert_and_key, &both_cas)
+            .convert(TlsFiles::new);
         let net = fixture.net(&env(), files.clone());
         let server_net = Arc::clone(&net);
         let mut server = TestServer::open(|_| server_net).await;
-        let old_client = fixture.client(write_tls_files(
-            &fixture.create_dir("old"),
-            &fixture.authority.sign(&certificate_params(&["b"])),
-            &both_cas,
-        ));
-        let new_client = fixture.client(write_tls_files(
-            &fixture.create_dir("new"),
-            &new_ca.sign(&certificate_params(&["c"])),
-            &both_cas,
-        ));
+        let old_client = fixture.client(
+            write_tls_files(
+                &fixture.create_dir("old"),
+                &fixture.authority.sign(&certificate_params(&["b"])),
+                &both_cas,
+            )
+            .convert(TlsFiles::new),
+        );
+        let new_client = fixture.client(
+            write_tls_files(
+                &fixture.create_dir("new"),
+                &new_ca.sign(&certificate_params(&["c"])),
+                &both_cas,
+            )
+            .convert(TlsFiles::new),
+        );
         for client in [&old_client, &new_client] {
             ping(client, &server.endpoint).await.unwrap();
         }
         // The server switches to the new CA, and stops trusting the old one.
-        let _files = write_tls_files(
+        write_tls_files(
             &fixture.create_dir("server"),
             &new_ca.sign(&certificate_params(&["server"])),
             &new_ca.pem(),
@@ -105,11 +112,10 @@ fn closes_connection_when_certificate_expires() {
         let mut params = certificate_params(&["b"]);
         params.not_after = date_time_ymd(2050, 1, 1);
         let cert_and_key = fixture.authority.sign(&params);
-        let client = fixture.client(write_tls_files(
-            &fixture.create_dir("b"),
-            &cert_and_key,
-            &fixture.authority.pem(),
-        ));
+        let client = fixture.client(
+            write_tls_files(&fixture.create_dir("b"), &cert_and_key, &fixture.authority.pem())
+                .convert(TlsFiles::new),
+        );
         ping(&client, &server.endpoint).await.unwrap();
         wait_ms(RELOAD_WAIT_MS).await;
         ping(&client, &server.endpoint).await.unwrap();
@@ -127,6 +133,7 @@ fn issue_with_intermediate(fixture: &TlsFixture, name: &str) -> TlsFiles {
     let [certificate, key] = intermediate.sign(&certificate_params(&[name]));
     let chain_and_key = [certificate + &intermediate.pem(), key];
     write_tls_files(&fixture.create_dir(name), &chain_and_key, &fixture.authority.pem())
+        .convert(TlsFiles::new)
 }
 
 #[test]
@@ -170,7 +177,10 @@ fn keeps_old_certificate_if_renewed_one_cannot_serve() {
         run_paused(async {
             let fixture = TlsFixture::new();
             let dir = fixture.create_dir("server");
-            let files = fixture.authority.issue_certificate(&dir, &["server", MEMBER]);
+            let files = fixture
+                .authority
+                .issue_certificate(&dir, &["server", MEMBER])
+                .convert(TlsFiles::new);
             let files = files.members([MEMBER]);
             let mut server_net = None;
             let server = TestServer::open(|env| {
@@ -180,14 +190,14 @@ fn keeps_old_certificate_if_renewed_one_cannot_serve() {
             assert_eq!(net.register_host("server"), None);
 
             let ca = fixture.authority.pem();
-            let _files = write_tls_files(&dir, &fixture.authority.sign(&params), &ca);
+            write_tls_files(&dir, &fixture.authority.sign(&params), &ca);
             wait_ms(RELOAD_WAIT_MS).await;
             let client = fixture.client(fixture.issue_certificate(&["b"]).members([MEMBER]));
             ping(&client, &server.endpoint).await.unwrap();
             server.expect_log(reason).await;
             assert!(net.change(files).unwrap_err().to_string().contains(reason));
 
-            let _files = fixture.authority.issue_certificate(&dir, &["server", MEMBER, "extra"]);
+            fixture.authority.issue_certificate(&dir, &["server", MEMBER, "extra"]);
             wait_ms(RELOAD_WAIT_MS).await;
             let stats = server.listener.stats().tls.unwrap();
             assert_eq!((stats.reloads, stats.failed_reloads), (1, 1));

@@ -1,6 +1,6 @@
 //! Generates CAs and certificates for tests.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use graviola::hashing::Sha256;
 use graviola::signing::ecdsa::{P256, SigningKey};
@@ -8,9 +8,6 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, Error, IsCa, Issuer, PublicKeyData,
     SanType, SerialNumber, SignatureAlgorithm,
 };
-
-// Other packages include this file, and not all of them depend on this crate directly.
-use super::TlsFiles;
 
 /// A signing key implemented in pure Rust, so that the tests need no C compiler.
 struct Key {
@@ -95,7 +92,7 @@ impl Authority {
 
     /// Issues a certificate for `names`, and writes it with its key and the CA certificate to
     /// `dir`, replacing existing files.
-    pub fn issue_certificate(&self, dir: &Path, names: &[&str]) -> TlsFiles {
+    pub fn issue_certificate(&self, dir: &Path, names: &[&str]) -> PemFiles {
         write_tls_files(dir, &self.sign(&certificate_params(names)), &self.pem())
     }
 }
@@ -112,13 +109,31 @@ pub fn certificate_params(names: &[&str]) -> CertificateParams {
     params
 }
 
-/// Writes a certificate, its key and the trusted CAs to `dir`, and returns the `TlsFiles` that
-/// refer to these files.
-pub fn write_tls_files(dir: &Path, [certificate, key]: &[String; 2], ca_certs: &str) -> TlsFiles {
+/// Writes a certificate, its key and the trusted CAs to `dir`. The files are named `own.pem`,
+/// `own.key` and `ca.pem`.
+pub fn write_tls_files(dir: &Path, [certificate, key]: &[String; 2], ca_certs: &str) -> PemFiles {
     let files = [("own.pem", certificate.as_str()), ("own.key", key), ("ca.pem", ca_certs)];
     for (name, text) in files {
         std::fs::write(dir.join(name), text).unwrap();
     }
     let [certificate, key, ca_certs] = files.map(|(name, _)| dir.join(name));
-    TlsFiles::new(certificate, key, ca_certs)
+    PemFiles { certificate, key, ca_certs }
+}
+
+/// The paths of a certificate, its key and the trusted CAs.
+#[derive(Debug)]
+pub struct PemFiles {
+    certificate: PathBuf,
+    key: PathBuf,
+    ca_certs: PathBuf,
+}
+
+impl PemFiles {
+    /// Passes the paths to `new`, as in `files.convert(TlsFiles::new)`.
+    ///
+    /// This crate cannot name `TlsFiles`. That would enable TLS in `jraft-rpc`, and a plain
+    /// `cargo test` would compile rustls.
+    pub fn convert<T>(self, new: impl FnOnce(PathBuf, PathBuf, PathBuf) -> T) -> T {
+        new(self.certificate, self.key, self.ca_certs)
+    }
 }

@@ -12,8 +12,7 @@ const STEP: Duration = Duration::from_millis(1);
 /// task has been polled. If the runtime's thread is descheduled or blocked in an fsync, the clock
 /// stops, so no timeout expires. Unlike a purely virtual clock, it does not jump to the next timer
 /// while the runtime waits for a socket.
-#[allow(clippy::disallowed_methods, reason = "the test clock is driven by real time")]
-pub(crate) fn pace_clock() {
+pub fn pace_clock() {
     let (tick, mut ticks) = tokio::sync::mpsc::channel(1);
     // This blocking task also keeps the clock from jumping to the next timer, because tokio does
     // not advance a paused clock automatically while a blocking task runs.

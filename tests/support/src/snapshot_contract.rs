@@ -1,4 +1,4 @@
-//! Contract tests for `SnapshotStorage`. The tests of each implementation include this file.
+//! Contract tests for `SnapshotStorage`, which the tests of each implementation run.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
@@ -11,18 +11,20 @@ use jraft_spi::storage::StorageError;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
 /// Creates the storage as a restarted process would, over the same data.
-pub(crate) type StorageFactory<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
+pub type StorageFactory<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 
-// Values of the `is_from_leader` argument of `save` and `SnapshotStorage::publish`.
-pub(crate) const FROM_LEADER: bool = true;
-pub(crate) const TAKEN_LOCALLY: bool = false;
+/// The argument `is_from_leader` of [`save`] for a snapshot that was received from the leader.
+pub const FROM_LEADER: bool = true;
+/// The argument `is_from_leader` of [`save`] for a node's own snapshot.
+pub const TAKEN_LOCALLY: bool = false;
 
-// Values of the flag that `open_and_verify` returns.
+/// The flag that [`open_and_verify`] returns if the snapshot still awaits `finish_install`.
 const INSTALL_PENDING: bool = true;
-pub(crate) const NO_INSTALL_PENDING: bool = false;
+/// The flag that [`open_and_verify`] returns if no snapshot awaits `finish_install`.
+pub const NO_INSTALL_PENDING: bool = false;
 
 /// The cases that every implementation must pass. Each starts with empty storage.
-pub(crate) const CASES: [fn(StorageFactory<'_>); 9] = [
+pub const CASES: [fn(StorageFactory<'_>); 9] = [
     published_snapshot_becomes_newest,
     draft_reads_back_its_files,
     draft_rejects_invalid_names,
@@ -35,13 +37,13 @@ pub(crate) const CASES: [fn(StorageFactory<'_>); 9] = [
 ];
 
 /// Returns the file names and contents of the test snapshot at `index`.
-pub(crate) fn files(index: u64) -> [(&'static str, Vec<u8>); 3] {
+pub fn files(index: u64) -> [(&'static str, Vec<u8>); 3] {
     [("data", vec![index as u8; 3000]), ("a/b/more", index.to_string().into()), ("empty", vec![])]
 }
 
 /// Returns the table (the last included log entry and the list of files) of the test snapshot at
 /// `index`.
-pub(crate) fn table(index: u64) -> SnapshotTable {
+pub fn table(index: u64) -> SnapshotTable {
     let id = LogId::new(LogIndex(index), Term(index / 10 + 1));
     let conf = "a:1,b:1,c:1".parse().unwrap();
     let last = ConfigurationEntry::new(id, conf, Configuration::default());
@@ -54,7 +56,7 @@ pub(crate) fn table(index: u64) -> SnapshotTable {
 }
 
 /// Writes and seals a draft.
-pub(crate) fn draft(
+pub fn draft(
     storage: &mut dyn SnapshotStorage,
     index: u64,
 ) -> Result<Box<dyn SnapshotDraft>, StorageError> {
@@ -68,7 +70,7 @@ pub(crate) fn draft(
 }
 
 /// Writes and publishes a snapshot. `is_from_leader` marks it as received from the leader.
-pub(crate) fn save(
+pub fn save(
     storage: &mut dyn SnapshotStorage,
     index: u64,
     is_from_leader: bool,
@@ -78,7 +80,7 @@ pub(crate) fn save(
 }
 
 /// Asserts that `snapshot` is the complete test snapshot at `index`.
-pub(crate) fn assert_snapshot(snapshot: &dyn SnapshotFiles, index: u64) {
+pub fn assert_snapshot(snapshot: &dyn SnapshotFiles, index: u64) {
     assert_eq!(*snapshot.table(), table(index));
     for (name, bytes) in files(index) {
         let mut buf = vec![0; bytes.len() + 1];
@@ -89,7 +91,7 @@ pub(crate) fn assert_snapshot(snapshot: &dyn SnapshotFiles, index: u64) {
 
 /// Opens the storage and verifies its newest snapshot. Returns the snapshot's index (0 if there is
 /// none), and whether the snapshot was received from the leader and still awaits `finish_install`.
-pub(crate) fn open_and_verify(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
+pub fn open_and_verify(storage: &mut dyn SnapshotStorage) -> (u64, bool) {
     let result = storage.open().unwrap();
     let index = result.newest.map_or(0, |newest| {
         let index = newest.table().last.id.index.0;

@@ -1,4 +1,4 @@
-//! An `Env` on the current tokio runtime, shared by the tests of several crates.
+//! An `Env` on the current tokio runtime.
 //!
 //! If the runtime is paused, the clock is virtual: it jumps to the next timer whenever no task can
 //! run.
@@ -53,7 +53,7 @@ impl Spawner for TokioSpawner {
 /// Creates an environment that runs all tasks, including workers, on the current tokio runtime.
 ///
 /// Its wall clock starts at `wall`, and its random numbers derive from `seed`.
-pub(crate) fn tokio_env(seed: u64, wall: SystemTime, log: slog::Logger) -> Env {
+pub fn tokio_env(seed: u64, wall: SystemTime, log: slog::Logger) -> Env {
     let runtime = Handle::current();
     let clock = TokioClock { runtime: runtime.clone(), start: Instant::now(), wall_at_start: wall };
     Env::new(Arc::new(clock), Arc::new(SeededRng::new(seed)), Arc::new(TokioSpawner(runtime)), log)

@@ -1,6 +1,4 @@
 //! A transport that injects faults, records requests, and lets a test act as the peers of a node.
-#![allow(dead_code, reason = "not every test binary uses every helper")]
-#![allow(clippy::disallowed_methods, reason = "the tests run on the clock of tokio")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,24 +14,31 @@ use jraft_spi::{Endpoint, Status};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-pub(crate) type RpcResult = Result<RaftResponse, RpcError>;
+/// The outcome of a Raft request.
+pub type RpcResult = Result<RaftResponse, RpcError>;
 type Handler = dyn Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult> + Send + Sync;
 type ChooseFault = dyn FnMut(&Sent) -> Fault + Send;
 
 /// An application request, such as a forwarded command or the request of a client.
-pub(crate) struct Sent {
-    pub(crate) to: String,
-    pub(crate) request: UserMessage,
+pub struct Sent {
+    /// The address of the receiver.
+    pub to: String,
+    /// The request.
+    pub request: UserMessage,
 }
 
 /// What happens to an application request.
 #[derive(Clone)]
-pub(crate) enum Fault {
+pub enum Fault {
+    /// The request and its response are delivered.
     None,
     /// The connection fails before the request is sent.
     Refuse,
+    /// The request is not delivered, and the call times out.
     LoseRequest,
+    /// The request is delivered, but the call times out.
     LoseResponse,
+    /// The response arrives no sooner than after this delay.
     DelayResponseMs(u64),
     /// The caller sees a lost connection, and the request is delivered after this delay.
     DeliverLateMs(u64),
@@ -43,7 +48,8 @@ pub(crate) enum Fault {
 
 /// Which requests reach a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Link {
+pub enum Link {
+    /// The member receives all requests.
     Up,
     /// The member receives no entries and no snapshots.
     OnlyHeartbeats,
@@ -55,7 +61,7 @@ pub(crate) enum Link {
 
 /// A transport whose clones share their faults. By default, it reaches no peer and has no sockets.
 #[derive(Clone, Default)]
-pub(crate) struct TestTransport {
+pub struct TestTransport {
     inner: Option<(Arc<dyn RaftRpcFactory>, Arc<dyn RaftClientService>)>,
     sender: Option<String>,
     state: Arc<Mutex<State>>,
@@ -73,36 +79,37 @@ struct State {
 
 impl TestTransport {
     /// Creates a transport that passes requests to `inner`.
-    pub(crate) fn wrap(inner: Arc<dyn RaftRpcFactory>) -> Self {
+    pub fn wrap(inner: Arc<dyn RaftRpcFactory>) -> Self {
         Self { inner: Some((Arc::clone(&inner), inner.client())), ..Self::default() }
     }
 
     /// Returns a clone for the member at `address`, which [`Link::Isolated`] keeps from sending.
-    pub(crate) fn for_sender(&self, address: &str) -> Self {
+    pub fn for_sender(&self, address: &str) -> Self {
         Self { sender: Some(address.to_owned()), ..self.clone() }
     }
 
-    pub(crate) fn set_link(&self, address: &str, link: Link) {
+    /// Sets which requests reach the member at `address`.
+    pub fn set_link(&self, address: &str, link: Link) {
         self.state.lock().links.insert(address.to_owned(), link);
     }
 
     /// Sets all links to [`Link::Up`].
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.state.lock().links.clear();
     }
 
     /// Sets the function that chooses the fault of each application request.
-    pub(crate) fn set_faults(&self, choose: impl FnMut(&Sent) -> Fault + Send + 'static) {
+    pub fn set_faults(&self, choose: impl FnMut(&Sent) -> Fault + Send + 'static) {
         self.state.lock().choose_fault = Some(Box::new(choose));
     }
 
     /// Returns the application requests since the last call of this method.
-    pub(crate) fn take_requests(&self) -> Vec<Sent> {
+    pub fn take_requests(&self) -> Vec<Sent> {
         std::mem::take(&mut self.state.lock().sent)
     }
 
     /// Lets `handler` respond to all Raft requests, in place of their receivers.
-    pub(crate) fn set_handler(
+    pub fn set_handler(
         &self,
         handler: impl Fn(&Endpoint, RaftRequest) -> BoxFuture<'static, RpcResult>
         + Send
@@ -113,7 +120,7 @@ impl TestTransport {
     }
 
     /// Delivers a request to the listening node immediately, and returns a future for the response.
-    pub(crate) fn send_request(
+    pub fn send_request(
         &self,
         request: RaftRequest,
     ) -> BoxFuture<'static, Result<RaftResponse, Status>> {
@@ -137,7 +144,8 @@ impl TestTransport {
     }
 }
 
-pub(crate) fn not_connected(to: &Endpoint) -> RpcError {
+/// Returns the error of a call to an unreachable peer.
+pub fn not_connected(to: &Endpoint) -> RpcError {
     RpcError::NotConnected { to: to.clone(), reason: "the peer is unreachable".into() }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread::sleep;
 use std::time::Duration;
 
-use jraft_linearizability::{CounterCall, RegisterCall};
+use jraft_test_support::linearizability::{CounterCall, RegisterCall};
 use parking_lot::Mutex;
 use redis::{Connection, RedisResult, Value};
 

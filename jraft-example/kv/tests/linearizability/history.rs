@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_linearizability::{
+use jraft_test_support::linearizability::{
     Budget, Completion, CounterCall, Operation, RegisterCall, RegisterResponse, Verdict,
     check_counter, check_registers,
 };

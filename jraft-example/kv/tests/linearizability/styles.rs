@@ -1,6 +1,6 @@
 //! Sends a call as a plain command, as a transaction or as a script.
 
-use jraft_linearizability::{CounterCall, RegisterCall};
+use jraft_test_support::linearizability::{CounterCall, RegisterCall};
 use redis::{Commands, Connection, RedisResult, Value};
 
 use super::history::Call;

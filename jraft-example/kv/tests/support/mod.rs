@@ -1,8 +1,5 @@
 //! Starts, inspects and disturbs clusters of real processes. Every helper panics on failure.
 
-#[expect(dead_code, unreachable_pub, reason = "other packages include this file too")]
-#[path = "../../../../jraft-rpc/tests/support/certificates.rs"]
-pub(crate) mod certificates;
 pub(crate) mod client;
 mod cluster;
 mod load;
@@ -14,8 +11,6 @@ use std::fmt::Display;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
-
-use jraft_core::TlsFiles;
 
 pub(crate) use self::cluster::{Cluster, EXCLUSIVE};
 pub(crate) use self::load::Load;

@@ -1,14 +1,12 @@
 //! Runs the demo on virtual time, where the load of the machine cannot cause an election.
 
-#[path = "../../../../jraft-core/spi/tests/support/tokio_env.rs"]
-mod tokio_env;
-
 use std::cell::Cell;
 use std::io::{Read, Seek};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
 use jraft_core::{Runtime, Term};
+use jraft_test_support::tokio_env;
 use slog::{Discard, Logger, o};
 
 use crate::scenario::{Demo, Isolation};
@@ -21,7 +19,7 @@ async fn run_demo(seed: u64) -> ([Isolation; 2], Vec<String>) {
         // With equal seeds, all nodes would have equal timeouts.
         let seed = next_seed.replace(next_seed.get() + 1);
         let log = Logger::root(Discard, o!());
-        Runtime::builder().env(tokio_env::tokio_env(seed, SystemTime::UNIX_EPOCH, log))
+        Runtime::builder().env(tokio_env(seed, SystemTime::UNIX_EPOCH, log))
     };
     let mut file = tempfile::tempfile().unwrap();
     let demo = Demo {

@@ -1,7 +1,5 @@
 //! Tests for snapshot storage, on the real disk and the simulated one.
 
-#[path = "../../../../jraft-core/spi/tests/contract/snapshot.rs"]
-mod contract;
 mod corruption;
 mod crash;
 mod files;
@@ -11,7 +9,9 @@ mod sofajraft;
 use std::cell::RefCell;
 use std::path::Path;
 
-use contract::{draft, files, open_and_verify, save, table};
+use jraft_test_support::snapshot_contract::{
+    self as contract, draft, files, open_and_verify, save, table,
+};
 
 use super::*;
 use crate::RealDisk;
