@@ -3,13 +3,11 @@
 #![cfg(target_os = "linux")]
 
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
 
-use tokio::process::{Child, Command};
+use jraft_test_support::process::{Process, Signal};
 
-use crate::support::processes::{
-    CLUSTER, count_processes, run, signal, start, stderr, stdout, wait_for_exit, wait_until,
-};
+use crate::support::processes::{CLUSTER, count_processes, run, start, stderr, stdout, wait_until};
 
 /// Arguments for the demo binary `CLUSTER` that make a run short.
 const FAST_OPTIONS: [&str; 6] = [
@@ -21,14 +19,14 @@ const FAST_OPTIONS: [&str; 6] = [
     "wal_segment_bytes=1048576",
 ];
 
-#[tokio::test]
+#[test]
 #[ignore = "takes half a minute"]
-async fn demo_kills_leader_and_loses_no_write() {
+fn demo_kills_leader_and_loses_no_write() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
     let arguments =
         [&["--data", data, "--seconds", "3", "--concurrency", "8"], &FAST_OPTIONS[..]].concat();
-    let output = run(CLUSTER, &arguments).await;
+    let output = run(CLUSTER, &arguments);
     let lines = stdout(&output);
     assert!(output.status.success(), "{lines}{}", stderr(&output));
     for part in [
@@ -61,59 +59,58 @@ async fn demo_kills_leader_and_loses_no_write() {
         line.split(' ').next().unwrap().replace(',', "").parse().unwrap()
     };
     let second_run =
-        run(CLUSTER, &[&["--data", data, "--seconds", "3"], &FAST_OPTIONS[..]].concat()).await;
+        run(CLUSTER, &[&["--data", data, "--seconds", "3"], &FAST_OPTIONS[..]].concat());
     assert!(second_run.status.success(), "{}{}", stdout(&second_run), stderr(&second_run));
     assert!(counter(&stdout(&second_run)) > counter(&lines), "{lines}{}", stdout(&second_run));
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes several seconds"]
-async fn interrupted_demo_leaves_no_process() {
+fn interrupted_demo_leaves_no_process() {
     // The demo exits with code 130 on any signal that it can handle. SIGKILL leaves no exit code.
-    for (signal_flag, status) in
-        [("-INT", Some(130)), ("-TERM", Some(130)), ("-HUP", Some(130)), ("-KILL", None)]
-    {
+    for (signal, status) in [
+        (Signal::Interrupt, Some(130)),
+        (Signal::Terminate, Some(130)),
+        (Signal::HangUp, Some(130)),
+        (Signal::Kill, None),
+    ] {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().to_str().unwrap();
         let mut child = start(CLUSTER, &[&["--data", data], &FAST_OPTIONS[..]].concat());
-        let has_exited = |child: &mut Child| child.try_wait().unwrap().is_some();
-        let is_started = || count_processes(dir.path()) == 4 || has_exited(&mut child);
-        wait_until("the demo and three servers to start", is_started).await;
-        assert!(!has_exited(&mut child), "{signal_flag}: {}", stderr(&wait_for_exit(child).await));
-        signal(signal_flag, &child).await;
-        let output = wait_for_exit(child).await;
-        assert_eq!(output.status.code(), status, "{signal_flag}: {}", stderr(&output));
-        wait_until("all processes to exit", || count_processes(dir.path()) == 0).await;
+        let is_started = || count_processes(dir.path()) == 4 || child.exit_status().is_some();
+        wait_until("the demo and three servers to start", is_started);
+        assert_eq!(child.exit_status(), None, "{signal:?}");
+        child.signal(signal);
+        let output = child.wait_with_output();
+        assert_eq!(output.status.code(), status, "{signal:?}: {}", stderr(&output));
+        wait_until("all processes to exit", || count_processes(dir.path()) == 0);
     }
 }
 
-/// Returns a demo command that creates its temporary directory in `dir`.
-fn demo_command(dir: &Path, arguments: &[&str]) -> Command {
+/// Starts a demo that creates its temporary directory in `dir`.
+fn start_demo(dir: &Path, arguments: &[&str]) -> Process {
     let mut command = Command::new(CLUSTER);
-    command.args(arguments).args(FAST_OPTIONS).env("TMPDIR", dir);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.kill_on_drop(true);
-    command
+    Process::start(command.args(arguments).args(FAST_OPTIONS).env("TMPDIR", dir))
 }
 
-#[tokio::test]
-async fn removes_temp_dir_after_interrupt() {
+#[test]
+fn removes_temp_dir_after_interrupt() {
     let dir = tempfile::tempdir().unwrap();
-    let child = demo_command(dir.path(), &[]).spawn().unwrap();
+    let mut child = start_demo(dir.path(), &[]);
     // This counts the processes with `dir` in their command line. The demo is not among them,
     // because it gets `dir` through `TMPDIR`.
-    wait_until("three servers to start", || count_processes(dir.path()) == 3).await;
-    signal("-INT", &child).await;
-    let output = wait_for_exit(child).await;
+    wait_until("three servers to start", || count_processes(dir.path()) == 3);
+    child.signal(Signal::Interrupt);
+    let output = child.wait_with_output();
     assert_eq!(output.status.code(), Some(130), "{}{}", stdout(&output), stderr(&output));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes several seconds"]
-async fn removes_temp_dir_after_full_run() {
+fn removes_temp_dir_after_full_run() {
     let dir = tempfile::tempdir().unwrap();
-    let output = demo_command(dir.path(), &["--seconds", "3"]).output().await.unwrap();
+    let output = start_demo(dir.path(), &["--seconds", "3"]).wait_with_output();
     assert!(output.status.success(), "{}{}", stdout(&output), stderr(&output));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }

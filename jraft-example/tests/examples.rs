@@ -2,15 +2,17 @@
 #![cfg(target_os = "linux")]
 
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
 
 use jraft_core::{GroupTime, RequestId, Runtime};
 use jraft_example::cluster::{Cluster, reserve_ports};
 use jraft_example::{real_time, settings::Settings};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
+use jraft_test_support::process::{Process, Signal, run};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+
+use crate::support::processes::{sleep_ms, wait_until};
 
 #[test]
 fn bank_example_matches_guide() {
@@ -32,7 +34,7 @@ async fn client_example_calls_counter_cluster() {
     let mut cluster = Cluster::new(program.into(), /* data */ None, &settings, &runtime).unwrap();
     cluster.start().await.unwrap();
     for (member, total) in cluster.endpoints().iter().zip([5, 10, 15]) {
-        let output = run_example("client", &[&member.to_string()]).await;
+        let output = run_example("client", &[&member.to_string()]);
         assert_eq!(output, format!("wrote {total}, read {total}\n"));
     }
     cluster.stop().await.unwrap();
@@ -47,11 +49,11 @@ fn example(name: &str) -> PathBuf {
         return program;
     }
     // Without `-p`, Cargo selects the same features as `cargo test`, and reuses its libraries.
-    let mut cargo = std::process::Command::new(env!("CARGO"));
+    let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--example", name]);
     cargo.arg("--target-dir").arg(profile_dir.parent().unwrap());
     cargo.args(profile_dir.ends_with("release").then_some("--release"));
-    let output = cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).output().unwrap();
+    let output = run(cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     program
 }
@@ -72,9 +74,7 @@ fn is_up_to_date(program: &Path) -> std::io::Result<bool> {
 
 /// A member process that is driven through stdin and stdout.
 struct ConsoleMember {
-    child: Child,
-    input: ChildStdin,
-    output: Lines<BufReader<ChildStdout>>,
+    process: Process,
     /// The terms in which it has reported being leader.
     leader_terms: Vec<u64>,
 }
@@ -82,16 +82,8 @@ struct ConsoleMember {
 impl ConsoleMember {
     fn start(program: &Path, me: &str, peers: &str, data: &Path) -> Self {
         std::fs::create_dir_all(data).unwrap();
-        let mut child = Command::new(program)
-            .args([me, peers, data.to_str().unwrap()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        let input = child.stdin.take().unwrap();
-        let output = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, input, output, leader_terms: Vec::new() }
+        let process = Process::start(Command::new(program).args([me, peers]).arg(data));
+        Self { process, leader_terms: Vec::new() }
     }
 
     /// Sends `command`, which must not change the counter, until the member responds with the
@@ -99,29 +91,28 @@ impl ConsoleMember {
     ///
     /// Commands fail while there is no leader, and an election can take a long time on an
     /// overloaded machine.
-    async fn total(&mut self, command: &str) -> i64 {
+    fn total(&mut self, command: &str) -> i64 {
         let mut errors = Vec::new();
         while errors.len() < 100 {
-            let response = self.request(command).await.expect("the member must keep running");
+            let response = self.request(command);
             match response.parse() {
                 Ok(total) => return total,
                 Err(_) => errors.push(response),
             }
-            real_time::sleep(Duration::from_millis(100)).await;
+            sleep_ms(100);
         }
         panic!("{command}: {errors:?}");
     }
 
     /// Adds `number` to the counter exactly once, and checks that the resulting total is `total`.
-    async fn add(&mut self, number: i64, total: i64) {
+    fn add(&mut self, number: i64, total: i64) {
         for _ in 0..10 {
-            let response =
-                self.request(&number.to_string()).await.expect("the member must keep running");
+            let response = self.request(&number.to_string());
             if let Ok(actual) = response.parse::<i64>() {
                 return assert_eq!(actual, total);
             }
             // The outcome may be unknown. Adding 0 reveals whether the command was applied.
-            match self.total("0").await {
+            match self.total("0") {
                 actual if actual == total => return,
                 actual => assert_eq!(actual, total - number, "after {response:?}"),
             }
@@ -129,37 +120,38 @@ impl ConsoleMember {
         panic!("failed to add {number}");
     }
 
-    /// Enters a line and returns the response, or `None` if the process has exited.
-    async fn request(&mut self, line: &str) -> Option<String> {
-        self.write(line).await;
+    /// Enters a line and returns the response.
+    fn request(&mut self, line: &str) -> String {
+        self.process.write_line(line);
         loop {
-            let line = self.next_line().await?;
+            let line = self.process.next_line();
             // Skip the messages about leadership changes, which can be printed at any time.
             if let Some(term) = line.strip_prefix("leader of term ") {
                 self.leader_terms.push(term.parse().unwrap());
             } else if !line.starts_with("no longer leader: ") {
-                return Some(line);
+                return line;
             }
         }
     }
 
-    async fn write(&mut self, line: &str) {
-        self.input.write_all(format!("{line}\n").as_bytes()).await.unwrap();
-    }
-
-    /// Returns the next output line, or `None` if the process has exited.
-    async fn next_line(&mut self) -> Option<String> {
-        let line = real_time::timeout(Duration::from_secs(20), self.output.next_line()).await;
-        line.expect("timed out waiting for output").unwrap()
-    }
-
     /// Closes stdin and waits for a successful exit.
-    async fn shut_down(self) {
-        let Self { mut child, input, .. } = self;
-        drop(input);
-        let result = real_time::timeout(Duration::from_secs(20), child.wait()).await;
-        assert!(result.expect("the member must exit when stdin closes").unwrap().success());
+    fn shut_down(mut self) {
+        self.process.close_stdin();
+        assert!(self.process.wait().success());
     }
+}
+
+/// Waits until any of the members prints a line. Returns the index of that member, and the line.
+fn next_line_of_any(members: &mut [ConsoleMember]) -> (usize, String) {
+    let mut found = None;
+    wait_until("a member to print a line", || {
+        found = members.iter_mut().enumerate().find_map(|(index, member)| {
+            assert_eq!(member.process.exit_status(), None, "the member must keep running");
+            Some((index, member.process.try_next_line()?))
+        });
+        found.is_some()
+    });
+    found.unwrap()
 }
 
 /// Returns three free addresses.
@@ -167,8 +159,8 @@ fn three_addresses() -> Vec<String> {
     reserve_ports(3).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
-#[tokio::test]
-async fn counter_survives_loss_of_one_process() {
+#[test]
+fn counter_survives_loss_of_one_process() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let list = peers.join(",");
@@ -182,41 +174,40 @@ async fn counter_survives_loss_of_one_process() {
     };
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
 
-    members[0].add(5, /* total */ 5).await;
-    members[1].add(10, /* total */ 15).await;
-    assert_eq!(members[2].total("get").await, 15);
-    let response = members[2].request("five").await.expect("the member must keep running");
+    members[0].add(5, /* total */ 5);
+    members[1].add(10, /* total */ 15);
+    assert_eq!(members[2].total("get"), 15);
+    let response = members[2].request("five");
     assert_eq!(response, "invalid digit found in string");
 
-    members[0].child.kill().await.unwrap();
-    assert_eq!(members[1].total("get").await, 15, "no write may be lost");
-    members[2].add(100, /* total */ 115).await;
+    members[0].process.kill();
+    assert_eq!(members[1].total("get"), 15, "no write may be lost");
+    members[2].add(100, /* total */ 115);
 
     members[0] = start(0);
-    assert_eq!(members[0].total("get").await, 115, "the restarted member must catch up");
+    assert_eq!(members[0].total("get"), 115, "the restarted member must catch up");
 
     for member in members {
-        member.shut_down().await;
+        member.shut_down();
     }
 }
 
-#[tokio::test]
-async fn sofajraft_counter_keeps_its_value_across_restarts() {
+#[test]
+fn sofajraft_counter_keeps_its_value_across_restarts() {
     let (dir, address) = (tempfile::tempdir().unwrap(), free_address());
     for value in [5, 10] {
         let mut server = Command::new(example("sofajraft_counter"));
         server.args(["server", dir.path().to_str().unwrap(), &address, &address]);
-        let mut server = server.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
-        let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
-        while lines.next_line().await.unwrap().unwrap() != "ready" {}
-        let output = run_example("sofajraft_counter", &["client", &address, "5"]).await;
+        let mut server = Process::start(&mut server);
+        server.wait_for_line(|line| line == "ready");
+        let output = run_example("sofajraft_counter", &["client", &address, "5"]);
         assert_eq!(output, format!("IncrementAndGetRequest: {value}\nGetValueRequest: {value}\n"));
-        server.kill().await.unwrap();
+        server.kill();
     }
 }
 
-#[tokio::test]
-async fn election_replaces_killed_leader() {
+#[test]
+fn election_replaces_killed_leader() {
     let (dir, peers) = (tempfile::tempdir().unwrap(), three_addresses());
     let start = |index: usize| {
         let data = dir.path().join(index.to_string());
@@ -225,63 +216,58 @@ async fn election_replaces_killed_leader() {
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
     let mut terms = Vec::new();
     while terms.len() < 2 {
-        let lines = members.iter_mut().map(|member| Box::pin(member.next_line()));
-        let (line, index, _) = futures_util::future::select_all(lines).await;
-        if let Some(term) = line.unwrap().strip_prefix("leader of term ") {
+        let (index, line) = next_line_of_any(&mut members);
+        if let Some(term) = line.strip_prefix("leader of term ") {
             terms.push(term.parse::<u64>().unwrap());
-            members.remove(index).child.kill().await.unwrap();
+            members.remove(index).process.kill();
         }
     }
     assert_ne!(terms[0], terms[1]);
 }
 
-#[tokio::test]
-async fn bank_survives_restarts_and_loss_of_database() {
+#[test]
+fn bank_survives_restarts_and_loss_of_database() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let (list, data) = (peers.join(","), |index: usize| dir.path().join(index.to_string()));
     let start =
         |index: usize| ConsoleMember::start(&example("bank"), &peers[index], &list, &data(index));
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
-    assert_eq!(members[0].total("").await, 0);
+    assert_eq!(members[0].total(""), 0);
     // An addition is repeated only if it has failed, so the reply is the reference.
-    let total = members[0].total("ann 5").await;
+    let total = members[0].total("ann 5");
     assert!(total >= 5, "{total}");
 
     for member in &mut members {
-        member.child.kill().await.unwrap();
+        member.process.kill();
     }
     members = (0..3).map(start).collect();
     for member in &mut members {
-        assert_eq!(member.total("").await, total, "after a crash");
+        assert_eq!(member.total(""), total, "after a crash");
     }
 
     for member in members {
-        member.shut_down().await;
+        member.shut_down();
     }
     std::fs::remove_dir_all(data(2).join("database")).unwrap();
     members = (0..3).map(start).collect();
     for member in &mut members {
-        assert_eq!(member.total("").await, total, "after a shutdown");
+        assert_eq!(member.total(""), total, "after a shutdown");
     }
 }
 
 /// A member process and the address of its HTTP API.
 struct HttpMember {
-    child: Child,
+    process: Process,
     http_address: String,
 }
 
 impl HttpMember {
     fn start(program: &str, me: &str, peers: &str, data: &Path) -> Self {
         let http = free_address();
-        let child = Command::new(example(program))
-            .args([&http, me, peers, data.join(port_of(me)).to_str().unwrap()])
-            .stdout(Stdio::null())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        Self { child, http_address: http }
+        let mut command = Command::new(example(program));
+        command.args([&http, me, peers]).arg(data.join(port_of(me)));
+        Self { process: Process::start(&mut command), http_address: http }
     }
 
     /// Retries a request, such as `GET /status`, until it completes. Returns the status and body.
@@ -338,7 +324,7 @@ async fn kv_replicates_and_recovers_from_snapshots() {
     assert_eq!(members[0].send("PUT /kv/b", "newer").await, written);
 
     for (member, me) in members.iter_mut().zip(&peers) {
-        member.child.kill().await.unwrap();
+        member.process.kill();
         let snapshot_dir = dir.path().join(port_of(me)).join("snapshot/1-kv");
         assert_eq!(std::fs::read_dir(snapshot_dir).unwrap().count(), 1, "a snapshot must exist");
     }
@@ -399,11 +385,8 @@ async fn locks_exits_on_sigterm_while_client_waits() {
     waiting.write_all(b"GET /free/printer HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     // The server has one more request to accept and to commit, and reads the first one meanwhile.
     assert_eq!(member.send("PUT /locks/scanner/alice/600", "").await.0, 200);
-    let pid = member.child.id().unwrap().to_string();
-    let kill = Command::new("sh").args(["-c", "kill -TERM $0", &pid]).status();
-    assert!(kill.await.unwrap().success());
-    let exit = real_time::timeout(Duration::from_secs(30), member.child.wait()).await;
-    assert!(exit.expect("the member must exit").unwrap().success());
+    member.process.signal(Signal::Terminate);
+    assert!(member.process.wait().success());
     let mut response = String::new();
     // On an overloaded machine, the server may close the connection before it reads the request.
     let is_closed = waiting.read_to_string(&mut response).await.is_err() || response.is_empty();
@@ -432,25 +415,18 @@ async fn watch_survives_snapshot_and_reports_change() {
     panic!("the watch did not report a change");
 }
 
-#[tokio::test]
-async fn kv_prints_readable_error_when_node_fails() {
+#[test]
+fn kv_prints_readable_error_when_node_fails() {
     let dir = tempfile::tempdir().unwrap();
     let (me, data) = (free_address(), dir.path().join("data"));
-    let mut member = Command::new(example("kv"))
-        .args([&free_address(), &me, &me, data.to_str().unwrap()])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(member.stdout.take().unwrap()).lines();
-    assert!(lines.next_line().await.unwrap().unwrap().starts_with("listening on"));
+    let mut command = Command::new(example("kv"));
+    let mut member = Process::start(command.args([&free_address(), &me, &me]).arg(&data));
+    assert!(member.next_line().starts_with("listening on"));
     // Moving the data directory away makes the node fail.
     std::fs::rename(&data, dir.path().join("gone")).unwrap();
-    let output = real_time::timeout(Duration::from_secs(30), member.wait_with_output()).await;
-    let output = output.expect("timed out waiting for exit").unwrap();
-    let stderr = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    let status = member.wait();
+    let stderr = member.stderr();
+    assert_eq!(status.code(), Some(1), "{stderr}");
     // Another thread writes the node's log, so its lines may precede or follow the error.
     let error = stderr.lines().find(|line| line.starts_with("Error: "));
     assert!(error.is_some_and(|line| line.ends_with(" (EIO)")), "{stderr}");
@@ -458,10 +434,8 @@ async fn kv_prints_readable_error_when_node_fails() {
 }
 
 /// Runs an example to completion and returns its stdout.
-async fn run_example(name: &str, arguments: &[&str]) -> String {
-    let output = Command::new(example(name)).args(arguments).stdin(Stdio::null()).output();
-    let output = real_time::timeout(Duration::from_secs(30), output).await.expect("timed out");
-    let output = output.unwrap();
+fn run_example(name: &str, arguments: &[&str]) -> String {
+    let output = Process::start(Command::new(example(name)).args(arguments)).wait_with_output();
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -475,17 +449,17 @@ fn free_address() -> String {
     format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0])
 }
 
-#[tokio::test]
-async fn custom_log_stores_entries() {
-    let lines = run_example("custom_log", &[&free_address()]).await;
+#[test]
+fn custom_log_stores_entries() {
+    let lines = run_example("custom_log", &[&free_address()]);
     assert!(lines.starts_with("one is line 1\ntwo is line 2\nthree is line 3\n"), "{lines}");
     // Entry 1 is the configuration entry with which the leader starts its term.
     assert!(lines.ends_with("the store holds entries 1 to 4\n"), "{lines}");
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes several seconds"]
-async fn java_member_forwards_to_leader() {
+fn java_member_forwards_to_leader() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| {
@@ -498,25 +472,25 @@ async fn java_member_forwards_to_leader() {
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     for (member, (number, total)) in members.iter_mut().zip([(5, 5), (7, 12), (-2, 10)]) {
-        member.add(number, total).await;
+        member.add(number, total);
     }
     let mut terms = Vec::new();
     for member in &mut members {
         // This also consumes the leadership messages printed since the last command.
-        assert_eq!(member.total("0").await, 10);
+        assert_eq!(member.total("0"), 10);
         terms.extend_from_slice(&member.leader_terms);
     }
     terms.sort_unstable();
     let one_per_term = terms.windows(2).all(|pair| pair[0] < pair[1]);
     assert!(!terms.is_empty() && one_per_term, "expected one leader per term: {terms:?}");
-    let response = members[0].request("five").await;
-    assert_eq!(response.as_deref(), Some("invalid digit found in string"));
-    members.remove(0).shut_down().await;
+    let response = members[0].request("five");
+    assert_eq!(response, "invalid digit found in string");
+    members.remove(0).shut_down();
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes several seconds"]
-async fn outbox_resumes_on_next_leader() {
+fn outbox_resumes_on_next_leader() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();
     let start = |me: &String| {
@@ -529,39 +503,38 @@ async fn outbox_resumes_on_next_leader() {
     };
     let mut members: Vec<ConsoleMember> = peers.iter().map(start).collect();
     let email = "email 1: thank you for ordering tea";
-    let leader = order_and_find_sender(&mut members, "tea", email).await;
-    for (index, member) in members.iter_mut().enumerate().filter(|(index, _)| *index != leader) {
-        let next_line = real_time::timeout(Duration::from_millis(300), member.output.next_line());
-        let line = next_line.await.and_then(|line| line.unwrap());
-        assert_ne!(line.as_deref(), Some(email), "follower {index} must not send email");
+    let leader = order_and_find_sender(&mut members, "tea", email);
+    sleep_ms(300);
+    for (index, member) in members.iter().enumerate().filter(|(index, _)| *index != leader) {
+        assert!(!member.process.stdout().contains(email), "follower {index} must not send email");
     }
     drop(members.remove(leader));
-    order_and_find_sender(&mut members, "milk", "email 2: thank you for ordering milk").await;
+    order_and_find_sender(&mut members, "milk", "email 2: thank you for ordering milk");
 }
 
 /// Places an order on the first member. Returns the index of the member that sends `email`.
-async fn order_and_find_sender(members: &mut [ConsoleMember], item: &str, email: &str) -> usize {
-    members[0].write(item).await;
+fn order_and_find_sender(members: &mut [ConsoleMember], item: &str, email: &str) -> usize {
+    members[0].process.write_line(item);
     for _ in 0..1000 {
-        for (index, member) in members.iter_mut().enumerate() {
-            let line = real_time::timeout(Duration::from_millis(20), member.output.next_line());
-            match line.await.map(|line| line.unwrap().expect("the member must keep running")) {
-                Some(line) if line == email => return index,
-                // Orders are rejected while there is no leader.
-                Some(line) if line.starts_with("rejected: ") => member.write(item).await,
-                _ => {}
-            }
+        let (index, line) = next_line_of_any(members);
+        if line == email {
+            return index;
+        }
+        // Orders are rejected while there is no leader.
+        if line.starts_with("rejected: ") {
+            sleep_ms(50);
+            members[index].process.write_line(item);
         }
     }
     panic!("no member sent {email:?}");
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "takes several seconds"]
-async fn many_groups_are_created_restarted_and_destroyed() {
+fn many_groups_are_created_restarted_and_destroyed() {
     let dir = tempfile::tempdir().unwrap();
     let addresses = [free_address(), free_address()];
-    let start = async || {
+    let start = || {
         let peers = addresses.join(",");
         let start = |me: &String| {
             ConsoleMember::start(
@@ -574,41 +547,41 @@ async fn many_groups_are_created_restarted_and_destroyed() {
         let mut members = addresses.each_ref().map(start);
         // A member responds once it listens.
         for member in &mut members {
-            member.request("list").await.unwrap();
+            member.request("list");
         }
         members
     };
-    let check = async |member: &mut ConsoleMember, line: &str, expected: &str| {
+    let check = |member: &mut ConsoleMember, line: &str, expected: &str| {
         // Adding 0 is safe to repeat until the group has a leader.
         if let Some((key, _)) = line.split_once(' ').filter(|_| expected.contains(" has ")) {
             let probe = format!("{key} 0");
             for _ in 0..10 {
-                if member.request(&probe).await.unwrap().contains(" has ") {
+                if member.request(&probe).contains(" has ") {
                     break;
                 }
             }
         }
-        assert_eq!(member.request(line).await.unwrap(), expected, "{line}");
+        assert_eq!(member.request(line), expected, "{line}");
     };
 
-    let [mut first, mut second] = start().await;
-    check(&mut first, "list", "banks: ").await;
+    let [mut first, mut second] = start();
+    check(&mut first, "list", "banks: ");
     for bank in ["north", "south", "west", "west"] {
-        check(&mut first, &format!("create {bank}"), "done").await;
+        check(&mut first, &format!("create {bank}"), "done");
     }
-    check(&mut first, "north/alice 5", "north/alice has 5").await;
-    check(&mut second, "south/alice 7", "south/alice has 7").await;
-    check(&mut second, "destroy south", "done").await;
-    check(&mut first, "south/alice 1", "no such bank").await;
+    check(&mut first, "north/alice 5", "north/alice has 5");
+    check(&mut second, "south/alice 7", "south/alice has 7");
+    check(&mut second, "destroy south", "done");
+    check(&mut first, "south/alice 1", "no such bank");
     for mut member in [first, second] {
-        member.child.kill().await.unwrap();
+        member.process.kill();
     }
 
-    let [mut first, mut second] = start().await;
-    check(&mut second, "list", "banks: north west").await;
-    check(&mut second, "north/alice -2", "north/alice has 3").await;
-    check(&mut first, "create south", "done").await;
-    check(&mut first, "south/alice 1", "south/alice has 1").await;
-    first.shut_down().await;
-    second.shut_down().await;
+    let [mut first, mut second] = start();
+    check(&mut second, "list", "banks: north west");
+    check(&mut second, "north/alice -2", "north/alice has 3");
+    check(&mut first, "create south", "done");
+    check(&mut first, "south/alice 1", "south/alice has 1");
+    first.shut_down();
+    second.shut_down();
 }

@@ -1,9 +1,8 @@
 //! Tests the exit status, output and error messages of the binaries.
 #![cfg(target_os = "linux")]
 
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::support::processes::{
@@ -14,7 +13,7 @@ use jraft_example::cluster::{Cluster, find_leader, reserve_ports};
 use jraft_example::counter::{Add, Stats};
 use jraft_example::real_time;
 use jraft_example::settings::Settings;
-use tokio::io::{AsyncBufReadExt, BufReader};
+use jraft_test_support::process::{Process, Signal};
 
 /// Starts three servers with short election timeouts and the given options. Returns the cluster and
 /// the index of its leader.
@@ -52,8 +51,8 @@ fn peers(cluster: &Cluster) -> String {
     members.join(",")
 }
 
-#[tokio::test]
-async fn usage_error_exits_with_2() {
+#[test]
+fn usage_error_exits_with_2() {
     // The server's arguments are its data directory, the group, its own address, and the initial
     // members (`-` for none).
     for (program, arguments) in [
@@ -69,16 +68,16 @@ async fn usage_error_exits_with_2() {
         (CLUSTER, &["--set", "max_replicator_inflight_msgs=0"]),
         (CLUSTER, &["server", "/tmp/x"]),
     ] {
-        let output = run(program, arguments).await;
+        let output = run(program, arguments);
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", stderr(&output));
         assert!(!output.stderr.is_empty());
     }
 }
 
 /// `kill-loop` is a separate program. Using it as a subcommand prints the command to run instead.
-#[tokio::test]
-async fn kill_loop_subcommand_points_to_separate_program() {
-    let output = run(CLUSTER, &["kill-loop", "--rounds", "5"]).await;
+#[test]
+fn kill_loop_subcommand_points_to_separate_program() {
+    let output = run(CLUSTER, &["kill-loop", "--rounds", "5"]);
     assert_eq!(output.status.code(), Some(2));
     let command = "cargo run --release -p jraft-bench --bin kill-loop -- --rounds 5\n";
     assert!(stderr(&output).ends_with(command), "{}", stderr(&output));
@@ -86,9 +85,9 @@ async fn kill_loop_subcommand_points_to_separate_program() {
 
 /// The demo's unit tests check the effect of the option on virtual time. On real time, a busy
 /// machine can cause further elections, so this checks only what holds regardless.
-#[tokio::test]
-async fn election_demo_prints_log_lines_of_nodes_and_summary() {
-    let output = run(ELECTION_DEMO, &[]).await;
+#[test]
+fn election_demo_prints_log_lines_of_nodes_and_summary() {
+    let output = run(ELECTION_DEMO, &[]);
     let lines = stdout(&output);
     assert!(output.status.success(), "{lines}{}", stderr(&output));
     for part in [
@@ -103,15 +102,15 @@ async fn election_demo_prints_log_lines_of_nodes_and_summary() {
 }
 
 /// `cargo test --workspace` enables the features, and `cargo test` does not.
-#[tokio::test]
-async fn argument_for_missing_feature_names_that_feature() {
+#[test]
+fn argument_for_missing_feature_names_that_feature() {
     let server = ["/proc/x", "counter", "127.0.0.1:1", "-"];
     for (feature, is_enabled, arguments) in [
         ("tls", cfg!(feature = "tls"), &["--cert", "c", "--key", "k", "--ca", "a"][..]),
         ("on-disk", cfg!(feature = "on-disk"), &["--on-disk"]),
         ("sqlite", cfg!(feature = "sqlite"), &["--on-disk=sqlite"]),
     ] {
-        let output = run(SERVER, &[&server, arguments].concat()).await;
+        let output = run(SERVER, &[&server, arguments].concat());
         let names_feature =
             stderr(&output).contains(&format!("--features jraft-example/{feature}"));
         assert_eq!(names_feature, !is_enabled, "{}", stderr(&output));
@@ -119,51 +118,44 @@ async fn argument_for_missing_feature_names_that_feature() {
     }
 }
 
-#[tokio::test]
-async fn help_has_examples() {
+#[test]
+fn help_has_examples() {
     for program in [CLIENT, SERVER, CLUSTER, ELECTION_DEMO] {
-        let output = run(program, &["--help"]).await;
+        let output = run(program, &["--help"]);
         assert!(output.status.success());
         assert!(stdout(&output).contains("Example"), "{program}");
     }
 }
 
-#[tokio::test]
-async fn unreachable_group_exits_as_rejected() {
+#[test]
+fn unreachable_group_exits_as_rejected() {
     let arguments = ["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"];
-    let output = run(CLIENT, &arguments).await;
+    let output = run(CLIENT, &arguments);
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
     assert!(stderr(&output).starts_with("rejected, nothing was changed: "));
     let hint =
         "run `jraft-admin 127.0.0.1:1 -g counter why` to check whether the group has a leader\n";
     assert!(stderr(&output).ends_with(hint), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
-    assert_eq!(run_watch_until("127.0.0.1:1", |_| true).await, Some(1));
+    assert_eq!(run_watch_until("127.0.0.1:1", |_| true), Some(1));
 }
 
 /// Runs the client's `watch` command until it prints a line that satisfies `condition`. Then sends
 /// it SIGINT and returns its exit status.
-async fn run_watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
+fn run_watch_until(peers: &str, condition: impl Fn(&str) -> bool) -> Option<i32> {
     let mut watch = processes::start(CLIENT, &["counter", peers, "watch", "--every-ms", "50"]);
-    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let mut line = String::new();
-    let result = real_time::timeout(Duration::from_secs(60), async {
-        while line.is_empty() || !condition(&line) {
-            line = lines.next_line().await.unwrap().unwrap();
-        }
-    });
-    assert!(result.await.is_some(), "the last line is {line:?}");
-    processes::signal("-INT", &watch).await;
-    watch.wait().await.unwrap().code()
+    watch.wait_for_line(|line| !line.is_empty() && condition(line));
+    watch.signal(Signal::Interrupt);
+    watch.wait().code()
 }
 
-#[tokio::test]
-async fn file_errors_include_path() {
+#[test]
+fn file_errors_include_path() {
     for (program, arguments) in [
         (SERVER, &["/proc/x/1", "counter", "127.0.0.1:1", "-"][..]),
         (CLUSTER, &["--data", "/proc/x"]),
     ] {
-        let output = run(program, arguments).await;
+        let output = run(program, arguments);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}");
         assert!(stderr(&output).contains("/proc/x"), "{}", stderr(&output));
     }
@@ -177,24 +169,24 @@ async fn three_servers_serve_all_client_commands() {
     let runtime = Runtime::new().unwrap();
     let (mut cluster, _) = start_cluster(&runtime, &[]).await;
     let peers = peers(&cluster);
-    let client = async |arguments: &[&str]| {
-        let output = run(CLIENT, &[&["counter", &peers], arguments].concat()).await;
+    let client = |arguments: &[&str]| {
+        let output = run(CLIENT, &[&["counter", &peers], arguments].concat());
         (output.status.code().unwrap(), stdout(&output), stderr(&output))
     };
-    assert_eq!(client(&["add", "5"]).await, (0, "5\n".into(), String::new()));
-    assert_eq!(client(&["add", "-7"]).await, (0, "-2\n".into(), String::new()));
-    assert_eq!(client(&["get"]).await, (0, "-2\n".into(), String::new()));
+    assert_eq!(client(&["add", "5"]), (0, "5\n".into(), String::new()));
+    assert_eq!(client(&["add", "-7"]), (0, "-2\n".into(), String::new()));
+    assert_eq!(client(&["get"]), (0, "-2\n".into(), String::new()));
     for member in peers.split(',') {
-        assert_eq!(client(&["--to", member, "add", "1"]).await.1, "-1\n");
-        assert_eq!(client(&["--to", member, "get"]).await.1, "-1\n");
-        assert_eq!(client(&["--to", member, "get", "--local"]).await.1, "-1\n");
-        assert_eq!(client(&["--to", member, "add", "-1"]).await.1, "-2\n");
+        assert_eq!(client(&["--to", member, "add", "1"]).1, "-1\n");
+        assert_eq!(client(&["--to", member, "get"]).1, "-1\n");
+        assert_eq!(client(&["--to", member, "get", "--local"]).1, "-1\n");
+        assert_eq!(client(&["--to", member, "add", "-1"]).1, "-2\n");
     }
-    let (status, _, err) = client(&["add", &i64::MIN.to_string()]).await;
+    let (status, _, err) = client(&["add", &i64::MIN.to_string()]);
     assert!(status == 1 && err.contains("would overflow"), "{status}: {err}");
-    assert_eq!(client(&["add", "2"]).await.1, "0\n");
+    assert_eq!(client(&["add", "2"]).1, "0\n");
 
-    let output = run(CLIENT, &["other", &peers, "get", "--timeout-ms", "2000"]).await;
+    let output = run(CLIENT, &["other", &peers, "get", "--timeout-ms", "2000"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("no clients of group other"), "{}", stderr(&output));
 
@@ -203,7 +195,7 @@ async fn three_servers_serve_all_client_commands() {
     for _ in 0..60 {
         // `--reads 50` makes 50% of the operations reads.
         let (status, out, err) =
-            client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
+            client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]);
         assert_eq!(status, 0, "{out}{err}");
         let line: serde_json::Value = serde_json::from_str(&out).unwrap();
         let keys = Vec::from_iter(line.as_object().unwrap().keys().map(String::as_str)).join(" ");
@@ -215,17 +207,17 @@ async fn three_servers_serve_all_client_commands() {
         }
     }
     assert!(reads > 0);
-    assert_eq!(client(&["get"]).await.1, format!("{total}\n"));
+    assert_eq!(client(&["get"]).1, format!("{total}\n"));
 
     let counter = format!("counter {total},");
     let has_leader = |line: &str| line.contains(" leader of term") && line.contains(&counter);
-    assert_eq!(run_watch_until(&peers, has_leader).await, Some(0));
+    assert_eq!(run_watch_until(&peers, has_leader), Some(0));
 
     // Without a majority, an addition is either rejected (status 1) or has an unknown outcome
     // (status 3).
     cluster.kill(0).await.unwrap();
     cluster.kill(1).await.unwrap();
-    let (status, out, _) = client(&["add", "1", "--timeout-ms", "1500"]).await;
+    let (status, out, _) = client(&["add", "1", "--timeout-ms", "1500"]);
     assert!(matches!((status, out.as_str()), (1 | 3, "")), "{status}");
     cluster.stop().await.unwrap();
 }
@@ -272,8 +264,8 @@ async fn servers_recover_from_local_and_installed_snapshots() {
     cluster.stop().await.unwrap();
 }
 
-#[tokio::test]
-async fn server_prints_options_and_exits_on_eof() {
+#[test]
+fn server_prints_options_and_exits_on_eof() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     std::fs::write(&file, "[raft]\nmax_replicator_inflight_msgs = 7\n").unwrap();
@@ -283,7 +275,7 @@ async fn server_prints_options_and_exits_on_eof() {
     // The server's stdin is empty, so `--exit-on-eof` makes it exit right after startup.
     let set = "step_down_when_vote_timedout=false";
     let arguments = [&data, "counter", &me, &me, "--options", &file, "--set", set, "--exit-on-eof"];
-    let output = run(SERVER, &arguments).await;
+    let output = run(SERVER, &arguments);
     assert!(output.status.success(), "{}", stderr(&output));
     let lines = stdout(&output);
     assert!(lines.contains("option * max_replicator_inflight_msgs = 7 (default 256)\n"), "{lines}");
@@ -292,17 +284,17 @@ async fn server_prints_options_and_exits_on_eof() {
     assert!(lines.ends_with("exiting: stdin closed\n"));
 }
 
-#[tokio::test]
-async fn sigterm_shuts_server_down_gracefully() {
+#[test]
+fn sigterm_shuts_server_down_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").display().to_string();
     let port = reserve_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
-    let child = processes::start(SERVER, &[&data, "counter", &me, &me]);
+    let mut child = processes::start(SERVER, &[&data, "counter", &me, &me]);
     let is_listening = || std::net::TcpStream::connect(&me).is_ok();
-    wait_until("the server to listen", is_listening).await;
-    processes::signal("-TERM", &child).await;
-    let output = processes::wait_for_exit(child).await;
+    wait_until("the server to listen", is_listening);
+    child.signal(Signal::Terminate);
+    let output = child.wait_with_output();
     assert!(output.status.success(), "{}", stderr(&output));
     assert!(stdout(&output).ends_with("exiting: SIGTERM\n"), "{}", stdout(&output));
     assert!(!is_listening());
@@ -333,19 +325,14 @@ fn writes_each_line_atomically() {
     let dir = tempfile::tempdir().unwrap();
     let me = format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0]);
     let start = || {
-        let output = || Stdio::from(OwnedFd::from(sender.try_clone().unwrap()));
-        let mut server = std::process::Command::new(SERVER);
-        server.arg(dir.path()).args(["counter", &me, &me]).stdin(Stdio::null());
-        server.stdout(output()).stderr(output()).spawn().unwrap()
+        let mut server = Command::new(SERVER);
+        server.arg(dir.path()).args(["counter", &me, &me]);
+        Process::start_with_socket(&mut server, sender.try_clone().unwrap())
     };
-    let mut first = start();
+    let _first = start();
     read_lines_until(&["ready", "to leader (term"], &receiver);
     // A second server fails because the data directory is in use. Its error must also be written as
     // a whole line.
-    let mut second = start();
+    let _second = start();
     read_lines_until(&["is in use"], &receiver);
-    for server in [&mut first, &mut second] {
-        server.kill().unwrap();
-        server.wait().unwrap();
-    }
 }

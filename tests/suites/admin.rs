@@ -7,10 +7,11 @@
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use jraft_core::{App, AppHandle, RaftGroupService, block_on};
+use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::{free_addresses, program};
 use jraft_tests::until;
@@ -26,12 +27,8 @@ struct Admin {
 impl Admin {
     /// Runs a command and returns its exit code, standard output and standard error.
     fn run(&self, command: &[&str]) -> (i32, String, String) {
-        let output = Command::new(program("jraft-admin"))
-            .args([&self.peers, "--group", "unit"])
-            .args(command)
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
+        let mut admin = Command::new(program("jraft-admin"));
+        let output = process::run(admin.args([&self.peers, "--group", "unit"]).args(command));
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().trim_end().to_owned();
         (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
     }

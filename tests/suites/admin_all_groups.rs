@@ -1,8 +1,9 @@
 //! Runs `jraft-admin` against processes with several groups.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use jraft_core::{NodeOptions, RaftGroupService, Runtime, block_on};
+use jraft_test_support::process;
 use jraft_tests::cluster;
 use jraft_tests::programs::program;
 use jraft_tests::world::World;
@@ -45,7 +46,7 @@ impl Process {
 /// Runs `jraft-admin` with the words of `line`. Returns its exit code and all of its output.
 fn admin(line: &str) -> (i32, String) {
     let mut command = Command::new(program("jraft-admin"));
-    let output = command.args(line.split(' ')).stdin(Stdio::null()).output().unwrap();
+    let output = process::run(command.args(line.split(' ')));
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)
 }

@@ -7,10 +7,11 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use jraft_test_support::process::{Process, Signal, run};
 use jraft_tests::programs::{cargo, free_addresses, program, root};
 use jraft_tests::{print_uncaptured, until, wait};
 use serde_json::Value;
@@ -92,7 +93,7 @@ fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
             compiler.arg("-L").arg(format!("dependency={}", dir.display()));
         }
     }
-    let compiler_output = compiler.output().unwrap();
+    let compiler_output = run(&mut compiler);
     assert!(
         compiler_output.status.success(),
         "{}",
@@ -103,7 +104,7 @@ fn build(dir: &Path, changes: &[(&str, &str)]) -> [PathBuf; 2] {
 
 /// Three member processes, each with an HTTP API.
 struct Members {
-    processes: [Child; 3],
+    processes: [Process; 3],
     http_addresses: [String; 3],
     peers: [String; 3],
     dir: TempDir,
@@ -123,9 +124,8 @@ impl Members {
 
     /// Stops a member with SIGTERM, and restarts it with another program.
     fn replace(&mut self, index: usize, program: &Path) {
-        let pid = self.processes[index].id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
-        assert!(self.processes[index].wait().unwrap().success());
+        self.processes[index].signal(Signal::Terminate);
+        assert!(self.processes[index].wait().success());
         self.processes[index] =
             spawn_member(program, index, &self.http_addresses, &self.peers, self.dir.path());
         self.wait_until_responsive(index);
@@ -143,18 +143,9 @@ impl Members {
     /// Runs `jraft-admin` and returns whether it succeeded, and its output.
     fn admin(&self, command: &[&str]) -> (bool, String) {
         let group = [&self.peers.join(","), "--group", "locks"];
-        let output =
-            Command::new(program("jraft-admin")).args(group).args(command).output().unwrap();
+        let output = run(Command::new(program("jraft-admin")).args(group).args(command));
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.success(), text)
-    }
-}
-
-impl Drop for Members {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
-            drop((process.kill(), process.wait()));
-        }
     }
 }
 
@@ -164,12 +155,12 @@ fn spawn_member(
     http_addresses: &[String; 3],
     peers: &[String; 3],
     data: &Path,
-) -> Child {
+) -> Process {
     let mut command = Command::new(program);
     command
         .args([&http_addresses[index], &peers[index], &peers.join(",")])
         .arg(data.join(index.to_string()));
-    command.stdout(Stdio::null()).spawn().unwrap()
+    Process::start(&mut command)
 }
 
 /// Sends an HTTP request and returns the status and body, or `None` if there is no response.
@@ -305,7 +296,7 @@ fn rolling_upgrade_causes_no_client_errors() {
     let errors: BTreeMap<_, _> = stats.iter().flat_map(|stats| &stats.errors).collect();
     assert!(errors.is_empty(), "{errors:?}");
     for process in &mut members.processes {
-        assert!(process.try_wait().unwrap().is_none(), "no member may exit");
+        assert_eq!(process.exit_status(), None, "no member may exit");
     }
     until("`status` reports a healthy group", TIMEOUT, || members.admin(&["status"]).0);
 }

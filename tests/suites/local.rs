@@ -10,19 +10,24 @@ mod stuck_machines;
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use jraft_tests::programs::{Server, cargo, free_addresses, run, target_dir};
+use jraft_test_support::process::{Process, Signal};
+use jraft_tests::programs::{cargo, free_addresses, program, run, target_dir};
 use jraft_tests::{env_setting, print_uncaptured, until_some};
+
+const SHORT_TIMEOUTS: [&str; 4] =
+    ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
 
 /// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
 /// is lost or duplicated. `flags` select the node to kill, and the kind of state machine.
 fn check_kill_loop(flags: &[&str], rounds: &str) {
-    let settings = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
     // Failover is slow on a loaded machine, and its duration is not under test.
     let relaxed_limits = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
-    let arguments = [&["--rounds", rounds], flags, &settings[..], &relaxed_limits[..]].concat();
+    let arguments =
+        [&["--rounds", rounds], flags, &SHORT_TIMEOUTS[..], &relaxed_limits[..]].concat();
     let output = run("kill-loop", &arguments);
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -68,6 +73,19 @@ fn leader_failure_causes_no_client_errors() {
     print_uncaptured(out.lines().last().unwrap());
 }
 
+/// Starts a `counter-server` with short election timeouts, without waiting until it is ready.
+fn spawn_server(data: &Path, me: &str, peers: &str) -> Process {
+    let mut command = Command::new(program("counter-server"));
+    Process::start(command.arg(data).args(["counter", me, peers]).args(SHORT_TIMEOUTS))
+}
+
+/// Starts a `counter-server`, and waits until it is ready.
+fn start_server(data: &Path, me: &str, peers: &str) -> Process {
+    let mut server = spawn_server(data, me, peers);
+    server.wait_for_line(|line| line.starts_with("ready "));
+    server
+}
+
 /// Runs `counter-client` and returns its output. `peers` lists the group's members.
 fn run_client(peers: &str, command: &[&str]) -> String {
     let output =
@@ -82,18 +100,16 @@ fn run_client(peers: &str, command: &[&str]) -> String {
 fn restart_keeps_value() {
     let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
-    let start =
-        || Server::start(dir.path(), &me, /* peers */ &me, /* settings */ &[]).wait_until_ready();
-    let server = start();
+    let start = || start_server(dir.path(), &me, /* peers */ &me);
+    let mut server = start();
     assert_eq!(run_client(&me, &["add", "5"]), "5");
     server.kill();
     let mut server = start();
     assert_eq!(run_client(&me, &["get"]), "5");
     assert_eq!(run_client(&me, &["add", "2"]), "7");
-    server.signal("-TERM");
-    let (status, text) = server.wait_for_exit();
-    assert_eq!(status, Some(0), "{text}");
-    assert!(text.contains("exiting: SIGTERM"), "{text}");
+    server.signal(Signal::Terminate);
+    assert_eq!(server.wait().code(), Some(0));
+    assert!(server.stdout().contains("exiting: SIGTERM"));
     let _server = start();
     assert_eq!(run_client(&me, &["get"]), "7");
 }
@@ -105,13 +121,14 @@ fn restart_of_whole_group_keeps_value() {
     let addresses: [String; 3] = free_addresses();
     let peers = addresses.join(",");
     let start = || {
-        let server =
-            |me: &String| Server::start(&dir.path().join(me.replace(':', "_")), me, &peers, &[]);
-        addresses.each_ref().map(server).map(Server::wait_until_ready)
+        let server = |me: &String| start_server(&dir.path().join(me.replace(':', "_")), me, &peers);
+        addresses.each_ref().map(server)
     };
     let servers = start();
     assert_eq!(run_client(&peers, &["add", "11"]), "11");
-    servers.into_iter().for_each(Server::kill);
+    for mut server in servers {
+        server.kill();
+    }
     let _servers = start();
     assert_eq!(run_client(&peers, &["get"]), "11");
 }
@@ -121,16 +138,17 @@ fn restart_of_whole_group_keeps_value() {
 fn data_directory_has_one_owner() {
     let dir = tempfile::tempdir().unwrap();
     let [me, other] = free_addresses();
-    let server = Server::start(dir.path(), &me, &me, &[]).wait_until_ready();
+    let mut server = start_server(dir.path(), &me, &me);
     assert_eq!(run_client(&me, &["add", "1"]), "1");
-    let (status, text) = Server::start(dir.path(), &other, &other, &[]).wait_for_exit();
-    assert_eq!(status, Some(1), "{text}");
+    let mut second = spawn_server(dir.path(), &other, &other);
+    assert_eq!(second.wait().code(), Some(1));
+    let text = second.stderr();
     let has_reason = text.contains("lock") && text.contains(&*dir.path().to_string_lossy());
     assert!(has_reason, "the output must include the reason and the path:\n{text}");
     // The first server is unaffected, and releases the directory when it exits.
     assert_eq!(run_client(&me, &["add", "1"]), "2");
     server.kill();
-    let _server = Server::start(dir.path(), &me, &me, &[]).wait_until_ready();
+    let _server = start_server(dir.path(), &me, &me);
     assert_eq!(run_client(&me, &["get"]), "2");
 }
 
@@ -169,20 +187,16 @@ fn opentelemetry_collector_receives_node_and_application_logs() {
     listener.set_nonblocking(true).unwrap();
     let [me] = free_addresses();
     let data = tempfile::tempdir().unwrap();
-    let mut program = Command::new(target_dir().join(profile).join("examples/otel"))
-        .args([&me, &me, data.path().to_str().unwrap()])
-        .env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}", listener.local_addr().unwrap()))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    program.stdin.take().unwrap().write_all(b"5\n").unwrap();
+    let mut command = Command::new(target_dir().join(profile).join("examples/otel"));
+    command.args([&me, &me]).arg(data.path());
+    command
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{}", listener.local_addr().unwrap()));
+    let mut example = Process::start(&mut command);
+    example.write_line("5");
+    example.close_stdin();
     let mut lines = String::new();
     // The node logs its election, and the application logs "counted" after the addition.
     while !(lines.contains("to leader (term 1)") && lines.contains("counted")) {
         lines += &receive_export(&listener);
     }
-    // The program may still be running to export more logs, so kill it.
-    drop(program.kill());
-    program.wait().unwrap();
 }

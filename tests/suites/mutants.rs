@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::thread::available_parallelism;
 
+use jraft_test_support::process;
 use jraft_tests::mutants::copy::{MUTANT_ENV_VAR, Programs, build, copy_dir};
 use jraft_tests::mutants::{Detector, DetectorKind, MUTANTS_FILE, Mutant, parse};
 use jraft_tests::print_uncaptured;
@@ -42,7 +43,7 @@ fn programs() -> &'static Programs {
 /// Runs a program in the mutated copy of the sources, with the given mutant active, if any.
 fn run_in_copy(mut program: Command, mutant: Option<&str>) -> Output {
     program.env_remove(MUTANT_ENV_VAR).envs(mutant.map(|mutant| (MUTANT_ENV_VAR, mutant)));
-    program.current_dir(copy_dir()).stdin(Stdio::null()).output().unwrap()
+    process::run(program.current_dir(copy_dir()))
 }
 
 fn stdout_and_stderr(output: &Output) -> String {

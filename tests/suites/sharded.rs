@@ -8,7 +8,7 @@ mod bank;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
@@ -17,8 +17,9 @@ use std::time::Duration;
 use jraft_cluster::ClusterClient;
 use jraft_core::block_on;
 use jraft_sim::ClusterSim;
+use jraft_test_support::process::Process;
 use jraft_tests::programs::{free_addresses, program, run};
-use jraft_tests::{poll_every, until, until_some};
+use jraft_tests::{poll_every, until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -42,7 +43,7 @@ struct Machine {
     raft: String,
     status: String,
     args: Vec<String>,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 /// The machines of a cluster. If the test fails, their logs are kept.
@@ -99,24 +100,22 @@ impl Site {
     }
 
     fn start(&mut self, index: usize) {
-        let log = fs::File::create(self.path(format!("{index}.log"))).unwrap();
+        let log = self.dir.path().join(format!("{index}.log"));
         let mut command = Command::new(program("examples/sharded_bank"));
-        command.args(&self.machines[index].args).stdin(Stdio::null()).stderr(log);
-        self.machines[index].process = Some(command.spawn().unwrap());
+        command.args(&self.machines[index].args);
+        self.machines[index].process = Some(Process::start_with_log(&mut command, &log));
     }
 
     fn kill(&mut self, index: usize) {
         if let Some(mut process) = self.machines[index].process.take() {
-            process.kill().and_then(|()| process.wait()).unwrap();
+            process.kill();
         }
     }
 
-    /// Returns whether the machine exits successfully, and its log.
+    /// Returns whether the machine exits successfully, and the log of its last run.
     fn wait_for_exit(&mut self, index: usize) -> (bool, String) {
-        let process = self.machines[index].process.as_mut().unwrap();
-        let status = until_some("the machine exits", TIMEOUT, || process.try_wait().unwrap());
-        self.machines[index].process = None;
-        (status.success(), fs::read_to_string(self.path(format!("{index}.log"))).unwrap())
+        let mut process = self.machines[index].process.take().unwrap();
+        (process.wait().success(), process.stdout())
     }
 
     /// Runs `jraft-admin cluster`, and returns its exit status and its JSON.
@@ -171,7 +170,6 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        (0..self.machines.len()).for_each(|index| self.kill(index));
         self.dir.disable_cleanup(thread::panicking());
     }
 }
@@ -393,8 +391,8 @@ fn clusters_that_share_address_stay_apart() {
     *seeds = format!("--seeds={}", new.seeds());
     new.kill(0);
     old.start(1);
-    let log = || fs::read_to_string(old.path("1.log")).unwrap();
-    until("it waits", TIMEOUT, || log().contains("waiting to join"));
+    let process = old.machines[1].process.as_mut().unwrap();
+    process.wait_for_line(|line| line.contains("waiting to join"));
     new.start(0);
     new.wait_for_status(|it| list(&it["machines"]).len() == 2);
 }

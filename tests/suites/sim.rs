@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
 use jraft_sim::fault::points::all_crash_points;
 use jraft_sim::plan::Plan;
+use jraft_test_support::process;
 use jraft_tests::programs::{root, simulator};
 use jraft_tests::sources::files;
 use jraft_tests::{env_setting, print_uncaptured};
@@ -127,7 +128,7 @@ const GROUP_FAULTS: [&str; 33] = [
 /// Runs the simulator from the repository root.
 fn sim(arguments: &[&str]) -> Output {
     let mut command = Command::new(simulator());
-    command.args(arguments).current_dir(root()).stdin(Stdio::null()).output().unwrap()
+    process::run(command.args(arguments).current_dir(root()))
 }
 
 fn exit_code(output: &Output) -> i32 {

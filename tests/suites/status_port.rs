@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use jraft_core::memory::Network;
 use jraft_core::status::{MetricsLevel, StatusPort};
 use jraft_core::{App, RaftGroupService, Runtime, block_on};
+use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
 use jraft_tests::world::World;
@@ -353,19 +354,19 @@ fn status_port_rejects_invalid_requests() {
 }
 
 /// Loads a page in a browser and returns the DOM after its scripts have run.
-fn browse(url: &str) -> Option<String> {
+fn browse(url: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut browser = Command::new("chromium");
     let offline_flags = ["--disable-quic", "--no-first-run", "--disable-background-networking"];
     browser.args(["--headless", "--disable-gpu", "--disable-component-update", "--disable-sync"]);
     browser.args(offline_flags).arg(format!("--user-data-dir={}", dir.path().display()));
-    if Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n") {
+    if process::run(Command::new("id").arg("-u")).stdout == b"0\n" {
         // Chromium refuses to run as root otherwise.
         browser.arg("--no-sandbox");
     }
     let command = browser.args(["--virtual-time-budget=6000", "--dump-dom", url]);
-    let output = command.stderr(Stdio::null()).output().ok()?;
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+    let output = process::run(command);
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Proxies the browser's requests to the status port. Signals `loaded` once the page and its
@@ -399,7 +400,7 @@ fn relay(listener: &TcpListener, address: &str, loaded: &Sender<()>, release: &R
 #[ignore = "takes several seconds"]
 #[expect(clippy::disallowed_methods, reason = "the browser and the proxy use real time")]
 fn page_shows_new_leader_without_reloading() {
-    if Command::new("chromium").arg("--version").stdout(Stdio::null()).status().is_err() {
+    if !process::run(Command::new("sh").args(["-c", "command -v chromium"])).status.success() {
         return print_uncaptured(
             "NOT TESTED: the scripts of the status page, because `chromium` is not installed",
         );
@@ -423,7 +424,7 @@ fn page_shows_new_leader_without_reloading() {
     let shows_new_leader = || get(&port, "/").1.contains(&format!("Leader is {next}"));
     until("the status port reports the new leader", TIMEOUT, shows_new_leader);
     drop(release);
-    let page = browser.join().unwrap().unwrap();
+    let page = browser.join().unwrap();
     assert!(
         page.contains(&format!("Leader is {next}")),
         "the page must show leader {next}: {page}"

@@ -21,6 +21,7 @@ use jraft_rpc::Net;
 use jraft_rpc::internal::{TcpNet, TlsNet};
 use jraft_spi::message::RaftRequest;
 use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::program;
 use jraft_tests::until;
@@ -326,11 +327,8 @@ fn admin_tool_supports_tls() {
     cluster.commit_value(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(program("jraft-admin"));
-        command
-            .args([cluster.address(0), "--group", "tool", "leader"])
-            .args(arguments)
-            .output()
-            .unwrap()
+        command.args([cluster.address(0), "--group", "tool", "leader"]);
+        process::run(command.args(arguments))
     };
     let path = certificates.path("m0");
     let file = |name| path.join(name).display().to_string();
@@ -367,7 +365,7 @@ fn admin_tool_reports_access_errors() {
         let mut command = Command::new(program("jraft-admin"));
         command.current_dir(certificates.path(name)).arg(cluster.address(0));
         command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
-        let output = command.output().unwrap();
+        let output = process::run(&mut command);
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(text.contains(expected), "{arguments:?}: {text}");
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use jraft_test_support::process;
+
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
@@ -142,7 +144,7 @@ fn tree(arguments: &[&str]) -> String {
 fn tree_of_default_members(arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO"));
     let command = command.args(["tree", "--offline", "--locked"]);
-    let output = command.args(arguments).current_dir(root()).output().unwrap();
+    let output = process::run(command.args(arguments).current_dir(root()));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
+use jraft_test_support::process;
+
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
@@ -64,7 +66,7 @@ fn packaged_files(package: &str) -> BTreeSet<String> {
     let command = command.args(["package", "--list", "--allow-dirty", "--offline", "-p", package]);
     // Generating a lockfile would take longer than the rest of the check.
     let command = command.arg("--exclude-lockfile");
-    let output = command.current_dir(root()).output().unwrap();
+    let output = process::run(command.current_dir(root()));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }

@@ -1,7 +1,7 @@
 //! Replaces the application of real processes under load. Each runs this test program.
 
 use std::marker::PhantomData;
-use std::process::{self, Child, Stdio};
+use std::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread::JoinHandle;
@@ -12,10 +12,11 @@ use jraft_core::admin::{CliService, HashCheck};
 use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::task::Application;
 use jraft_core::{AppHandle, RaftGroupService, Runtime, block_on};
+use jraft_test_support::ports::ReservedPort;
+use jraft_test_support::process::Process;
 use tempfile::TempDir;
 
 use crate::bank::{Bank, Command, InMemory, OldBank, total};
-use crate::ports::ReservedPort;
 use crate::support::wait_until;
 
 /// Makes a test run a member instead: the application, the address, the peers and the directory.
@@ -49,7 +50,7 @@ fn run_member(arguments: &str) -> ! {
 }
 
 struct Cluster {
-    members: [Option<Child>; 3],
+    members: [Option<Process>; 3],
     ports: [ReservedPort; 3],
     runtime: Runtime,
     is_done: Arc<AtomicBool>,
@@ -98,8 +99,7 @@ impl Cluster {
             let mut command = process::Command::new(env::current_exe().unwrap());
             command.args(["--exact", thread::current().name().unwrap()]);
             command.env(MEMBER, [app, &me, &self.peers(), dir.to_str().unwrap()].join("\n"));
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-            self.members[index] = Some(command.spawn().unwrap());
+            self.members[index] = Some(Process::start(&mut command));
         }
         for &index in indexes {
             let (client, mut first) = (self.client(&self.ports[index].address()), None);
@@ -111,7 +111,7 @@ impl Cluster {
 
     fn kill(&mut self, index: usize) {
         if let Some(mut member) = self.members[index].take() {
-            member.kill().and_then(|()| member.wait()).unwrap();
+            member.kill();
         }
     }
 

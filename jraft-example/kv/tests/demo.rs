@@ -1,40 +1,29 @@
 //! `jraft-kv demo`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Child;
 
 use jraft_cluster::admin::Admin;
 use jraft_core::{Runtime, block_on};
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use jraft_test_support::process::{Process, Signal};
+use rustix::process::{Pid, test_kill_process};
 
 use crate::support::client::{check, info};
 use crate::support::{EXCLUSIVE, TIMEOUT, connect, program, wait_for};
-
-/// Kills the demo if the test fails. Its processes then exit too.
-struct Demo(Child);
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
 
 #[test]
 fn demo_prints_working_commands_and_cleans_up_on_interrupt() {
     let _exclusive = EXCLUSIVE.lock();
     let (temp, log) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
     let (mut demo, port, text) = wait_for("free ports", || {
-        let (port, file) = (fastrand::u16(13_000..14_700), File::create(&log).unwrap());
+        let port = fastrand::u16(13_000..14_700);
         let mut command = program();
         command.args(["demo", "--port", &port.to_string()]).env("TMPDIR", temp.path());
-        let mut demo =
-            Demo(command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
+        let mut demo = Process::start_with_log(&mut command, log.path());
         let text = wait_for("the instructions", || {
-            let has_exited = demo.0.try_wait().unwrap().is_some();
-            let text = fs::read_to_string(&log).unwrap();
+            let has_exited = demo.exit_status().is_some();
+            let text = demo.stdout();
             if has_exited || text.contains("Ctrl-C stops") { Ok(text) } else { Err(text) }
         });
         if text.contains("ports are in use") { Err(text) } else { Ok((demo, port, text)) }
@@ -59,8 +48,8 @@ fn demo_prints_working_commands_and_cleans_up_on_interrupt() {
     assert_eq!(after("kill -9 "), pids[2].to_string());
 
     assert_eq!(fs::read_dir(&temp).unwrap().count(), 1);
-    kill_process(Pid::from_child(&demo.0), Signal::INT).unwrap();
-    assert!(wait_for("the exit", || demo.0.try_wait().unwrap().ok_or("it is running")).success());
+    demo.signal(Signal::Interrupt);
+    assert!(demo.wait().success());
     assert_eq!(fs::read_dir(&temp).unwrap().count(), 0);
     for pid in pids {
         test_kill_process(Pid::from_raw(pid as i32).unwrap()).unwrap_err();

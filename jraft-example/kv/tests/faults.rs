@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use rustix::process::Signal;
+use jraft_test_support::process::Signal;
 
 use crate::support::{Cluster, Load, SMALL_LOG};
 
@@ -18,7 +18,7 @@ fn fail_over(signal: Signal) {
     load.wait_for_progress();
 
     cluster[victim].signal(signal);
-    assert_eq!(cluster[victim].wait_for_exit().success(), signal == Signal::TERM);
+    assert_eq!(cluster[victim].wait_for_exit().success(), signal == Signal::Terminate);
     load.wait_for_progress();
 
     cluster[victim].start();
@@ -28,12 +28,12 @@ fn fail_over(signal: Signal) {
 
 #[test]
 fn clients_of_other_machines_see_no_error_after_sigkill() {
-    fail_over(Signal::KILL);
+    fail_over(Signal::Kill);
 }
 
 #[test]
 fn clients_of_other_machines_see_no_error_after_sigterm() {
-    fail_over(Signal::TERM);
+    fail_over(Signal::Terminate);
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn killing_all_machines_loses_no_acknowledged_write() {
     for _ in 0..2 {
         cluster.machines.iter().for_each(|machine| load.add_clients(machine));
         load.wait_for_progress();
-        cluster.machines.iter().for_each(|machine| machine.signal(Signal::KILL));
+        cluster.machines.iter_mut().for_each(|machine| machine.signal(Signal::Kill));
         for machine in &mut cluster.machines {
             load.allow_errors(machine);
             machine.wait_for_exit();

@@ -1,18 +1,30 @@
 //! The limits on requests, replies, connections and memory, and what must not stop a server.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::net::TcpStream;
+use std::process::Command;
 
 use jraft_kv::limits::*;
-use rustix::process::{Pid, Signal, kill_process};
+use jraft_test_support::ports::ReservedPort;
+use jraft_test_support::process::{Process, Signal};
 
 use crate::support::client::{call, check, info, read_until_closed, send_raw};
-use crate::support::{Cluster, Port, TIMEOUT, connect, program, wait_for, wait_until};
+use crate::support::{Cluster, TIMEOUT, connect, program, wait_for, wait_until};
 
 fn start(args: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(1, 1, args);
     cluster.start_all();
     cluster
+}
+
+/// Returns the value of a series at a status port, or 0 if it is absent.
+fn metric(status: &ReservedPort, series: &str) -> usize {
+    let mut socket = TcpStream::connect(status.address()).unwrap();
+    let request = format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", status.address());
+    socket.write_all(request.as_bytes()).unwrap();
+    let text = std::io::read_to_string(socket).unwrap();
+    let prefix = format!("jraft_{series} ");
+    text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap_or(0)
 }
 
 fn text(len: usize) -> String {
@@ -92,10 +104,10 @@ fn connection_beyond_max_clients_is_rejected_until_another_closes() {
 #[test]
 fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
     const BUDGET: usize = 32 << 20;
-    let status = Port::reserve();
+    let status = ReservedPort::new();
     let cluster = start(&["--client-memory-mib", "32", "--status", &status.address()]);
     let (connection, value) = (&mut cluster[0].connect(), text(100_000));
-    let evicted = || status.metric("kv_connections_dropped_total{limit=\"memory\"}");
+    let evicted = || metric(&status, "kv_connections_dropped_total{limit=\"memory\"}");
     let partial = format!("*2\r\n$4\r\nECHO\r\n${MAX_VALUE_BYTES}\r\n{}", text(3_500_000));
     check(connection, &format!("SET large {value}"), "OK");
     // Clients read none of 100 MB, or send most of a large command.
@@ -112,11 +124,11 @@ fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
         wait_until("memory to be released", || info(connection, "client_memory_bytes") < 1024);
         // The port caches the metrics. Once they show this error, they show the whole round.
         check(connection, "INCR large", "-ERR...");
-        wait_until("the error", || status.metric("kv_errors_total{code=\"other\"}") == round);
+        wait_until("the error", || metric(&status, "kv_errors_total{code=\"other\"}") == round);
     }
-    assert_eq!(status.metric("kv_command_seconds_count{command=\"set\"}"), 1);
+    assert_eq!(metric(&status, "kv_command_seconds_count{command=\"set\"}"), 1);
     wait_until("gauges", || {
-        ["kv_keys{}", "kv_connections{}"].map(|it| status.metric(it)) == [1; 2]
+        ["kv_keys{}", "kv_connections{}"].map(|it| metric(&status, it)) == [1; 2]
     });
 }
 
@@ -159,17 +171,16 @@ fn full_disk_rejects_writes_but_not_reads_or_deletions_in_the_same_batch() {
 
 #[test]
 fn server_under_nohup_ignores_hang_up() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), [Port::reserve(), Port::reserve()]);
-    let [listen, raft] = ports.each_ref().map(Port::address);
+    let (dir, ports) = (tempfile::tempdir().unwrap(), [ReservedPort::new(), ReservedPort::new()]);
+    let [listen, raft] = ports.each_ref().map(ReservedPort::address);
     let mut command = Command::new("nohup");
     command.arg(program().get_program()).args(["serve", "--exit-on-eof", "--dev", "1"]);
     command.args(["--listen", &listen, "--raft", &raft, "--data"]).arg(dir.path());
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut server = Process::start(&mut command);
     let connection = &mut wait_for("the port", || connect(&listen, TIMEOUT));
-    kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
+    server.signal(Signal::HangUp);
     wait_until("writes", || call(connection, "INCR n") == ":5");
-    assert!(child.wait().unwrap().success());
+    assert!(server.wait_with_output().status.success());
 }
 
 #[test]

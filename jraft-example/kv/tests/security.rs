@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use jraft_core::{Runtime, TlsFiles, block_on};
 use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
+use jraft_test_support::process::run;
 use redis::cluster::ClusterClient;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -99,8 +100,7 @@ fn serve_rejects_unprotected_addresses() {
     ] {
         let mut command = program();
         command.args(["serve", "--exit-on-eof", "--listen", listen, "--raft", raft]);
-        let output =
-            command.args(args).arg("--data").arg(dir.path().join("data")).output().unwrap();
+        let output = run(command.args(args).arg("--data").arg(dir.path().join("data")));
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && stderr.contains(expected), "{listen} {raft}: {stderr}");
     }

@@ -1,9 +1,10 @@
 //! Tests for the data directory's lock, ID and validation.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::DATA_LOSS_REMEDY;
+use jraft_test_support::process::Process;
 
 use super::*;
 use crate::RealDisk;
@@ -82,21 +83,14 @@ fn child_process_holds_lock() {
 
 #[test]
 fn lock_excludes_other_process_until_holder_exits() {
-    use std::io::BufRead;
     let dir = tempfile::tempdir().unwrap();
-    let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "data_dir::tests::child_process_holds_lock", "--nocapture"])
-        .env(CHILD_DIR, dir.path())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let lines = std::io::BufReader::new(child.stdout.take().unwrap()).lines();
-    assert!(lines.map_while(Result::ok).any(|line| line.contains("locked")));
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", "data_dir::tests::child_process_holds_lock", "--nocapture"]);
+    let mut child = Process::start(command.env(CHILD_DIR, dir.path()));
+    child.wait_for_line(|line| line.contains("locked"));
     let error = open_real(dir.path()).err().unwrap().to_string();
     assert!(error.contains(&format!("process {}", child.id())), "{error}");
-    child.kill().unwrap();
-    child.wait().unwrap();
+    child.kill();
     drop(open_real(dir.path()).unwrap());
 }
 

@@ -8,9 +8,11 @@ mod kill_loop;
 
 use std::process::{Command, Output};
 
+use jraft_test_support::process;
+
 /// Runs a binary to completion. Returns the exit code, stdout and stderr.
 fn run(program: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
-    let Output { status, stdout, stderr } = Command::new(program).args(arguments).output().unwrap();
+    let Output { status, stdout, stderr } = process::run(Command::new(program).args(arguments));
     (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 

@@ -1,12 +1,13 @@
 //! Tests of the `jraft-bench` program: the leader prints a measurement, and all members apply the
 //! leader's proposals in order.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use jraft_example::cluster::reserve_ports;
+use jraft_test_support::process::{self, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -28,68 +29,53 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     panic!("timed out waiting until {description}");
 }
 
-/// A process whose output is redirected to files.
+/// A `jraft-bench` member. It prints JSON lines to stdout, and its log to stderr.
 struct Process {
-    child: Child,
+    child: process::Process,
     address: String,
-    out: PathBuf,
-    log: PathBuf,
 }
 
 impl Process {
     fn start(dir: &Path, me: &str, peers: &str, extra_args: &[&str]) -> Self {
-        let name = me.replace(':', "-");
-        let [data, out, log] =
-            ["data", "out", "log"].map(|extension| dir.join(format!("{name}.{extension}")));
-        let child = Command::new(PROGRAM)
+        let data = dir.join(format!("{}.data", me.replace(':', "-")));
+        let mut command = Command::new(PROGRAM);
+        command
             .args(["--self", me, "--peers", peers, "--set", "election_timeout_ms=300"])
             .args(["--set", "max_election_delay_ms=200", "--set", "wal_segment_bytes=1048576"])
             .args(["--warmup", "0", "--progress-ms", "100"])
             .arg("--data")
             .arg(data)
-            .args(extra_args)
-            .stdout(File::create(&out).unwrap())
-            .stderr(File::create(&log).unwrap())
-            .spawn();
-        Self { child: child.unwrap(), address: me.to_owned(), out, log }
+            .args(extra_args);
+        Self { child: process::Process::start(&mut command), address: me.to_owned() }
     }
 
     /// Returns the JSON lines printed so far.
     fn json_lines(&self) -> Vec<Value> {
-        let text = fs::read_to_string(&self.out).unwrap();
+        let text = self.child.stdout();
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Returns the applied count of each progress line in the log.
     fn applied_counts(&self) -> Vec<u64> {
-        let log = fs::read_to_string(&self.log).unwrap();
+        let log = self.child.stderr();
         let applied = |line: &str| line.split_once("applied: ")?.1.split(',').next()?.parse().ok();
         log.lines().filter(|line| line.contains(" progress, ")).filter_map(applied).collect()
     }
 
     /// Returns how often the process has become leader or stepped down.
     fn leadership_changes(&self) -> usize {
-        let log = fs::read_to_string(&self.log).unwrap();
+        let log = self.child.stderr();
         log.lines().filter(|line| line.contains(" leader (term")).count()
     }
 
-    fn terminate(&self) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    fn terminate(&mut self) {
+        self.child.signal(Signal::Terminate);
     }
 
     /// Waits for a successful exit and returns the JSON lines.
     fn wait_for_exit(&mut self) -> Vec<Value> {
-        let status = self.child.wait().unwrap();
-        assert!(status.success(), "{}", fs::read_to_string(&self.log).unwrap());
+        assert!(self.child.wait().success());
         self.json_lines()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        drop((self.child.kill(), self.child.wait()));
     }
 }
 
@@ -127,7 +113,7 @@ fn check_benchmark(sync: &str, payload: &str) {
     let (mut processes, _dir) = measure::<3>(&extra_args, positive_keys);
     let has_applied = |process: &Process| process.applied_counts().last() > Some(&0);
     wait_until("all members report progress", || processes.iter().all(has_applied));
-    processes.iter().for_each(Process::terminate);
+    processes.iter_mut().for_each(Process::terminate);
     let lines: Vec<Value> = processes.iter_mut().flat_map(Process::wait_for_exit).collect();
 
     // The leader prints one line with the measurement, and each process prints one with its digest
@@ -173,9 +159,7 @@ fn digest_resumes_from_snapshot() {
     let ([mut first], dir) = measure(&extra_args("3"), &["ops_per_s", "p99_saving_us"]);
     let me = first.address.clone();
     // A shutdown cancels a save that is in progress.
-    wait_until("a snapshot is saved", || {
-        fs::read_to_string(&first.log).unwrap().contains("saved snapshot")
-    });
+    wait_until("a snapshot is saved", || first.child.stderr().contains("saved snapshot"));
     first.terminate();
     let lines = first.wait_for_exit();
     let [load, exit_line] = &lines[..] else { panic!("{lines:?}") };

@@ -13,6 +13,7 @@ use std::time::Duration;
 use jraft_cluster::admin::{Admin, InitOptions};
 use jraft_cluster::{Cluster, ClusterBuilder, ClusterClient, Sharded};
 use jraft_core::{AppHandle, LogId, RaftGroupService};
+use jraft_test_support::process;
 use jraft_tests::programs::root;
 use jraft_tests::world::World;
 
@@ -235,7 +236,8 @@ fn for_each_store(release: &Path, functions: [fn(&Path); 3]) {
 }
 
 fn run(command: &mut Command) {
-    assert!(command.status().unwrap().success(), "{command:?}");
+    let output = process::run(command);
+    assert!(output.status.success(), "{command:?}: {output:?}");
 }
 
 fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> T {

@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use jraft_core::block_on;
-use rustix::process::Signal;
+use jraft_test_support::process::Signal;
 
 use super::clients::CLIENT_TIMEOUT;
 use super::network::Network;
@@ -87,7 +87,7 @@ impl Injector {
         match fault {
             Fault::Kill => {}
             Fault::KillAll => killed.iter().for_each(|index| self.cluster[*index].spawn()),
-            Fault::Pause => self.cluster[first].signal(Signal::STOP),
+            Fault::Pause => self.cluster[first].signal(Signal::Stop),
             Fault::Isolate | Fault::IsolateOneAndKillAnother => self.isolate(first, &machines[1..]),
             Fault::CutLink => self.network.cut(&self.cluster[first], &self.cluster[second]),
         }
@@ -95,7 +95,7 @@ impl Injector {
         self.network.heal();
         for index in machines {
             match self.cluster[index].pid() {
-                Some(_) => self.cluster[index].signal(Signal::CONT),
+                Some(_) => self.cluster[index].signal(Signal::Continue),
                 None => self.cluster[index].spawn(),
             }
         }
@@ -106,7 +106,7 @@ impl Injector {
     fn kill(&mut self, index: usize) {
         let status = self.cluster[index].kill();
         let is_drained = status.success() && self.draining.as_ref().is_some_and(|it| it.0 == index);
-        let was_running = status.signal() == Some(Signal::KILL.as_raw());
+        let was_running = status.signal() == Some(rustix::process::Signal::KILL.as_raw());
         assert!(was_running || is_drained, "machine {index} had exited: {status}");
     }
 

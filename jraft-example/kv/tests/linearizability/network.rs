@@ -7,13 +7,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{fs, io};
 
+use jraft_test_support::ports::ReservedPort;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::support::{Machine, Port};
+use crate::support::Machine;
 
 /// The Raft addresses of the connecting machine and of the accepting one.
 type Link = (String, String);
@@ -24,7 +25,7 @@ type Cuts = watch::Receiver<BTreeSet<Link>>;
 pub(super) struct Network {
     runtime: Runtime,
     cuts: watch::Sender<BTreeSet<Link>>,
-    ports: Vec<Port>,
+    ports: Vec<ReservedPort>,
 }
 
 impl Network {
@@ -36,7 +37,7 @@ impl Network {
 
     /// Puts a proxy in front of a machine that has not started yet.
     pub(super) fn attach(&mut self, machine: &mut Machine) {
-        let port = Port::reserve();
+        let port = ReservedPort::new();
         let (raft, target, cuts) = (machine.raft.clone(), port.address(), self.cuts.subscribe());
         machine.add_args(&["--raft-listen", &target]);
         self.ports.push(port);

@@ -10,9 +10,6 @@ use tempfile::TempDir;
 
 use super::{Machine, TIMEOUT};
 
-/// The number of lines of each log that a failing test prints.
-const LOG_TAIL_LINES: usize = 25;
-
 /// Lets one test at a time run clusters. The load of one test can use all CPUs, so that the
 /// elections and commands of another would time out. Reentrant, because a test may need two.
 pub(crate) static EXCLUSIVE: ReentrantMutex<()> = ReentrantMutex::new(());
@@ -131,15 +128,9 @@ impl IndexMut<usize> for Cluster {
 impl Drop for Cluster {
     #[expect(clippy::print_stderr, reason = "the test harness captures it")]
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        self.dir.disable_cleanup(true);
-        for machine in &self.machines {
-            let log = machine.log();
-            let lines: Vec<_> = log.lines().collect();
-            let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-            eprintln!("---- {}: {}\n{tail}", machine.raft, machine.log_file.display());
+        if std::thread::panicking() {
+            self.dir.disable_cleanup(true);
+            eprintln!("the complete logs are in {}", self.dir.path().display());
         }
     }
 }

@@ -2,11 +2,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::ExitStatus;
 
-use rustix::process::{Pid, Signal, kill_process};
+use jraft_test_support::ports::ReservedPort;
+use jraft_test_support::process::{Process, Signal};
 
-use super::{Port, TIMEOUT, connect, program, wait_for, wait_until};
+use super::{TIMEOUT, connect, program};
+
+/// Part of the line that a process logs once it accepts commands.
+const READY: &str = "ready for clients";
 
 /// A machine keeps its addresses and arguments across restarts. Dropping it kills its process.
 pub(crate) struct Machine {
@@ -18,24 +22,24 @@ pub(crate) struct Machine {
     /// The arguments of `serve`, other than the addresses and the data directory.
     pub(crate) args: Vec<String>,
     /// Receives stdout and stderr of all runs.
-    pub(super) log_file: PathBuf,
-    /// The length of the log when the latest run started.
-    log_offset: usize,
-    process: Option<Child>,
-    _ports: [Port; 2],
+    log_file: PathBuf,
+    process: Option<Process>,
+    /// The run that ended last. It is kept so that a failing test prints its log.
+    previous_process: Option<Process>,
+    _ports: [ReservedPort; 2],
 }
 
 impl Machine {
     pub(super) fn new(dir: &Path, index: usize) -> Self {
-        let ports = [Port::reserve(), Port::reserve()];
+        let ports = [ReservedPort::new(), ReservedPort::new()];
         Self {
             address: ports[0].address(),
             raft: ports[1].address(),
             data: dir.join(index.to_string()),
             args: Vec::new(),
             log_file: dir.join(format!("{index}.log")),
-            log_offset: 0,
             process: None,
+            previous_process: None,
             _ports: ports,
         }
     }
@@ -48,21 +52,20 @@ impl Machine {
     /// Starts the process, without waiting until it is ready.
     pub(crate) fn spawn(&mut self) {
         assert!(self.process.is_none(), "{} is already running", self.raft);
-        self.log_offset = self.log().len();
-        let log = fs::File::options().create(true).append(true).open(&self.log_file).unwrap();
         let mut command = program();
         command.args(["serve", "--exit-on-eof", "--listen", &self.address, "--raft", &self.raft]);
         command.arg("--data").arg(&self.data).args(&self.args);
-        command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log);
-        self.process = Some(command.spawn().unwrap());
+        self.process = Some(Process::start_with_log(&mut command, &self.log_file));
     }
 
     /// Waits until the process accepts commands. Its shards may not have leaders yet.
     pub(crate) fn wait_until_ready(&mut self) {
-        wait_until(&format!("{} to be ready", self.raft), || {
-            assert_eq!(self.exit_status(), None, "{} has exited", self.raft);
-            self.log()[self.log_offset..].contains("ready for clients")
-        });
+        let process = self.process();
+        // An earlier call may have consumed the line.
+        if !process.stdout().contains(READY) {
+            process.wait_for_line(|line| line.contains(READY));
+        }
+        assert_eq!(self.exit_status(), None, "{} has exited", self.raft);
     }
 
     /// Starts the process, and waits until it is ready.
@@ -73,32 +76,32 @@ impl Machine {
 
     /// Returns the process ID, from the start until the exit is awaited.
     pub(crate) fn pid(&self) -> Option<u32> {
-        self.process.as_ref().map(Child::id)
+        self.process.as_ref().map(Process::id)
     }
 
     /// Returns the exit status if the process has exited, and that was not awaited yet.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.process.as_mut()?.try_wait().unwrap()
+        self.process.as_mut()?.exit_status()
     }
 
-    /// Sends a signal. `Signal::STOP` pauses the process, and `Signal::CONT` resumes it.
-    pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(self.process.as_ref().unwrap()), signal).unwrap();
+    pub(crate) fn signal(&mut self, signal: Signal) {
+        self.process().signal(signal);
     }
 
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
-        // `Child::wait` would close stdin, which stops the process.
-        let what = format!("{} to exit", self.raft);
-        let status = wait_for(&what, || self.exit_status().ok_or("it is running"));
-        self.process = None;
+        let status = self.process().wait();
+        self.previous_process = self.process.take();
         status
     }
 
     /// Sends SIGKILL, and waits for the exit.
     pub(crate) fn kill(&mut self) -> ExitStatus {
-        let mut process = self.process.take().unwrap();
-        process.kill().unwrap();
-        process.wait().unwrap()
+        self.process().kill();
+        self.wait_for_exit()
+    }
+
+    fn process(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the machine must have been started")
     }
 
     /// Deletes the data directory of a stopped machine.
@@ -120,9 +123,8 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if self.process.is_some() {
-            self.kill();
-        }
+        // The process must not write to the directory any more.
+        self.process = None;
         drop(fs::remove_dir_all(&self.data));
     }
 }

@@ -4,7 +4,6 @@ pub(crate) mod client;
 mod cluster;
 mod load;
 mod machine;
-mod port;
 mod status;
 
 use std::fmt::Display;
@@ -15,7 +14,6 @@ use std::time::{Duration, Instant};
 pub(crate) use self::cluster::{Cluster, EXCLUSIVE};
 pub(crate) use self::load::Load;
 pub(crate) use self::machine::Machine;
-pub(crate) use self::port::Port;
 
 /// How long a test waits for a condition. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
