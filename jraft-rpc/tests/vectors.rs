@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
 
 use crate::support::encode;
 use bytes::BytesMut;
@@ -19,6 +18,7 @@ use jraft_spi::message::{
     RaftResponse,
 };
 use jraft_spi::{EntryPeers, EntryType, PeerId, RaftError, ReadOnlyOption};
+use jraft_test_support::recordings::Recording;
 use tokio_util::codec::Decoder;
 
 type Values = BTreeMap<String, String>;
@@ -28,76 +28,33 @@ const TYPE_RESPONSE: u8 = 0;
 const TYPE_REQUEST: u8 = 1;
 const TYPE_ONE_WAY: u8 = 2;
 
-/// A recorded frame and its expected field values.
-struct RecordedFrame {
-    name: String,
-    values: Values,
-    bytes: Vec<u8>,
-}
-
-impl RecordedFrame {
-    fn parse(name: String, text: &str) -> Self {
-        let (mut values, mut bytes) = (Values::new(), Vec::new());
-        for line in text.lines() {
-            if let Some(line) = line.strip_prefix("# ") {
-                let (key, value) =
-                    line.split_once(": ").unwrap_or_else(|| (line.trim_end_matches(":"), ""));
-                values.insert(key.to_owned(), value.to_owned());
-            } else {
-                let digits = line.as_bytes().chunks(2);
-                let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16);
-                bytes.extend(digits.map(|pair| byte(pair).unwrap()));
-            }
-        }
-        assert_eq!(values["length"], bytes.len().to_string(), "{name}");
-        Self { name, values, bytes }
-    }
-
-    /// Returns the recorded values whose keys start with `prefix`.
-    fn values_with_prefix(&self, prefix: &str) -> Values {
-        let matching_values = self.values.iter().filter(|(key, _)| key.starts_with(prefix));
-        matching_values.map(|(key, value)| (key.clone(), value.clone())).collect()
-    }
-
-    fn is_response(&self) -> bool {
-        self.name.ends_with(".response.txt")
-    }
-
-    fn decode(&self) -> Result<Option<Frame>, FrameError> {
-        let accepts = if self.is_response() { Accepts::Responses } else { Accepts::Requests };
-        let mut buffer = BytesMut::from(&self.bytes[..]);
-        let decoded = BoltCodec::new(accepts, 1 << 20).decode(&mut buffer);
-        assert!(decoded.is_err() || buffer.is_empty(), "{}", self.name);
-        decoded.map_err(|error| error.downcast().unwrap())
-    }
+fn decode(recording: &Recording) -> Result<Option<Frame>, FrameError> {
+    let is_response = recording.name.ends_with(".response");
+    let accepts = if is_response { Accepts::Responses } else { Accepts::Requests };
+    let mut buffer = BytesMut::from(&recording.bytes[..]);
+    let decoded = BoltCodec::new(accepts, 1 << 20).decode(&mut buffer);
+    assert!(decoded.is_err() || buffer.is_empty(), "{}", recording.name);
+    decoded.map_err(|error| error.downcast().unwrap())
 }
 
 /// Loads all recorded frames of one protocol version, `v1` or `v2`.
-fn load_recordings(protocol: &str) -> Vec<RecordedFrame> {
-    let mut recordings = Vec::new();
-    for version in ["1.3.14", "1.4.1"] {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors").join(version);
-        for file in std::fs::read_dir(dir).unwrap() {
-            let path = file.unwrap().path();
-            let name = format!("{version}/{}", path.file_name().unwrap().to_str().unwrap());
-            recordings.push(RecordedFrame::parse(name, &std::fs::read_to_string(&path).unwrap()));
-        }
-    }
-    recordings.retain(|file| file.values["frame"].starts_with(&format!("bolt {protocol}")));
-    recordings
+fn load_recordings(protocol: &str) -> Vec<Recording> {
+    let recordings = ["1.3.14", "1.4.1"].into_iter().flat_map(Recording::all_of_version);
+    let prefix = format!("bolt {protocol}");
+    recordings.filter(|recording| recording.values["frame"].starts_with(&prefix)).collect()
 }
 
 #[test]
 fn fixed_headers_match_recordings() {
     let mut frame_count = 0;
-    for file in load_recordings("v1") {
-        let values = match file.decode().unwrap().unwrap() {
+    for recording in load_recordings("v1") {
+        let values = match decode(&recording).unwrap().unwrap() {
             Frame::Request(frame) => describe_request_frame(&frame),
             Frame::Response(frame) => describe_response_frame(&frame),
             Frame::Heartbeat { id } => describe_heartbeat(id, TYPE_REQUEST, "timeout", "-1"),
             Frame::HeartbeatAck { id } => describe_heartbeat(id, TYPE_RESPONSE, "status", "0"),
         };
-        assert_eq!(values, file.values_with_prefix("bolt."), "{}", file.name);
+        assert_eq!(values, recording.values_with_prefix("bolt."), "{}", recording.name);
         frame_count += 1;
     }
     // The same frames were recorded from each of the two SOFAJRaft versions.
@@ -106,48 +63,53 @@ fn fixed_headers_match_recordings() {
 
 #[test]
 fn rejects_protocol_v2_frames() {
-    let files = load_recordings("v2");
-    assert_eq!(files.len(), 2 * 11);
-    for file in files {
-        assert_eq!(file.decode(), Err(FrameError::UnsupportedV2), "{}", file.name);
+    let recordings = load_recordings("v2");
+    assert_eq!(recordings.len(), 2 * 11);
+    for recording in recordings {
+        assert_eq!(decode(&recording), Err(FrameError::UnsupportedV2), "{}", recording.name);
     }
 }
 
 #[test]
 fn frames_encode_to_recorded_bytes() {
-    for file in load_recordings("v1") {
-        assert_eq!(encode(file.decode().unwrap().unwrap()), file.bytes, "{}", file.name);
+    for recording in load_recordings("v1") {
+        assert_eq!(
+            encode(decode(&recording).unwrap().unwrap()),
+            recording.bytes,
+            "{}",
+            recording.name
+        );
     }
 }
 
 #[test]
 fn requests_decode_and_encode_as_recorded() {
     let (mut decoded_count, mut rejections) = (0, Vec::new());
-    for file in load_recordings("v1") {
-        let Ok(Some(Frame::Request(frame))) = file.decode() else { continue };
+    for recording in load_recordings("v1") {
+        let Ok(Some(Frame::Request(frame))) = decode(&recording) else { continue };
         let Some(class) = Class::find(&frame.class) else { continue };
         let header = match frame.header.len() {
             // The server drops this request because it has no bolt header. To check its content
             // anyway, use the first 39 bytes of the content as the header. They hold the group,
             // server and peer IDs.
-            0 if file.name.ends_with("append_without_header.request.txt") => &frame.content[..39],
+            0 if recording.name.ends_with("append_without_header.request") => &frame.content[..39],
             _ => &frame.header[..],
         };
         let request = match decode_request(class, header, &frame.content) {
             Ok(request) => request,
             Err(error) => {
-                rejections.push((file.name.split_once('/').unwrap().1.to_owned(), error));
+                rejections.push((recording.name.split_once('/').unwrap().1.to_owned(), error));
                 continue;
             }
         };
-        let timestamp = file.values.get("content.send_timestamp");
+        let timestamp = recording.values.get("content.send_timestamp");
         let mut values = describe_request(&request);
         // `is_reproducible` is whether the encoder can produce the recorded bytes. It cannot if the
         // recording omits `only_alive` (which means false), because the encoder always sets that
         // field, as SOFAJRaft's `CliService` does.
-        let mut is_reproducible = file.values.contains_key("content.only_alive")
+        let mut is_reproducible = recording.values.contains_key("content.only_alive")
             || values.remove("content.only_alive").is_none();
-        let mut recorded_values = file.values_with_prefix("content.");
+        let mut recorded_values = recording.values_with_prefix("content.");
         if let RaftRequest::ReadIndex(_) = &request {
             // The encoder always sends an empty request context (`entries[0]`), which leaders
             // ignore. It also always sets the read option, which a recording may omit.
@@ -159,14 +121,14 @@ fn requests_decode_and_encode_as_recorded() {
         if let Some(timestamp) = timestamp {
             values.insert("content.send_timestamp".to_owned(), timestamp.clone());
         }
-        assert_eq!(values, recorded_values, "{}", file.name);
+        assert_eq!(values, recorded_values, "{}", recording.name);
         let timestamp = timestamp.map_or(0, |text| text.parse().unwrap());
         let encoded = encode_request(&request, timestamp).to_frame(frame.id, frame.timeout_ms);
         if is_reproducible
             && !frame.one_way
-            && !file.name.ends_with("append_without_header.request.txt")
+            && !recording.name.ends_with("append_without_header.request")
         {
-            assert_eq!(encoded, file.bytes, "{}", file.name);
+            assert_eq!(encoded, recording.bytes, "{}", recording.name);
         }
         decoded_count += 1;
     }
@@ -197,50 +159,50 @@ fn check_rejections(rejections: Vec<(String, DecodeError)>) {
 #[test]
 fn responses_decode_and_encode_as_recorded() {
     let (mut decoded_count, mut errors, mut bolt_failures) = (0, 0, 0);
-    for file in load_recordings("v1") {
-        let Ok(Some(Frame::Response(frame))) = file.decode() else { continue };
+    for recording in load_recordings("v1") {
+        let Ok(Some(Frame::Response(frame))) = decode(&recording) else { continue };
         let mut out = Vec::new();
-        match decode_response(expected_response(&file, &frame), &frame) {
+        match decode_response(expected_response(&recording, &frame), &frame) {
             Ok(response) => {
-                assert_eq!(describe_response(&response), file.values_with_prefix("content."));
+                assert_eq!(describe_response(&response), recording.values_with_prefix("content."));
                 encode_response(&mut out, frame.id, frame.codec, &response);
                 decoded_count += 1;
             }
             Err(ResponseError::Remote(status)) if frame.status == ResponseStatus::SUCCESS => {
-                assert_eq!(file.values["content.errorCode"], status.code().to_string());
-                let text = file.values.get("content.errorMsg").map_or("\"\"", String::as_str);
-                assert_eq!(text, format!("{:?}", status.message()), "{}", file.name);
+                assert_eq!(recording.values["content.errorCode"], status.code().to_string());
+                let text = recording.values.get("content.errorMsg").map_or("\"\"", String::as_str);
+                assert_eq!(text, format!("{:?}", status.message()), "{}", recording.name);
                 encode_error(&mut out, frame.id, frame.codec, &status);
                 errors += 1;
             }
             Err(ResponseError::Remote(status)) => {
-                assert_eq!(status.error(), RaftError::EINTERNAL, "{}", file.name);
+                assert_eq!(status.error(), RaftError::EINTERNAL, "{}", recording.name);
                 let Err(ResponseError::Remote(status)) = decode_user_response(&frame) else {
-                    panic!("{} must be an error", file.name)
+                    panic!("{} must be an error", recording.name)
                 };
-                let has_no_processor = file.name.contains("odd.unknown_class")
-                    || file.name.contains("odd.empty_class");
-                assert_eq!(status.is(RaftError::ENOENT), has_no_processor, "{}", file.name);
+                let has_no_processor = recording.name.contains("odd.unknown_class")
+                    || recording.name.contains("odd.empty_class");
+                assert_eq!(status.is(RaftError::ENOENT), has_no_processor, "{}", recording.name);
                 bolt_failures += 1;
                 continue;
             }
             Err(ResponseError::Unexpected(description)) => {
                 assert!(
-                    file.name.ends_with("odd.null_answer.response.txt"),
+                    recording.name.ends_with("odd.null_answer.response"),
                     "{}: {description}",
-                    file.name
+                    recording.name
                 );
                 continue;
             }
         }
-        assert_eq!(out, file.bytes, "{}", file.name);
+        assert_eq!(out, recording.bytes, "{}", recording.name);
     }
     assert_eq!((decoded_count, errors, bolt_failures), (121, 36, 15));
 }
 
 /// Infers which type of response the decoder must expect. A real client knows this from the request
 /// that it sent.
-fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
+fn expected_response(recording: &Recording, frame: &ResponseFrame) -> Expected {
     match Class::find(&frame.class) {
         Some(Class::RequestVoteResponse) => Expected::RequestVote,
         Some(Class::AppendEntriesResponse) => Expected::AppendEntries,
@@ -251,7 +213,7 @@ fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
         Some(Class::GetFileResponse) => Expected::GetFile,
         // SOFAJRaft reports success as an `ErrorResponse` with code 0. Only for a ping does that
         // response also have a message.
-        Some(Class::ErrorResponse) if file.values.contains_key("content.errorMsg") => {
+        Some(Class::ErrorResponse) if recording.values.contains_key("content.errorMsg") => {
             Expected::Ping
         }
         Some(class) => Expected::Cli(class),

@@ -1,7 +1,5 @@
-//! Raw connections to a node, frame builders, and frames recorded from SOFAJRaft nodes.
+//! Raw connections to a node, and frame builders.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -121,13 +119,4 @@ pub const fn codec(accepts: Accepts) -> BoltCodec {
 /// Returns the wire name of a message class.
 pub fn class(class: Class) -> &'static [u8] {
     class.name().as_bytes()
-}
-
-/// Returns a frame recorded from a SOFAJRaft node, for example `recorded("1.4.1/ping.request")`.
-pub fn recorded(name: &str) -> Vec<u8> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../jraft-rpc/tests/vectors");
-    let text = fs::read_to_string(dir.join(format!("{name}.txt"))).unwrap();
-    let hex: String = text.lines().filter(|line| !line.starts_with('#')).collect();
-    let byte = |offset| u8::from_str_radix(&hex[offset..offset + 2], 16).unwrap();
-    (0..hex.len()).step_by(2).map(byte).collect()
 }

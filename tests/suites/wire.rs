@@ -17,8 +17,9 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest,
     RequestVoteRequest, TimeoutNowRequest,
 };
+use jraft_test_support::recordings::Recording;
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::wire::{RawConnection, ReadOutcome, class, frame, recorded, request_frame};
+use jraft_tests::wire::{RawConnection, ReadOutcome, class, frame, request_frame};
 use jraft_tests::world::World;
 
 /// Maximum proposal latency. On virtual time, a proposal takes no time unless it waits for a timer.
@@ -398,6 +399,11 @@ fn tolerates_partial_frames_and_connection_floods() {
     }
     assert_eq!(connection.response().id, 9, "a fragmented frame must be reassembled");
     fixture.check_and_shut_down();
+}
+
+/// Returns a frame recorded from a SOFAJRaft node, for example `recorded("1.4.1/ping.request")`.
+fn recorded(name: &str) -> Vec<u8> {
+    Recording::named(name).bytes
 }
 
 /// Starts a node with the peer ID to which the recorded SOFAJRaft requests are addressed. Its

@@ -13,6 +13,7 @@ pub mod linearizability;
 mod paced_clock;
 pub mod ports;
 pub mod process;
+pub mod recordings;
 pub mod snapshot_contract;
 mod tokio_env;
 pub mod transport;
