@@ -2,8 +2,7 @@
 """Draws the charts in docs/images and fills in the generated tables of docs/benchmarks.md.
 
 The inputs are docs/benchmarks-app.csv from app.sh, docs/benchmarks.csv from peers.sh,
-docs/benchmarks-groups*.csv from groups.sh, and docs/benchmarks-failover.json from the failover
-program.
+docs/benchmarks-groups*.csv from groups.sh, and docs/benchmarks-failover.jsonl from failover.sh.
 """
 
 import argparse
@@ -160,21 +159,17 @@ def table(header, rows, text_columns=2):
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
-def failover_table(report):
-    if not report["exact"]:
-        sys.exit("the failover run lost, duplicated or reordered a command")
-    pauses = [
-        [f"{verb} {report[fault]['count']} times"]
-        + [
-            f"{report[fault][callers + '_pause_ms'][quantile]:,.0f} ms"
-            for callers in ["member", "client"]
-            for quantile in ["p50", "max"]
-        ]
-        for fault, verb in [("kills", "killed"), ("stops", "suspended")]
-        if report[fault]["count"]
-    ]
-    header = "leader, median pause on the other members, maximum, on the client, maximum"
-    return table(header, pauses, 1)
+def failover_table(reports):
+    """Returns a table with one row for each report of kill-loop."""
+    rows = []
+    for report in reports:
+        if not report["consistent"]:
+            sys.exit("a failover run lost or duplicated a command")
+        verb = {"kill": "killed", "pause": "suspended"}[report["mode"]]
+        row = [f"{verb} {report['failovers']} times", f"{report['clients']:,}"]
+        row += [f"{report[quantile]:,} ms" for quantile in ["p50_ms", "max_ms"]]
+        rows.append([*row, f"{report['failed'] + report['unknown']:,}"])
+    return table("leader, clients, median pause, maximum, failed calls", rows, 1)
 
 
 def cells(result):
@@ -236,7 +231,7 @@ if __name__ == "__main__":
     app = read_medians("benchmarks-app.csv", "case")
     peers = read_medians("benchmarks.csv", "in_flight")
     svg, markdown = DOCS / "images/benchmark.svg", DOCS / "benchmarks.md"
-    failover = json.loads((DOCS / "benchmarks-failover.json").read_text())
+    failover = map(json.loads, (DOCS / "benchmarks-failover.jsonl").read_text().splitlines())
     conditions, loads = read_medians("benchmarks-groups.csv", "groups", "case")
     _, idle = read_medians("benchmarks-groups-idle.csv", "groups")
     blocks = {

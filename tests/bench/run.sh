@@ -14,10 +14,10 @@ save() { # NAME COMMAND...: replaces docs/NAME with the output, unless the comma
 }
 
 export ROUNDS=${ROUNDS:-3}
+tests/bench/failover.sh
 tests/bench/app.sh
 tests/bench/groups.sh
 save benchmarks.csv tests/bench/peers.sh
-save benchmarks-failover.json "$programs/failover"
 jraft-example/kv/scripts/bench.py --rounds "$ROUNDS" --seconds 2 --keys 200000 --publish \
   set:64 set:512 set:64:16 get:64
 tests/bench/chart.py

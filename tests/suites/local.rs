@@ -16,14 +16,15 @@ use std::time::Duration;
 
 use jraft_test_support::process::{Process, Signal};
 use jraft_tests::programs::{cargo, free_addresses, program, run, target_dir};
-use jraft_tests::{env_setting, print_uncaptured, until_some};
+use jraft_tests::{env_setting, until_some};
 
 const SHORT_TIMEOUTS: [&str; 4] =
     ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
 
 /// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
-/// is lost or duplicated. `flags` select the node to kill, and the kind of state machine.
-fn check_kill_loop(flags: &[&str], rounds: &str) {
+/// is lost or duplicated. `flags` select the node to kill, and the kind of state machine. Returns
+/// the program's report.
+fn check_kill_loop(flags: &[&str], rounds: &str) -> serde_json::Value {
     // Failover is slow on a loaded machine, and its duration is not under test.
     let relaxed_limits = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
     let arguments =
@@ -40,6 +41,7 @@ fn check_kill_loop(flags: &[&str], rounds: &str) {
         line["acked"].as_u64().unwrap() > 0,
         "at least one command must be acknowledged: {line}"
     );
+    line
 }
 
 #[test]
@@ -58,19 +60,18 @@ fn state_on_disk_survives_kills_and_lost_disks() {
     check_kill_loop(&["--on-disk", "--random", "--mode", "wipe", "--groups", "3"], "2");
 }
 
-/// The `failover` program repeatedly kills or suspends the leader, while all members and a remote
-/// client write continuously. Each command must be applied once and in call order. The client and
-/// the other members may see a pause, but no error or unknown outcome.
+/// The leader is repeatedly killed or paused, while remote clients write continuously. They may see
+/// a delay, but no error or unknown outcome.
 ///
 /// The duration of a failover is checked by the simulator scripts, not here.
 #[test]
 #[ignore = "runs for half a minute and kills processes"]
 fn leader_failure_causes_no_client_errors() {
-    let output = run("failover", &["--kills", "5", "--stops", "2"]);
-    let (out, err) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{out}{err}");
-    print_uncaptured(out.lines().last().unwrap());
+    for (mode, rounds) in [("kill", "5"), ("pause", "2")] {
+        let report = check_kill_loop(&["--mode", mode, "--concurrency", "256"], rounds);
+        assert_eq!(report["failed"], 0, "{report}");
+        assert_eq!(report["unknown"], 0, "{report}");
+    }
 }
 
 /// Starts a `counter-server` with short election timeouts, without waiting until it is ready.

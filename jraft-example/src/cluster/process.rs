@@ -53,6 +53,11 @@ impl Server {
         self.process.is_some()
     }
 
+    /// Returns the process ID, or `None` if the server is not running.
+    pub fn process_id(&self) -> Option<u32> {
+        self.process.as_ref()?.child.id()
+    }
+
     /// Checks that the process has not exited unexpectedly.
     ///
     /// # Errors

@@ -70,6 +70,20 @@ fn prints_histogram_and_json_report() {
     }
 }
 
+/// A paused leader refuses no connection, so it is replaced only after an election timeout. The
+/// clients retry on the new leader, and see no error.
+#[test]
+#[ignore = "takes several seconds"]
+fn paused_leader_is_replaced_after_election_timeout() {
+    let (status, stdout, report) =
+        run_kill_loop(&[&["--mode", "pause", "--rounds", "2"][..], &RELAXED_LIMITS].concat());
+    assert_eq!(status, Some(0), "{stdout}");
+    assert_eq!(report["failovers"], 2, "{stdout}");
+    assert_eq!((&report["unknown"], &report["failed"]), (&0.into(), &0.into()), "{report}");
+    // The election timeout of 300 ms starts with the last heartbeat, a little before the pause.
+    assert!(report["max_ms"].as_u64().unwrap() >= 250, "{report}");
+}
+
 #[test]
 #[ignore = "takes several seconds"]
 fn slow_failover_exits_with_1() {

@@ -2,6 +2,7 @@
 
 mod churn;
 mod distribution;
+mod pause;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -27,8 +28,8 @@ use distribution::Distribution;
 struct Arguments {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Fault to inject: SIGKILL, SIGKILL with the loss of the disk, graceful shutdown, leadership
-    /// transfer, or random membership changes mixed with SIGKILL
+    /// Fault to inject: SIGKILL, SIGKILL with the loss of the disk, SIGSTOP, graceful shutdown,
+    /// leadership transfer, or random membership changes mixed with SIGKILL
     #[arg(long, value_enum, default_value = "kill")]
     mode: Mode,
     /// Number of rounds
@@ -53,14 +54,14 @@ struct Arguments {
     /// Number of concurrent clients; at least one per group is used
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=512))]
     concurrency: u16,
-    /// Fail if any failover takes longer than this
-    #[arg(long, default_value_t = 3000)]
+    /// Fail if any failover takes longer than this; 5000 by default with `--mode pause`
+    #[arg(long, default_value_t = 3000, default_value_if("mode", "pause", "5000"))]
     max_ms: u64,
-    /// Fail if the median failover time exceeds this
-    #[arg(long, default_value_t = 250)]
+    /// Fail if the median failover time exceeds this; 2000 by default with `--mode pause`
+    #[arg(long, default_value_t = 250, default_value_if("mode", "pause", "2000"))]
     p50_ms: u64,
-    /// Fail if the p99 failover time exceeds this
-    #[arg(long, default_value_t = 2000)]
+    /// Fail if the p99 failover time exceeds this; 5000 by default with `--mode pause`
+    #[arg(long, default_value_t = 2000, default_value_if("mode", "pause", "5000"))]
     p99_ms: u64,
 }
 
@@ -70,6 +71,7 @@ struct Arguments {
 enum Mode {
     Kill,
     Wipe,
+    Pause,
     Stop,
     Transfer,
     Members,
@@ -87,6 +89,7 @@ Examples:
   kill-loop --rounds 50 --random --seed 7  kill random nodes, reproducibly
   kill-loop --groups 100 --random          kill processes that run 100 groups each
   kill-loop --mode wipe --random            nodes lose their disks, and are repaired
+  kill-loop --mode pause                    the leader hangs until it is replaced
   kill-loop --mode stop                     rolling restart; clients see no errors
   kill-loop --mode transfer                 measure leadership transfers
   kill-loop --mode members --minutes 10     membership changes with concurrent crashes
@@ -106,6 +109,7 @@ struct Summary {
     mode: Mode,
     victim: &'static str,
     seed: u64,
+    clients: u16,
     failovers: usize,
     p50_ms: u64,
     p99_ms: u64,
@@ -142,8 +146,9 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
         harness.wait_until_ready().await?;
     }
     let initial_values = harness.read_counters().await?;
+    let clients = args.concurrency.max(args.groups);
     let workload = harness.start_workload(
-        args.concurrency.max(args.groups),
+        clients,
         WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 },
     );
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
@@ -163,6 +168,7 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
         mode: args.mode,
         victim: if args.random || args.mode == Mode::Members { "random" } else { "leader" },
         seed,
+        clients,
         failovers: times.len(),
         p50_ms,
         p99_ms,
@@ -220,11 +226,11 @@ async fn run_rounds(
     Ok((rounds, times, changes))
 }
 
-/// Takes one node down and restarts it, or transfers leadership.
+/// Takes one node down and brings it back, or transfers leadership.
 ///
 /// Returns the failover time, or `None` if the node was a follower of the only group. After a kill,
-/// the failover time is the time until the next acknowledged write. After a graceful shutdown or a
-/// transfer, it is the longest interval between acknowledged writes.
+/// the failover time is the time until the next acknowledged write. After a pause, a graceful
+/// shutdown or a transfer, it is the longest interval between acknowledged writes.
 ///
 /// The `*_draw` arguments are random numbers. They select the node, the delay before the fault, and
 /// the extra time for which the node stays down.
@@ -249,8 +255,14 @@ async fn run_round(
     let index =
         if args.random { (victim_draw % INITIAL_CLUSTER_SIZE as u64) as usize } else { leader };
     let name = harness.address(index);
+    let mut paused_server = None;
     let (action, failover) = match args.mode {
         Mode::Stop => ("stop", harness.stop(index).await?),
+        Mode::Pause => {
+            let (server, failover) = pause::pause(harness, index).await?;
+            paused_server = Some(server);
+            ("pause", failover)
+        }
         Mode::Wipe => {
             let failover = harness.kill(index).await?;
             harness.cluster.wipe(index)?;
@@ -263,9 +275,15 @@ async fn run_round(
     }
     let new_leader = harness.wait_for_leader().await?;
     let new_leader = harness.address(new_leader);
-    let restart_stats = harness.restart(index).await?;
-    if args.mode == Mode::Wipe {
-        // Until the node is readmitted, its groups cannot tolerate another failure.
+    let recovery = match paused_server {
+        Some(server) => {
+            drop(server);
+            "resumed".to_owned()
+        }
+        None => harness.restart(index).await?.to_string(),
+    };
+    if matches!(args.mode, Mode::Wipe | Mode::Pause) {
+        // Until the node is ready again, its groups cannot tolerate another failure.
         harness.wait_until_ready().await?;
     }
     let (description, failover) = match index == leader {
@@ -276,7 +294,7 @@ async fn run_round(
         // The node may have been the leader of other groups.
         false => ("a follower".to_owned(), (args.groups > 1).then_some(failover)),
     };
-    harness.report(&format!("round {round}: {action} {name}, {description}; {restart_stats}"));
+    harness.report(&format!("round {round}: {action} {name}, {description}; {recovery}"));
     Ok(failover)
 }
 
