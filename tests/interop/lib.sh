@@ -35,13 +35,12 @@ field() { grep -o "\"$1\":[0-9.]*" | cut -d: -f2; } # NAME: prints its value in 
 median() { sort -n | awk '{v[NR] = $1} END {print v[int((NR + 1) / 2)]}'; }
 median_field() { printf '%s\n' "${@:2}" | field "$1" | median; } # NAME LINE...: prints the median
 
-build_rust() { # [--with-tools]: builds the Rust binaries, optionally with the test tools
+build_rust() { # [--with-admin]: builds the Rust binaries, optionally with jraft-admin
   require cargo "Rust, see README.md" rustup
   log "building this library (cargo build --release)"
   cargo build --release --package jraft-example --package jraft-bench --bins --features sqlite || exit 2
-  # Build the test tools separately. In a combined build, Cargo would unify features and enable
-  # test-only ones in the binaries above.
-  [ $# = 0 ] || cargo build --release --package jraft-tests --bin who-leads --bin move-leader || exit 2
+  # A separate command keeps Cargo from unifying the features.
+  [ $# = 0 ] || cargo build --release --package jraft-admin || exit 2
 }
 build_maven() { # PROJECT OUTPUT [ARGUMENT...]: builds the project, unless OUTPUT is up to date
   local project=$1 out=$2

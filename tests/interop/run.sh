@@ -105,12 +105,11 @@ log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process
   line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && log "  failover time: $((line - $1)) ms"
 }
 
-reported_leader() { "$programs/who-leads" "$group" "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of PEERS reports
-leader() { # prints the index of the leader
-  local address i
-  for _ in $(seq 1 300); do
-    # Followers keep reporting a killed leader for a moment, so also query the reported leader.
-    address=$(reported_leader "$peers") && [ "$(reported_leader "$address")" = "$address" ] && for i in 0 1 2; do
+admin() { "$programs/jraft-admin" "$peers" --group "$group" "${certificates[@]}" "$@"; } # COMMAND...
+leader() { # prints the index of the leader, once that process has confirmed its role
+  local address i start=$SECONDS
+  while [ $((SECONDS - start)) -lt 30 ]; do
+    address=$(admin leader 2>/dev/null) && for i in 0 1 2; do
       [ "$address" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
     done
     sleep 0.1
@@ -120,7 +119,9 @@ leader() { # prints the index of the leader
 
 transfer_to() { # INDEX: transfers leadership to that process
   local error attempts=3 start=$SECONDS
-  while ! error=$("$programs/move-leader" "$group" "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
+  while ! error=$(admin transfer "127.0.0.1:${ports[$1]}" 2>&1); do
+    # A transfer that the leader has accepted must succeed without a retry.
+    [[ $error == *"the transfer started"* ]] && break
     if java_is_hung; then
       log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
     elif [[ $error != *ECATCHUP* ]]; then # a JVM that has just started lags behind the load
@@ -346,7 +347,7 @@ case ${ONLY:-group} in
 esac
 versions=("$@"); [ $# -gt 0 ] || versions=(1.4.1 1.3.14)
 require_java
-build_rust --with-tools
+build_rust --with-admin
 for version in "${versions[@]}"; do build_sofa "$version"; done
 if [ "${TLS:-0}" = 1 ]; then key_dir=$(new_dir keys); make_certificates "$key_dir"; fi
 kills=0 groups=0

@@ -32,7 +32,7 @@ run_in_namespace() { # COUNT: builds, runs `run_steps` in a new namespace, and c
   require unshare "namespaces" util-linux; require ip iproute2 iproute2; require_java
   [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
   "${namespace[@]}" true || { echo "not tested: not permitted to create a network namespace; run as root" >&2; exit 2; }
-  build_rust --with-tools
+  build_rust --with-admin
   build_maven tests/interop/seata "$build_dir"
   work_dir=$(new_dir seata-run)
   # When the namespace's first process exits, the kernel kills the others. With setsid, Ctrl-C
@@ -70,7 +70,7 @@ find_leader() { # waits until all live members agree on a leader that serves cli
   local deadline=$((SECONDS + 120)) reported i
   while [ $SECONDS -lt $deadline ]; do
     for i in "${!pid[@]}"; do kill -0 "${pid[$i]}" 2>/dev/null || fail "${name[$i]} has exited: $(tail -n 1 "$work_dir/$i/out")"; done
-    reported=$(for i in "${!pid[@]}"; do "$programs/who-leads" default "$address:909$i" 2>/dev/null || echo none; done | sort -u)
+    reported=$(for i in "${!pid[@]}"; do "$programs/jraft-admin" "$address:909$i" --group default leader 2>/dev/null || echo none; done | sort -u)
     [[ $reported = "$address":909[12] ]] && leader=${reported##*:909} && (: >"/dev/tcp/$address/809$leader") 2>/dev/null && return
     sleep 0.2
   done
