@@ -29,7 +29,6 @@ jobs:
           - deny
           - promtool
           - actionlint
-          - links
           - public-api
           - semver
     uses: ./.github/workflows/stage.yml

@@ -65,7 +65,6 @@ jobs:
             fuzz) crate cargo-fuzz ;;
             kv) packages debian-archive-keyring dpkg-dev python3-venv redis-tools tcl8.6 ;;
             kv-libraries) packages python3-venv ;;
-            links) crate lychee ;;
             msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
             promtool) packages prometheus ;;
             public-api)

@@ -68,8 +68,7 @@ fn uncompiled_samples(files: &[Source]) -> Vec<String> {
 fn broken_links(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
-        for (offset, _) in file.text.match_indices("](") {
-            let link = file.text[offset + 2..].split(')').next().unwrap_or_default();
+        for link in links(&file.text) {
             // Rustdoc checks intra-doc links.
             if link.contains("::") || link.contains("://") {
                 continue;
@@ -92,6 +91,19 @@ fn broken_links(files: &[Source]) -> Vec<String> {
         }
     }
     findings
+}
+
+/// Returns the targets of inline links, of link definitions, and of HTML links and images.
+fn links(text: &str) -> Vec<&str> {
+    let mut links = Vec::new();
+    for (start, end) in [("](", ')'), (" href=\"", '"'), (" src=\"", '"')] {
+        links.extend(text.split(start).skip(1).filter_map(|rest| rest.split(end).next()));
+    }
+    for line in text.lines().filter(|line| line.starts_with('[')) {
+        let (_label, rest) = line.split_once(']').unwrap_or_default();
+        links.extend(rest.strip_prefix(": ").and_then(|target| target.split(' ').next()));
+    }
+    links
 }
 
 /// Returns the GitHub anchor of a heading, or an empty string for any other line.
@@ -193,6 +205,8 @@ fn links_and_paths_in_documents_exist() {
     let links = "# It\u{2019}s `here`\n[a](../README.md#quick-start) [b](nowhere.md) [c](https://d#e)\n\
         [d](#its-here) [e](#there) [f](../README.md#nowhere)";
     assert_finds(3, "tests/x.md", links, broken_links);
+    let other_forms = "[a]: README.md\n[b]: README.md#nowhere\n<img src=\"nowhere.png\">";
+    assert_finds(2, "x.md", other_forms, broken_links);
     assert_finds(1, "x.md", "`tests/Cargo.toml` and `tests/nothing.rs`", missing_paths);
 }
 

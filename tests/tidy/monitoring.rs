@@ -1,12 +1,10 @@
-//! Checks `docs/monitoring`: every referenced metric exists, the alert rules pass their tests, and
-//! the metrics table is current.
+//! Checks `docs/monitoring`: every referenced metric exists, every alert has a test, and the
+//! metrics table is current.
 
 use std::fs;
-use std::io::ErrorKind;
-use std::process::Command;
 
 use jraft_core::Runtime;
-use jraft_tests::{env_setting, print_uncaptured};
+use jraft_tests::env_setting;
 
 use super::assert_clean;
 use super::source::{root, words};
@@ -114,8 +112,9 @@ fn every_paging_alert_has_runbook_entry() {
     assert_clean(&undocumented.map(|name| format!("{name}: no runbook entry")).collect::<Vec<_>>());
 }
 
+/// `.ci/run promtool` runs those tests.
 #[test]
-fn alert_rules_pass_their_tests() {
+fn every_alert_has_test() {
     let tests = read("alerts_test.yml");
     let alerts = read("alerts.yml");
     let names = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
@@ -123,17 +122,4 @@ fn alert_rules_pass_their_tests() {
     let untested =
         names.filter(|name| !is_tested(name)).map(|name| format!("alert {name} has no test"));
     assert_clean(&untested.collect::<Vec<_>>());
-    let output = Command::new("promtool")
-        .args(["test", "rules", "alerts_test.yml"])
-        .current_dir(root().join(DIR))
-        .output();
-    match output {
-        Err(error) if error.kind() == ErrorKind::NotFound => print_uncaptured(
-            "NOT TESTED: whether alerts fire. promtool is missing; on Debian: apt-get install prometheus",
-        ),
-        output => {
-            let output = output.unwrap();
-            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        }
-    }
 }
