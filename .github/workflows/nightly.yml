@@ -17,8 +17,9 @@ jobs:
       matrix:
         # `deny` is repeated here because advisories appear without a change to this repository.
         stage:
-          [seeds, mutants, interop, interop-tls, faults, clocks, corruption, kv, kv-faults,
-           kv-libraries, soak, chart, fuzz, coverage, deny]
+          [seeds, mutants, interop, interop-tls, seata, faults, clocks, corruption,
+           connection-flood, request-flood, kv, kv-faults, kv-libraries, soak, chart, fuzz,
+           coverage, deny]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

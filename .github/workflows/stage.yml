@@ -70,6 +70,10 @@ jobs:
             public-api)
               toolchain "$JRAFT_NIGHTLY_TOOLCHAIN"
               crate cargo-public-api@0.52.0 ;;
+            seata)
+              packages iproute2 util-linux
+              # Ubuntu otherwise denies unprivileged users the use of their own network namespace.
+              sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 ;;
             semver) crate cargo-semver-checks ;;
             soak) packages iproute2 nftables python3-matplotlib ;;
           esac
@@ -79,7 +83,7 @@ jobs:
         with:
           tool: ${{ steps.tools.outputs.crate }}
 
-      - if: startsWith(inputs.stage, 'interop') || inputs.stage == 'kv-libraries'
+      - if: startsWith(inputs.stage, 'interop') || inputs.stage == 'seata' || inputs.stage == 'kv-libraries'
         uses: actions/setup-java@v5
         with:
           distribution: temurin
@@ -120,6 +124,8 @@ jobs:
             target/interop/*/*.out
             target/interop/*/*.err
             target/interop/*/*.stacks
+            target/interop/seata-run.*/*/out
+            target/interop/seata-run.*/client
             target/kv-scripts/*.log
             target/kv-scripts/soak.*
             target/sim
