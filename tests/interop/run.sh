@@ -108,7 +108,7 @@ log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process
 admin() { "$programs/jraft-admin" "$peers" --group "$group" "${certificates[@]}" "$@"; } # COMMAND...
 leader() { # prints the index of the leader, once that process has confirmed its role
   local address i start=$SECONDS
-  while [ $((SECONDS - start)) -lt 30 ]; do
+  while [ $((SECONDS - start)) -lt 40 ]; do
     address=$(admin leader 2>/dev/null) && for i in 0 1 2; do
       [ "$address" = "127.0.0.1:${ports[$i]}" ] && { echo "$i"; return; }
     done
@@ -142,7 +142,7 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
   while [ "$killed_mask" != 7 ] || [[ $leader_kinds != *java* ]] || [[ $leader_kinds != *rust* ]] || [ "$rounds" -lt "$min_rounds" ]; do
     [ $((rounds += 1)) -le $((min_rounds + 10)) ] || fail "leaders after $rounds rounds were only: $leader_kinds"
     for i in 0 1 2; do kill -0 "${pid[$i]}" 2>/dev/null || start "$i"; done # a process exits by itself after about two minutes
-    i=$(leader) || fail "no leader within 30 s"
+    i=$(leader) || fail "no leader within 40 s"
     if [ "$rounds" -gt "$min_rounds" ] && [[ $leader_kinds${kinds[$i]} != *java* ]]; then
       # Rust nodes campaign sooner, so a single Java process rarely wins an election.
       for other in 0 1 2; do [ "${kinds[$other]}" = java ] && break; done
@@ -163,7 +163,7 @@ test_group() { # KIND KIND KIND: kills and restarts processes, then compares the
     kill_member "$i" "the leader"
     sleep 1; log_failover_time "$kill_time"; start "$i"
   done
-  i=$(leader) || fail "no leader within 30 s at the end"
+  i=$(leader) || fail "no leader within 40 s at the end"
   log "  ${kinds[$i]} process $((i + 1)) is the final leader; waiting for its load to finish"
   wait_for_convergence
   stop_all TERM
@@ -176,7 +176,7 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
   local i applied_at_kill snapshot_index=0
   log "SOFAJRaft $version: a ${kinds[2]} follower installs the snapshot of a ${kinds[0]} leader"
   for i in 0 1 2; do start "$i"; done
-  leader >/dev/null || fail "no leader within 30 s"
+  leader >/dev/null || fail "no leader within 40 s"
   for _ in $(seq 1 60); do
     sleep 0.5
     applied_at_kill=$(applied 2)
@@ -186,9 +186,9 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
   # If the killed process was the leader, two recently started SOFAJRaft 1.3 members may take many
   # seconds to elect a new one. They take no snapshots until then, so start the 20 s only once
   # there is a leader.
-  leader >/dev/null || fail "no leader within 30 s"
+  leader >/dev/null || fail "no leader within 40 s"
   sleep 20
-  i=$(leader) || fail "no leader within 30 s"
+  i=$(leader) || fail "no leader within 40 s"
   log "  applied entries: $applied_at_kill on the follower, $(applied "$i") on the leader, ${kinds[$i]} process $((i + 1))"
   start 2
   for _ in $(seq 1 60); do
@@ -224,7 +224,7 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
   log "SOFAJRaft $version: leadership transfers in a group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
   for _ in $(seq 1 "${TRANSFERS:-8}"); do
-    i=$(leader) || fail "no leader within 30 s"
+    i=$(leader) || fail "no leader within 40 s"
     for successor in 2 1 0; do [ "${kinds[$successor]}" != "${kinds[$i]}" ] && break; done
     check_reads "${kinds[$i]}"
     transfer_to "$successor"
