@@ -3,8 +3,12 @@
 
 This script replaces the kubelet and DNS. It needs Linux, and ports 24000 to 24999 on loopback.
 """
-import argparse, base64, contextlib, json, os, re, shutil, socket, subprocess, sys, tempfile, time
+import argparse, base64, json, os, re, shutil, socket, subprocess, sys, tempfile, time
 from pathlib import Path
+
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parent / "support"))
+from processes import Processes
 
 CHART = Path(__file__).resolve().parent.parent / "docs/deploy/chart"
 PORTS = {6379: 24379, 8081: 24081, 9090: 24090}
@@ -16,12 +20,6 @@ def run(command, check=True):
     assert not check or result.returncode == 0, f"{command}\n{result.stdout}{result.stderr}"
     return result.stdout
 
-def start(stack, name, command):
-    with open(f"{name}.log", "a") as log:
-        process = stack.enter_context(subprocess.Popen(command.split(), stdout=log, stderr=log))
-    stack.callback(process.kill)
-    return process
-
 def until(description, condition):
     deadline = time.monotonic() + 90
     while not (result := condition()):
@@ -32,7 +30,7 @@ def until(description, condition):
 def get(query):
     return json.loads(run(f"kubectl get {query} --ignore-not-found -o json") or "null")
 
-def start_control_plane(stack):
+def start_control_plane(processes):
     new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
     run(f"{new} -subj /CN=ca -keyout ca.key -out ca.crt")
     for file, name in ("api", "IP:127.0.0.1"), ("tls", "DNS:secure"):
@@ -40,13 +38,13 @@ def start_control_plane(stack):
             -CA ca.crt -CAkey ca.key -addext subjectAltName={name}
             -addext basicConstraints=CA:FALSE""")
     etcd = "http://127.0.0.1:24001"
-    start(stack, "etcd", f"""etcd --listen-client-urls={etcd} --advertise-client-urls={etcd}
-        --listen-peer-urls=http://127.0.0.1:24002""")
-    start(stack, "api", f"""kube-apiserver --etcd-servers={etcd} --secure-port=24000
+    processes.start("etcd", f"""etcd --listen-client-urls={etcd} --advertise-client-urls={etcd}
+        --listen-peer-urls=http://127.0.0.1:24002""".split())
+    processes.start("api", f"""kube-apiserver --etcd-servers={etcd} --secure-port=24000
         --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none
         --tls-cert-file=api.crt --tls-private-key-file=api.key --client-ca-file=ca.crt
         --service-account-key-file=api.crt --service-account-signing-key-file=api.key
-        --service-account-issuer=test --allow-privileged""")
+        --service-account-issuer=test --allow-privileged""".split())
     os.environ["KUBECONFIG"] = os.path.abspath("kubeconfig")
     run("""kubectl config set-cluster test --server=https://127.0.0.1:24000
         --certificate-authority=ca.crt""")
@@ -54,8 +52,8 @@ def start_control_plane(stack):
     run("kubectl config set-context test --cluster=test --user=test --namespace=test")
     run("kubectl config use-context test")
     until("the API server is ready", lambda: run("kubectl get --raw /readyz", False) == "ok")
-    start(stack, "controllers", """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0
-        --leader-elect=false --controllers=statefulset,job,serviceaccount""")
+    processes.start("controllers", """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0
+        --leader-elect=false --controllers=statefulset,job,serviceaccount""".split())
     run("kubectl create namespace test")
     run("kubectl label namespace test pod-security.kubernetes.io/enforce=restricted")
     run("kubectl create secret generic tls --from-file=tls.crt,tls.key,ca.crt")
@@ -65,7 +63,7 @@ def start_control_plane(stack):
 def host(pod):
     return "127.0.24.1" + pod["metadata"]["labels"].get("apps.kubernetes.io/pod-index", "")
 
-def start_pod(stack, release, pod):
+def start_pod(processes, release, pod):
     """Runs the command of a pod, with local addresses and directories in place of its own."""
     name, [container] = pod["metadata"]["name"], pod["spec"]["containers"]
     line = " ".join(container["command"] + container["args"])
@@ -87,7 +85,7 @@ def start_pod(stack, release, pod):
             for key, value in get(f"secret {secret['secretName']}")["data"].items():
                 (directory / key).write_bytes(base64.b64decode(value))
     assert "=/" not in line, f"a path is outside the volumes: {line}"
-    return start(stack, name, line)
+    return processes.start(name, line.split())
 
 def await_probe(pod, kind, status):
     [container] = pod["spec"]["containers"]
@@ -110,18 +108,18 @@ def increment(release, pod, expected):
             client.sendall(f"{request}\r\n".encode())
             assert (reply := replies.readline()).startswith(prefix), f"{request}: {reply}"
 
-def check_release(stack, release, values):
+def check_release(processes, release, values):
     run(f"helm lint --strict chart {values}")
     assert "kind: Job" not in run(f"helm template chart {values} --set=init.enabled=false")
-    install = start(stack, "helm", f"helm install {release} chart {values} --wait")
+    install = processes.start("helm", f"helm install {release} chart {values} --wait".split())
     pods = [until("a pod is admitted", lambda: get(f"pod {release}-{i}")) for i in range(3)]
     job = until("the job's pod is admitted", lambda: get(f"pods -l job-name={release}-init"))
     for pod in pods:
-        start_pod(stack, release, pod)
+        start_pod(processes, release, pod)
         await_probe(pod, "liveness", 200)
         await_probe(pod, "readiness", 503)
     for _ in range(2):  # Kubernetes may run a job twice.
-        assert start_pod(stack, release, job["items"][0]).wait(90) == 0, "the job failed"
+        assert start_pod(processes, release, job["items"][0]).wait(90) == 0, "the job failed"
     for pod in pods:
         await_probe(pod, "liveness", 200)
         await_probe(pod, "readiness", 200)
@@ -133,7 +131,7 @@ def check_release(stack, release, values):
     assert get(f"statefulset {release}")["spec"]["template"] == template, "scaling restarts pods"
     assert "kind: Job" not in run(f"helm get manifest {release}"), "an upgrade renders the job"
     fourth = until("the fourth pod is admitted", lambda: get(f"pod {release}-3"))
-    start_pod(stack, release, fourth)
+    start_pod(processes, release, fourth)
     await_probe(fourth, "readiness", 200)
     increment(release, fourth, 2)
 
@@ -155,7 +153,7 @@ if __name__ == "__main__":
     os.chdir(tempfile.mkdtemp(prefix="jraft-chart-"))
     print(f"after a failure, the logs remain in {os.getcwd()}", file=sys.stderr)
     shutil.copytree(CHART, "chart")
-    with contextlib.ExitStack() as control_plane:
+    with Processes(os.getcwd()) as control_plane:
         start_control_plane(control_plane)
         check_privileged_pods_are_refused()
         for release, values in [
@@ -163,7 +161,7 @@ if __name__ == "__main__":
             ("secure", "--set=tlsSecret=tls,passwordSecret=password"),
             ("bank", "--set=command={sharded_bank,serve} --set=clientPort=8081"),
         ]:
-            with contextlib.ExitStack() as processes:
+            with Processes(os.getcwd()) as processes:
                 check_release(processes, release, values)
             print(f"{release}: passed", file=sys.stderr)
     shutil.rmtree(os.getcwd())

@@ -25,13 +25,17 @@ import sys
 import tempfile
 import time
 
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
+from processes import Processes
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 MIB = 1 << 20
 COMMAND_BYTES = 9 + 1024
 CHUNK = 2048
 ADDRESSES = [f"127.0.0.1:{port}" for port in range(19391, 19395)]
-processes = []
+PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
 
 
 def log(text):
@@ -40,19 +44,6 @@ def log(text):
 
 def result(name, value):
     print(f"| {store} | {name} | {value} |", flush=True)
-
-
-def spawn(command, log_file):
-    with open(log_file, "a") as err:
-        pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=err, text=True)
-        processes.append(subprocess.Popen(command, **pipes))
-    return processes[-1]
-
-
-def kill_all():
-    while processes:
-        processes[-1].kill()
-        processes.pop().wait()
 
 
 def disk_use(paths):
@@ -68,13 +59,14 @@ class Member:
     """A `disk-store` process."""
 
     def __init__(self, data, index, peers):
+        self.index = index
         self.dir, self.address = data / str(index), ADDRESSES[index]
         self.command = [args.programs / "disk-store", "--store", store, self.dir, self.address]
         self.command += [",".join(peers)] * bool(peers) + [f"--set={pair}" for pair in args.set]
         self.start()
 
     def start(self):
-        self.process = spawn(self.command, self.dir.with_suffix(".log"))
+        self.process = processes.start(self.index, self.command, **PIPES)
         self.process.stdout.readline()
 
     def try_call(self, kind, **fields):
@@ -107,7 +99,7 @@ class Member:
         pathlib.Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
 
     def count_in_log(self, text):
-        return self.dir.with_suffix(".log").read_text().count(text)
+        return processes.log(self.index).count(text)
 
 
 def find_leader(members):
@@ -147,8 +139,7 @@ def measure_restart(member, rows, backlog):
     log("writing until a checkpoint is almost due")
     while not 0.9 * backlog <= member.call("status")["since_checkpoint"] <= 0.97 * backlog:
         member.write_random(rows, CHUNK // 2)
-    member.process.kill()
-    member.process.wait()
+    processes.stop(member.index)
     started = time.monotonic()
     member.start()
     replayed = member.call("status")["since_checkpoint"]
@@ -210,11 +201,11 @@ def part_fsync(data):
         for index, address in enumerate(ADDRESSES[:3]):
             command = [args.programs / "jraft-bench", "--self", address, "--peers", ",".join(ADDRESSES[:3])]
             command += ["--data", data / "run" / str(index), *"--sync true --inflight 64 --warmup 1 --seconds 3".split()]
-            spawn(command + flags, data / f"{index}.log")
+            processes.start(index, command + flags, **PIPES)
         with concurrent.futures.ThreadPoolExecutor() as pool:
-            lines = [pool.submit(process.stdout.readline) for process in processes]
+            lines = [pool.submit(process.stdout.readline) for process in processes.values()]
             line = next(concurrent.futures.as_completed(lines)).result()
-            kill_all()
+            processes.stop(*processes)
         shutil.rmtree(data / "run")
         return json.loads(line)["ops_per_s"]
 
@@ -241,10 +232,7 @@ for store, part in itertools.product(args.store, [args.only] if args.only else P
     # Not in /tmp, which may be a tmpfs, where fsync does nothing.
     data = pathlib.Path(tempfile.mkdtemp(prefix="on-disk.", dir=TARGET))
     try:
-        PARTS[part](data)
-    except Exception:
-        subprocess.run(["tail", "-n", "20", *data.glob("*.log")], stdout=sys.stderr)
-        raise
+        with Processes(data) as processes:
+            PARTS[part](data)
     finally:
-        kill_all()
         shutil.rmtree(data)

@@ -24,6 +24,10 @@ import sys
 import tempfile
 import time
 
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
+from processes import Processes
+
 HOST = "127.0.0.1"
 NODES = ["node0", "node1", "node2"]
 
@@ -95,7 +99,7 @@ class Group:
         self.raft_ports = [args.first_port + index for index in range(3)]
         self.status_ports = [port + 3 for port in self.raft_ports]
         self.addresses = [f"{HOST}:{port}" for port in self.raft_ports]
-        self.servers = {}
+        self.servers = Processes(directory)
         self.issue_certificate("ca")
         for name in NODES + ["client", "guest"]:
             self.issue_certificate(name, "-CA", "ca.pem", "-CAkey", "ca.key",
@@ -115,14 +119,7 @@ class Group:
                    ",".join(self.addresses), "--status", f"{HOST}:{self.status_ports[index]}",
                    *tls_arguments(NODES[index]), *(f"--member={name}" for name in NODES),
                    "--client=client"]
-        with open(f"{self.directory}/{index}.log", "ab") as log:
-            self.servers[index] = subprocess.Popen(command, cwd=self.directory,
-                                                   stdout=subprocess.DEVNULL, stderr=log)
-
-    def kill(self, index):
-        server = self.servers.pop(index)
-        server.kill()
-        server.wait()
+        self.servers.start(index, command, cwd=self.directory)
 
     def client_command(self, program, *arguments):
         group = ["--group", "counter"] if program == "jraft-admin" else ["counter"]
@@ -164,7 +161,7 @@ def run_round(group):
         time.sleep(0.1)
     leader = group.addresses.index(group.client("jraft-admin", "leader"))
     start = time.monotonic()
-    group.kill(leader)
+    group.servers.stop(leader)
     group.client("counter-client", "add", "1")
     failover = time.monotonic() - start
     group.start(leader)
@@ -178,16 +175,13 @@ def main():
     args = parse_arguments()
     with tempfile.TemporaryDirectory(prefix="jraft-flood.") as directory:
         group = Group(args, directory)
-        try:
+        with group.servers:
             for index in range(3):
                 group.start(index)
             group.client("counter-client", "add", "1")
             for port in group.raft_ports + group.status_ports:
                 multiprocessing.Process(target=flood, args=(port, args), daemon=True).start()
             passed = all([run_round(group) for _ in range(args.rounds)])
-        finally:
-            for index in list(group.servers):
-                group.kill(index)
     print("PASS" if passed else "FAIL")
     return 0 if passed else 1
 

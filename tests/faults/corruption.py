@@ -35,6 +35,10 @@ import sys
 import tempfile
 import time
 
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
+from processes import Processes
+
 BLOCK_BYTES = 4096
 RECOVERY_TIMEOUT_SECONDS = 60
 # The exit status of `counter-client` if a write may or may not have been applied.
@@ -72,37 +76,25 @@ class Group:
         self.programs, self.directory, self.options = programs, directory, options
         self.addresses = [f"127.0.0.1:{first_port + member}" for member in range(3)]
         self.peers = ",".join(self.addresses)
-        self.servers = {}
+        self.servers = Processes(directory, log_prefix="member")
         # Writes with an unknown outcome make the two bounds differ.
         self.min_value = self.max_value = 0
 
     def data_dir(self, member):
         return self.directory / f"member{member}"
 
-    def log_file(self, member):
-        return self.directory / f"member{member}.log"
-
     def start(self, member):
         settings = [word for option in self.options for word in ["--set", option]]
-        with open(self.log_file(member), "a") as log:
-            self.servers[member] = subprocess.Popen(
-                [self.programs / "counter-server", self.data_dir(member), "counter",
-                 self.addresses[member], self.peers, "--exit-on-eof", *settings],
-                stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=log)
-
-    def stop(self, members, signal_number):
-        servers = [self.servers.pop(member) for member in members]
-        for server in servers:
-            server.send_signal(signal_number)
-        for server in servers:
-            server.wait()
-            server.stdin.close()
+        command = [self.programs / "counter-server", self.data_dir(member), "counter",
+                   self.addresses[member], self.peers, "--exit-on-eof", *settings]
+        # The checks search the log for errors, so it must not include the list of options.
+        self.servers.start(member, command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)
 
     def has_exited(self, member):
         return self.servers[member].poll() is not None
 
     def apply_cure(self, member, moves_data_dir):
-        self.stop([member], signal.SIGKILL)
+        self.servers.stop(member)
         if moves_data_dir:
             self.data_dir(member).rename(self.directory / "old")
         self.start(member)
@@ -179,7 +171,7 @@ def write_and_stop(group, rng, victim, lagging, intact):
         group.read_from(member)
         if rng.random() < 0.4:
             group.snapshot(member)
-    group.stop([lagging], rng.choice([signal.SIGTERM, signal.SIGKILL]))
+    group.servers.stop(lagging, how=rng.choice([signal.SIGTERM, signal.SIGKILL]))
     group.increment(rng.randint(1, 30))
     for member in (victim, intact):
         if rng.random() < 0.4:
@@ -188,14 +180,14 @@ def write_and_stop(group, rng, victim, lagging, intact):
     stop_signal = rng.choice([signal.SIGTERM, signal.SIGKILL])
     if stop_signal == signal.SIGKILL:
         time.sleep(2)
-    group.stop([victim, intact], stop_signal)
+    group.servers.stop(victim, intact, how=stop_signal)
 
 
 def cure_if_exited(group, victim, path):
     """If the member has exited, checks its error, applies the cure, and returns the outcome."""
     if not group.has_exited(victim):
         return None
-    error = group.log_file(victim).read_text()
+    error = group.servers.log(victim)
     has_cure = CURE in error or RESTART_CURE in error
     if not has_cure or not (path.name in error or f"{path.parent}" in error):
         raise Failure(f"the member exited without naming the file and the cure: {error[-500:]}")
@@ -205,7 +197,7 @@ def cure_if_exited(group, victim, path):
 
 def restart_and_recover(group, path, victim, lagging, intact):
     """Returns the outcome."""
-    group.log_file(victim).rename(group.directory / "before.log")
+    group.servers.log_file(victim).rename(group.directory / "before.log")
     group.start(victim)
     group.start(lagging)
     # These two may elect a leader only if the corrupt member still has every acknowledged write.
@@ -223,11 +215,11 @@ def restart_and_recover(group, path, victim, lagging, intact):
     if sorted(voters := group.voters()) != sorted(group.addresses):
         raise Failure(f"the voters changed to {voters}")
     # A healthy group tolerates a failure, so the repaired member must count towards the quorum.
-    group.stop([intact], signal.SIGKILL)
+    group.servers.stop(intact)
     group.increment(1)
     if cured_outcome:
         return cured_outcome
-    log = group.log_file(victim).read_text().replace(str(group.directory), "")
+    log = group.servers.log(victim).replace(str(group.directory), "")
     return "healed" if CORRUPTION_REPORT.search(log) else "harmless"
 
 
@@ -250,7 +242,7 @@ def run(programs, seed, free_ports):
     except Failure as failure:
         return "FAILED", f"{description}: {failure}; data and logs are in {directory}"
     finally:
-        group.stop(list(group.servers), signal.SIGKILL)
+        group.servers.stop(*group.servers)
         free_ports.put(first_port)
     shutil.rmtree(directory)
     return outcome, description

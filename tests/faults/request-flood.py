@@ -125,7 +125,7 @@ def peak_mib(group):
 
 def roles(group):
     """Returns the roles that each member has had so far."""
-    logs = [pathlib.Path(f"{group.directory}/{index}.log").read_text() for index in range(3)]
+    logs = [group.servers.log(index) for index in range(3)]
     return [re.findall(r" role changed from .* to (\w+)", log) for log in logs]
 
 
@@ -165,13 +165,10 @@ def main():
     logging.disable()  # asyncio reports each connection that a member closes
     with tempfile.TemporaryDirectory(prefix="jraft-flood.") as directory:
         group = shared.Group(args, directory)
-        try:
+        with group.servers:
             for index in range(3):
                 group.start(index)
             passed = run(group, args)
-        finally:
-            for index in list(group.servers):
-                group.kill(index)
     print("PASS" if passed else "FAIL")
     return 0 if passed else 1
 

@@ -19,11 +19,14 @@ import os
 import pathlib
 import random
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
 import time
+
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
+from processes import Processes
 
 HOST = "127.0.0.1"
 MEMBERS = range(3)
@@ -60,9 +63,10 @@ def wait_until(condition, description):
 
 class Group:
     def __init__(self, args, directory):
-        self.args, self.directory, self.processes = args, directory, {}
-        self.logs = args.logs or directory
-        self.logs.mkdir(parents=True, exist_ok=True)
+        self.args, self.directory = args, directory
+        log_dir = args.logs or directory
+        log_dir.mkdir(parents=True, exist_ok=True)
+        self.processes = Processes(log_dir, log_prefix="wrong-clocks-")
 
     def start(self, member):
         addresses = [f"{HOST}:{self.args.first_port + 3 + other}" for other in MEMBERS]
@@ -71,12 +75,7 @@ class Group:
         environment = dict(os.environ, LD_PRELOAD=find_libfaketime(), FAKETIME_DONT_FAKE_MONOTONIC="1",
                            FAKETIME_TIMESTAMP_FILE=str(self.directory / f"skew{member}"),
                            FAKETIME_CACHE_DURATION="1")
-        with open(self.logs / f"wrong-clocks-{member}.log", "a") as log:
-            self.processes[member] = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
-
-    def stop(self, member, how):
-        self.processes[member].send_signal(how)
-        self.processes[member].wait(timeout=60)
+        self.processes.start(member, command, env=environment)
 
     def request(self, member, method, path):
         """Returns the response, or None if there is none."""
@@ -136,7 +135,7 @@ def run_round(group, rng, number):
         group.set_skew(member, skews[member])
     time.sleep(2)  # libfaketime caches the skew for 1 s
     for member in rng.sample(MEMBERS, len(MEMBERS)):
-        group.stop(member, rng.choice([signal.SIGTERM, signal.SIGKILL]))
+        group.processes.stop(member, how=rng.choice([signal.SIGTERM, signal.SIGKILL]))
         time.sleep(rng.choice([0, 1, 6]))
         group.start(member)
         group.wait_until_ready(member)
@@ -167,11 +166,8 @@ def main():
     print(f"seed {args.seed}")
     with tempfile.TemporaryDirectory() as directory:
         group = Group(args, pathlib.Path(directory))
-        try:
+        with group.processes:
             grants = run(group, args)
-        finally:
-            for member in group.processes:
-                group.stop(member, signal.SIGKILL)
     pairs = list(zip(grants, grants[1:]))
     shortest = min(granted_at - previous[0] for previous, (_, granted_at) in pairs)
     longest = max(granted_at - previous[1] for previous, (_, granted_at) in pairs)

@@ -21,8 +21,13 @@ import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+sys.dont_write_bytecode = True
+sys.path.append(str(ROOT / "tests/support"))
+from processes import Processes
+
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 WORK = TARGET / "kv-scripts"
+INHERITED_STREAMS = {"stdin": None, "stdout": None, "stderr": None}
 ENVIRONMENT = """environment:
   JRAFT_KV_BIN     the jraft-kv program, beside which jraft-admin must be (default: build both)
   JRAFT_KV_SHARDS  the number of shards (default: 1)
@@ -159,8 +164,9 @@ class Servers(contextlib.AbstractContextManager):
 
     def __enter__(self):
         ports = free_ports(6)
-        self.ports, self.peer_ports, self.processes = ports[:3], ports[3:], {}
+        self.ports, self.peer_ports = ports[:3], ports[3:]
         self.directory = Path(tempfile.mkdtemp(prefix="data-", dir=data_root()))
+        self.processes = Processes(self.directory)
         try:
             for index in range(3):
                 (self.directory / str(index)).mkdir(mode=0o700)
@@ -172,30 +178,18 @@ class Servers(contextlib.AbstractContextManager):
             raise
         return self
 
-    def __exit__(self, kind, *_):
-        self.kill(*self.processes)
-        if kind and not issubclass(kind, SystemExit):
-            for path in sorted(self.directory.glob("*.log")):
-                for line in path.read_text(errors="replace").splitlines()[-8:]:
-                    log(f"{path.name}: {line}")
+    def __exit__(self, *error):
+        self.processes.__exit__(*error)
         shutil.rmtree(self.directory)
 
     def create(self):
         """Runs once, after the first start of the servers."""
 
     def start(self, index, **options):
-        command = [str(argument) for argument in self.command(index)]
-        with open(self.directory / f"{index}.log", "ab") as output:
-            self.processes[index] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options
-            )
+        self.processes.start(index, self.command(index), **options)
 
     def kill(self, *indexes):
-        processes = [self.processes.pop(index) for index in indexes]
-        for process in processes:
-            process.kill()
-        for process in processes:
-            process.wait()
+        self.processes.stop(*indexes)
 
     def check_running(self):
         for index, process in self.processes.items():
@@ -266,12 +260,12 @@ class Cluster(Servers):
 
 
 def run_with_cluster(command, password):
-    with Cluster(password=password) as cluster:
+    with Cluster(password=password) as cluster, Processes(cluster.directory) as clients:
         os.environ["KV_PASSWORD"] = password
         os.environ["KV_PORTS"] = " ".join(map(str, cluster.ports))
         os.environ["KV_PIDS"] = " ".join(str(it.pid) for it in cluster.processes.values())
         # In its own process group, so that the cleanup reaches the processes that it starts.
-        child = subprocess.Popen(command, start_new_session=True)
+        child = clients.start("command", command, start_new_session=True, **INHERITED_STREAMS)
         try:
             if child.wait() != 0:
                 raise Failure(f"{command[0]} exited with status {child.returncode}")

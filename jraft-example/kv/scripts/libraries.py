@@ -16,7 +16,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster import WORK, Cluster, Connection, Failure
+from cluster import WORK, Cluster, Connection, Failure, Processes
 from cluster import argument_parser, check_call, log, need, run_main
 
 SOURCES = Path(__file__).resolve().parent / "libraries"
@@ -99,8 +99,9 @@ def check(cluster, name, command):
     ports = [str(port) for port in cluster.ports if port != cluster.ports[index]]
     output, stop = cluster.directory / f"{name}.out", cluster.directory / f"{name}.stop"
     tag = TAG if cluster.shards > 1 else ""
+    clients = Processes(cluster.directory)
     with output.open("w") as file:
-        program = subprocess.Popen([*command, *ports, tag, stop], stdout=file)
+        program = clients.start(name, [*command, *ports, tag, stop], stdout=file, stderr=None)
     try:
         wait_for_rounds(cluster, program, output, "before the kill")
         if leader(cluster) != index:
@@ -114,8 +115,7 @@ def check(cluster, name, command):
         if program.returncode != 0:
             raise Failure(f"the program exited with status {program.returncode}")
     finally:
-        program.kill()
-        program.wait()
+        clients.stop(name)
         if index not in cluster.processes:
             cluster.start(index)
 

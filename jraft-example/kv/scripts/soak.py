@@ -86,7 +86,7 @@ class FaultyCluster(cluster.Cluster):
             raise Failure(f"cannot drain machine {index}")
         if self.processes[index].wait(RECOVERY_SECONDS) != 0:
             raise Failure(f"machine {index} failed after it was drained")
-        del self.processes[index]
+        self.processes.stop(index)
 
     def has_recovered(self):
         time.sleep(1)

@@ -12,13 +12,16 @@ require python3 python3
 [ -x "$programs/examples/many_groups" ] || abort "$programs/examples does not contain many_groups"
 
 drive_members() { # prints the variables for the checks
-  in_namespace "$client_ns" python3 - "$programs/examples/many_groups" "$peers" "$work_dir" <<'PYTHON'
+  in_namespace "$client_ns" env PYTHONPATH="$script_dir/../support" \
+    python3 -B - "$programs/examples/many_groups" "$peers" "$work_dir" <<'PYTHON'
 import subprocess, sys, threading, time
+from processes import Processes
 
 program, peers, work_dir = sys.argv[1:]
+processes = Processes(work_dir)
 members = [
-    subprocess.Popen([program, me, peers, f"{work_dir}/data{i}/node"], text=True, bufsize=1,
-                     stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=open(f"{work_dir}/{i}.err", "w"))
+    processes.start(i, [program, me, peers, f"{work_dir}/data{i}/node"], text=True, bufsize=1,
+                    stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=open(f"{work_dir}/{i}.err", "w"))
     for i, me in enumerate(peers.split(","), 1)]
 acked, failed, last_ack, is_done = 0, 0, time.monotonic(), False
 
