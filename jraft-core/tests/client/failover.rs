@@ -10,7 +10,7 @@ use jraft_core::env::{BoxFuture, Clock, MonoTime};
 use jraft_core::{Error, RaftError, Rejection, Status};
 use tokio::time::Instant;
 
-use super::fixture::{Command, Counter, Fault, Group, Query, add, total};
+use super::fixture::{ClientTransport, Command, Counter, Fault, Group, Query, add, total};
 use crate::support::cluster::Members;
 use crate::support::{in_virtual_time, runtime, runtime_builder, sleep_ms, wait_until};
 

@@ -152,34 +152,41 @@ impl Group {
     }
 }
 
-impl Sent {
-    /// Returns whether the request has no calls, and only asks for the members and a session.
-    pub(super) fn is_probe(&self) -> bool {
-        self.request.body.len() == 10
-    }
+/// Returns whether the request has no calls, and only asks for the members and a session.
+pub(super) fn is_probe(sent: &Sent) -> bool {
+    sent.request.body.len() == 10
 }
 
-impl TestTransport {
+/// Controls and inspects the requests of a remote client.
+pub(super) trait ClientTransport {
     /// Applies `first` to the next request with calls, and `later` to all requests after it.
-    pub(super) fn fail_next_call(&self, first: Fault, later: Fault) {
+    fn fail_next_call(&self, first: Fault, later: Fault);
+
+    /// Lets requests reach only `address`.
+    fn allow_only(&self, address: &str);
+
+    /// Like `take_requests`, but returns only the targets of the requests with calls.
+    fn take_targets(&self) -> Vec<String>;
+}
+
+impl ClientTransport for TestTransport {
+    fn fail_next_call(&self, first: Fault, later: Fault) {
         let mut first = Some(first);
         self.set_faults(move |sent| match first {
-            Some(_) if sent.is_probe() => Fault::None,
+            Some(_) if is_probe(sent) => Fault::None,
             _ => first.take().unwrap_or_else(|| later.clone()),
         });
     }
 
-    /// Lets requests reach only `address`.
-    pub(super) fn allow_only(&self, address: &str) {
+    fn allow_only(&self, address: &str) {
         let address = address.to_owned();
         self.set_faults(move |sent| if sent.to == address { Fault::None } else { Fault::Refuse });
     }
 
-    /// Like `take_requests`, but returns only the targets of the requests with calls.
-    pub(super) fn take_targets(&self) -> Vec<String> {
+    fn take_targets(&self) -> Vec<String> {
         self.take_requests()
             .into_iter()
-            .filter(|sent| !sent.is_probe())
+            .filter(|sent| !is_probe(sent))
             .map(|sent| sent.to)
             .collect()
     }

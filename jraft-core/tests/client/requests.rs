@@ -14,7 +14,9 @@ use jraft_core::{Error, RaftError, RaftGroupService, Rejection, StartError, Stat
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use tokio::time::Instant;
 
-use super::fixture::{Command, Counter, Group, MAX_FRAME_BYTES, Query, add, total};
+use super::fixture::{
+    ClientTransport, Command, Counter, Group, MAX_FRAME_BYTES, Query, add, total,
+};
 use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time};
 
 #[track_caller]

@@ -10,7 +10,7 @@ use jraft_spi::rpc::{RaftClientService, UserMessage};
 use jraft_storage::sim_disk::SimDisk;
 use tokio::time::Instant;
 
-use super::fixture::{Command, Counter, Fault, Group, add, total};
+use super::fixture::{ClientTransport, Command, Counter, Fault, Group, add, is_probe, total};
 use crate::support::{in_virtual_time, runtime, sleep_ms};
 
 /// Makes calls at a fixed rate, and returns how many of those that start after an outage fail.
@@ -320,7 +320,7 @@ fn client_stays_away_from_leader_that_only_answers_probes() {
         let group = Group::start_three().await;
         let leader = group.leader_address();
         group.transport.set_faults(move |sent| {
-            if sent.to == leader && !sent.is_probe() { Fault::LoseRequest } else { Fault::None }
+            if sent.to == leader && !is_probe(sent) { Fault::LoseRequest } else { Fault::None }
         });
         let (client, started) = (group.client(&group.follower()), Instant::now());
         for _ in 0..50 {

@@ -53,7 +53,7 @@ impl Process {
     }
 
     /// Starts a process that appends both of its streams to the file `log`, which can thus collect
-    /// several runs of a server. [`stdout`](Self::stdout) returns the part that this run has written.
+    /// several runs of a server. [`stdout`](Self::stdout) returns only the output of this run.
     #[track_caller]
     pub fn start_with_log(command: &mut Command, log: &Path) -> Self {
         let log = Capture::appending_to(log);
@@ -118,8 +118,8 @@ impl Process {
         self.wait_for_line(|_| true)
     }
 
-    /// Skips lines of standard output until one satisfies `condition`, and returns that line. Panics
-    /// if the process exits first.
+    /// Skips lines of standard output until one satisfies `condition`, and returns that line.
+    /// Panics if the process exits first.
     #[track_caller]
     pub fn wait_for_line(&mut self, condition: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + TIMEOUT;
