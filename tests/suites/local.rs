@@ -144,7 +144,7 @@ fn data_directory_has_one_owner() {
     let mut second = spawn_server(dir.path(), &other, &other);
     assert_eq!(second.wait().code(), Some(1));
     let text = second.stderr();
-    let has_reason = text.contains("lock") && text.contains(&*dir.path().to_string_lossy());
+    let has_reason = text.contains("is in use") && text.contains(&*dir.path().to_string_lossy());
     assert!(has_reason, "the output must include the reason and the path:\n{text}");
     // The first server is unaffected, and releases the directory when it exits.
     assert_eq!(run_client(&me, &["add", "1"]), "2");
