@@ -147,10 +147,11 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     }
     let initial_values = harness.read_counters().await?;
     let clients = args.concurrency.max(args.groups);
-    let workload = harness.start_workload(
-        clients,
-        WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 },
-    );
+    let options = WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 };
+    let workload = match args.mode {
+        Mode::Pause => pause::start_workload(harness, clients, options),
+        _ => harness.start_workload(clients, options),
+    };
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
     workload.stop().await;
     let verdict = harness.verify(&initial_values).await?;

@@ -7,8 +7,22 @@ use std::io;
 use std::time::Duration;
 
 use jraft_example::cluster::Harness;
+use jraft_example::load::{Workload, WorkloadOptions};
 use jraft_example::real_time;
 use rustix::process::{Pid, Signal, kill_process};
+
+/// Starts a workload whose clients have the default timeout.
+///
+/// A client waits for a silent member for 15% of its timeout. The long timeout of
+/// [`Harness::start_workload`] would therefore multiply the measured pause.
+pub(crate) fn start_workload(
+    harness: &Harness,
+    workers: u16,
+    options: WorkloadOptions,
+) -> Workload {
+    let clients = harness.cluster.clients(DEFAULT_CLIENT_TIMEOUT);
+    Workload::start(&clients, workers, options, &harness.workload_stats)
+}
 
 /// A suspended server. Dropping it resumes the server, which can then also be shut down after an
 /// error or an interrupt.
@@ -47,6 +61,7 @@ pub(crate) async fn pause(
     Ok((server, harness.workload_stats.take_longest_gap()))
 }
 
+const DEFAULT_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time after which SIGSTOP has stopped all threads. Until then, the server may still
 /// acknowledge writes, which do not show that the group has recovered.
 const SIGNAL_DELAY: Duration = Duration::from_millis(100);
