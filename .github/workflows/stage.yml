@@ -65,12 +65,15 @@ jobs:
             fuzz) crate cargo-fuzz ;;
             kv) packages debian-archive-keyring dpkg-dev python3-venv redis-tools tcl8.6 ;;
             kv-libraries) packages python3-venv ;;
-            links) crate lychee ;;
             msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
             promtool) packages prometheus ;;
             public-api)
               toolchain "$JRAFT_NIGHTLY_TOOLCHAIN"
               crate cargo-public-api@0.52.0 ;;
+            seata)
+              packages iproute2 util-linux
+              # Ubuntu otherwise denies unprivileged users the use of their own network namespace.
+              sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0 ;;
             semver) crate cargo-semver-checks ;;
             soak) packages iproute2 nftables python3-matplotlib ;;
           esac
@@ -80,7 +83,7 @@ jobs:
         with:
           tool: ${{ steps.tools.outputs.crate }}
 
-      - if: startsWith(inputs.stage, 'interop') || inputs.stage == 'kv-libraries'
+      - if: startsWith(inputs.stage, 'interop') || inputs.stage == 'seata' || inputs.stage == 'kv-libraries'
         uses: actions/setup-java@v5
         with:
           distribution: temurin
@@ -121,6 +124,8 @@ jobs:
             target/interop/*/*.out
             target/interop/*/*.err
             target/interop/*/*.stacks
+            target/interop/seata-run.*/*/out
+            target/interop/seata-run.*/client
             target/kv-scripts/*.log
             target/kv-scripts/soak.*
             target/sim

@@ -1,13 +1,9 @@
 //! Starts, inspects and disturbs clusters of real processes. Every helper panics on failure.
 
-#[expect(dead_code, unreachable_pub, reason = "other packages include this file too")]
-#[path = "../../../../jraft-rpc/tests/support/certificates.rs"]
-pub(crate) mod certificates;
 pub(crate) mod client;
 mod cluster;
 mod load;
 mod machine;
-mod port;
 mod status;
 
 use std::fmt::Display;
@@ -15,12 +11,9 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use jraft_core::TlsFiles;
-
 pub(crate) use self::cluster::{Cluster, EXCLUSIVE};
 pub(crate) use self::load::Load;
 pub(crate) use self::machine::Machine;
-pub(crate) use self::port::Port;
 
 /// How long a test waits for a condition. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
