@@ -10,6 +10,7 @@ mod monitoring;
 mod packages;
 mod shape;
 mod source;
+mod statements;
 mod writing;
 
 use source::{Source, repository};

@@ -51,9 +51,13 @@ impl Source {
 
     /// Returns whether the file is compiled only for tests and benchmarks.
     pub(crate) fn is_test(&self) -> bool {
+        self.is_in_test_suite() || self.path.starts_with("jraft-core/sim/")
+    }
+
+    /// Like [`is_test`](Self::is_test), but without the simulator, which is a published library.
+    pub(crate) fn is_in_test_suite(&self) -> bool {
         let dirs = ["/tests/", "/benches/", "/suites/", "/testing/"];
         self.path.starts_with("tests/")
-            || self.path.starts_with("jraft-core/sim/")
             || dirs.iter().any(|dir| self.path.contains(dir))
             || ["tests.rs", "testing.rs"].iter().any(|end| self.path.ends_with(end))
     }
