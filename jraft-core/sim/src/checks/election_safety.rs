@@ -39,7 +39,8 @@ impl Check for ElectionSafety {
 /// Checks that a quorum has persisted its votes for the new leader `node`. `view` is that node's
 /// in-memory state, and `facts` holds what the simulator has observed about all nodes.
 fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let (term, candidate) = (view.term(), &facts.peers[node]);
+    let term = view.term();
+    let candidate = &facts.peers[node];
     let has_voted = |peer: &PeerId| {
         let voter = facts.node_index(peer);
         voter.is_some_and(|voter| {

@@ -7,13 +7,15 @@ use jraft_cluster::placement::Group;
 use jraft_cluster::{Error, Sharded};
 use jraft_core::{GroupId, LogId, LogIndex, Runtime, Term};
 
-use super::world::{Check, World, address};
+use super::world::{Check, Loss, World, address};
 
 impl<S: Sharded> World<S> {
     pub(super) fn disaster(&mut self) -> Check {
-        let backup = self.rng.chance(500).then(|| self.back_up()).transpose()?;
-        let (mut victims, lagging) = (self.members.clone(), self.rng.choose(&self.members));
-        victims.retain(|it| *it != lagging && self.rng.chance(700));
+        let backup = if self.rng.chance(500) { Some(self.back_up()?) } else { None };
+        // This machine survives, but may miss the latest writes and changes of the placement.
+        let lagging = self.rng.choose(&self.members);
+        let mut victims = self.members.clone();
+        victims.retain(|node| *node != lagging && self.rng.chance(700));
         if self.rng.chance(500) {
             self.crash(lagging);
         }
@@ -21,9 +23,13 @@ impl<S: Sharded> World<S> {
             self.join();
         }
         self.sleep_ms(0, 6000)?;
+
         let (wiped, lost): (Vec<_>, Vec<_>) = victims.iter().partition(|_| self.rng.chance(300));
-        wiped.into_iter().for_each(|node| drop(self.wipe(node)));
+        for node in wiped {
+            self.wipe(node);
+        }
         self.lose(&lost);
+
         self.recover(&lost)?;
         self.fill_missing(backup)?;
         self.end_faults();
@@ -46,32 +52,39 @@ impl<S: Sharded> World<S> {
 
     /// Recovers the cluster, which must keep the newest surviving copy of each shard.
     pub(super) fn recover(&mut self, lost: &[usize]) -> Check {
-        self.members.clone().into_iter().for_each(|node| self.start(node));
+        for node in self.members.clone() {
+            self.start(node);
+        }
         self.sleep_ms(8000, 8000)?;
+
         let newest = self.newest_copies();
+        // The terms after a recovery are at least the wall clock time in microseconds.
         let end = LogId::new(LogIndex::ZERO, Term(self.operator().env().wall_ms() * 1000));
-        self.eventually("progress: recover", 180, |it| {
+        self.eventually("progress: recover", 180, |world| {
             let lost = Vec::from_iter(lost.iter().copied().map(address));
-            let plan = match it.admin(async move |admin| admin.plan_recovery(&lost).await)? {
+            let plan = match world.admin(async move |admin| admin.plan_recovery(&lost).await)? {
                 Ok(plan) => plan,
                 Err(error) => return Ok(Err(error)),
             };
-            it.note(format_args!("{plan:?}"));
-            it.record_losses(&plan, &newest, end)?;
-            it.inject_faults();
-            it.admin(async move |admin| admin.recover(&plan).await)
+            world.note(format_args!("{plan:?}"));
+            world.record_losses(&plan, &newest, end)?;
+            world.inject_faults();
+            world.admin(async move |admin| admin.recover(&plan).await)
         })
     }
 
+    /// Returns the last entry of the newest running copy of each group.
     fn newest_copies(&self) -> BTreeMap<GroupId, LogId> {
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
-        let mut copies = Vec::from_iter(
-            runtimes.flat_map(Runtime::nodes).map(|it| (it.group().clone(), it.status().last_log)),
-        );
-        copies.sort();
-        copies.into_iter().collect()
+        let mut newest = BTreeMap::<GroupId, LogId>::new();
+        for replica in runtimes.flat_map(Runtime::nodes) {
+            let last = newest.entry(replica.group().clone()).or_default();
+            *last = replica.status().last_log.max(*last);
+        }
+        newest
     }
 
+    /// Records which entries `plan` may lose: those between the `newest` surviving one and `end`.
     fn record_losses(
         &mut self,
         plan: &Recovery,
@@ -79,33 +92,35 @@ impl<S: Sharded> World<S> {
         end: LogId,
     ) -> Check {
         let placement = self.client().topology().placement;
-        for group in plan.forced.iter().map(|it| &it.group).chain(&plan.missing) {
-            let (Group::Shard(shard), name) = (*group, placement.group_name(*group)) else {
-                continue;
-            };
+        for group in plan.forced.iter().map(|forced| &forced.group).chain(&plan.missing) {
+            let Group::Shard(shard) = *group else { continue };
+            let name = placement.group_name(*group);
             let kept = newest.get(&name).copied().unwrap_or_default();
             if plan.missing.contains(group) && kept != LogId::NONE {
                 return Err(format!(
                     "newest_copy: {group} counts as missing, but a copy ends at {kept}"
                 ));
             }
-            self.losses.push((shard, LogId::new(kept.index.next(), kept.term)..end));
+            let first_lost = LogId::new(kept.index.next(), kept.term);
+            self.losses.push(Loss { shard, entries: first_lost..end });
         }
         Ok(())
     }
 
     /// Restores or recreates the shards of which no copy has survived.
     pub(super) fn fill_missing(&mut self, backup: Option<String>) -> Check {
-        self.eventually("progress: fill", 180, |it| {
-            let mut groups = it.status()?.groups;
+        self.eventually("progress: fill", 180, |world| {
+            let mut groups = world.status()?.groups;
             groups.retain(|group| group.replicas.is_empty());
             if groups.is_empty() {
                 return Ok(Ok(()));
             }
-            groups.into_iter().for_each(|group| it.observer.allow_bootstrap(group.name));
-            it.note(format_args!("fill the missing shards from {backup:?}"));
+            for group in groups {
+                world.observer.allow_bootstrap(group.name);
+            }
+            world.note(format_args!("fill the missing shards from {backup:?}"));
             let backup = backup.clone();
-            it.admin(async move |admin| match backup {
+            world.admin(async move |admin| match backup {
                 Some(path) => admin.restore(path, InitOptions::default()).await.map(drop),
                 None => admin.recreate().await.map(drop),
             })
@@ -117,12 +132,15 @@ impl<S: Sharded> World<S> {
         let with_log = Vec::from_iter(lost.iter().copied().filter(|node| self.has_log(*node)));
         let is_cut = self.rng.chance(500);
         self.set_partition(lost, is_cut);
-        lost.iter().for_each(|node| self.start(*node));
+        for node in lost {
+            self.start(*node);
+        }
         self.sleep_ms(0, if is_cut { 10_000 } else { 0 })?;
         self.set_partition(lost, false);
         for node in lost.iter().copied() {
             self.wait_for_exit("lost_machine: it must stop", node, 10)?;
         }
+
         self.set_partition(lost, true);
         for node in lost.iter().copied() {
             self.start(node);

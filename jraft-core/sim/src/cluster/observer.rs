@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jraft_core::members::Endpoint;
 use jraft_core::status::NodeStatus;
-use jraft_core::{GroupId, Runtime};
+use jraft_core::{GroupId, LogIndex, Runtime};
 use parking_lot::Mutex;
 
 /// The longest time from the confirmation of a removal until the deletion is seen.
@@ -17,16 +17,34 @@ const DELETION_DELAY: Duration = Duration::from_secs(20);
 pub(super) struct Observer {
     /// The replica with the newest log that each shard has had.
     newest: BTreeMap<GroupId, NodeStatus>,
-    /// When each replica was last seen to be outside its shard's configuration, after it was in it.
-    excluded_at: BTreeMap<(GroupId, Endpoint), Option<Duration>>,
-    /// The cluster IDs with which each shard was bootstrapped, and how often it was recreated.
-    bootstraps: BTreeMap<GroupId, (BTreeSet<u64>, usize)>,
-    deletions: Arc<Mutex<Vec<(GroupId, Endpoint)>>>,
+    /// The replicas that have been in their shard's configuration, and when each was last seen to
+    /// be outside it.
+    excluded_at: BTreeMap<Replica, Option<Duration>>,
+    bootstraps: BTreeMap<GroupId, Bootstraps>,
+    /// The replicas that were deleted since the last check.
+    deletions: Arc<Mutex<Vec<Replica>>>,
+}
+
+/// The copy of a shard on one machine.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Replica {
+    group: GroupId,
+    machine: Endpoint,
+}
+
+/// The bootstraps of one shard.
+#[derive(Default)]
+struct Bootstraps {
+    /// The cluster ID that each bootstrap has generated.
+    cluster_ids: BTreeSet<u64>,
+    /// How often the operator has asked to create the shard again.
+    recreations: usize,
 }
 
 impl Observer {
+    /// Allows one more bootstrap of `shard`.
     pub(super) fn allow_bootstrap(&mut self, shard: GroupId) {
-        self.bootstraps.entry(shard).or_default().1 += 1;
+        self.bootstraps.entry(shard).or_default().recreations += 1;
     }
 
     /// Returns a task that reports the groups which disappear from a data directory.
@@ -36,9 +54,10 @@ impl Observer {
         runtime: &Runtime,
         dir: PathBuf,
     ) -> impl Future<Output = ()> + use<> {
-        let (deletions, runtime, mut known) =
-            (Arc::clone(&self.deletions), runtime.clone(), Vec::new());
+        let deletions = Arc::clone(&self.deletions);
+        let runtime = runtime.clone();
         async move {
+            let mut known = Vec::new();
             loop {
                 runtime.env().sleep(Duration::from_millis(200)).await;
                 if runtime.nodes().is_empty() {
@@ -46,12 +65,15 @@ impl Observer {
                 }
                 let Ok(stored) = runtime.stored_groups(&dir).await else { continue };
                 let deleted = known.into_iter().filter(|group| !stored.contains(group));
-                deletions.lock().extend(deleted.map(|group| (group, machine.clone())));
+                deletions
+                    .lock()
+                    .extend(deleted.map(|group| Replica { group, machine: machine.clone() }));
                 known = stored;
             }
         }
     }
 
+    /// Checks the statuses of all running members, and the deletions since the last call.
     pub(super) fn check(
         &mut self,
         nodes: impl Iterator<Item = NodeStatus>,
@@ -59,45 +81,58 @@ impl Observer {
     ) -> Result<(), String> {
         for node in nodes.filter(|node| !node.group.as_str().contains("placement")) {
             self.check_bootstrap(&node)?;
-            let newest = self.newest.entry(node.group.clone()).or_insert_with(|| node.clone());
-            if node.last_log > newest.last_log {
-                for member in node.members() {
-                    self.excluded_at
-                        .entry((node.group.clone(), member.endpoint().clone()))
-                        .or_default();
-                }
-                *newest = node;
-            }
+            self.record_if_newest(node);
         }
-        for ((group, machine), excluded_at) in &mut self.excluded_at {
-            if self.newest[group].members().all(|it| it.endpoint() != machine) {
+        for (Replica { group, machine }, excluded_at) in &mut self.excluded_at {
+            if self.newest[group].members().all(|member| member.endpoint() != machine) {
                 *excluded_at = Some(now);
             }
         }
-        let is_member = |at: &Option<Duration>| at.is_none_or(|at| at + DELETION_DELAY < now);
-        let wrong = self
-            .deletions
-            .lock()
-            .drain(..)
-            .find(|it| self.excluded_at.get(it).is_some_and(is_member));
-        wrong.map_or(Ok(()), |(group, machine)| {
-            Err(format!("proven_deletion: {machine} has deleted {group}, of which it is a member"))
-        })
+        self.check_deletions(now)
     }
 
+    /// Checks `explicit_creation`.
     fn check_bootstrap(&mut self, node: &NodeStatus) -> Result<(), String> {
-        let (ids, recreations) = self.bootstraps.entry(node.group.clone()).or_default();
         let is_root = node.cluster_id.current != 0 && node.cluster_id.parent == 0;
         // An entry that is not committed may be lost in a crash, together with its ID.
-        if is_root
-            && node.committed.0 > 0
-            && ids.insert(node.cluster_id.current)
-            && ids.len() > 1 + *recreations
-        {
+        if !is_root || node.committed == LogIndex::ZERO {
+            return Ok(());
+        }
+        let bootstraps = self.bootstraps.entry(node.group.clone()).or_default();
+        let is_new = bootstraps.cluster_ids.insert(node.cluster_id.current);
+        if is_new && bootstraps.cluster_ids.len() > 1 + bootstraps.recreations {
             return Err(format!(
                 "explicit_creation: {} has bootstrapped {} again",
                 node.id, node.group
             ));
+        }
+        Ok(())
+    }
+
+    fn record_if_newest(&mut self, node: NodeStatus) {
+        let newest = self.newest.entry(node.group.clone()).or_insert_with(|| node.clone());
+        if node.last_log > newest.last_log {
+            for member in node.members() {
+                let replica =
+                    Replica { group: node.group.clone(), machine: member.endpoint().clone() };
+                self.excluded_at.entry(replica).or_default();
+            }
+            *newest = node;
+        }
+    }
+
+    /// Checks `proven_deletion`.
+    fn check_deletions(&self, now: Duration) -> Result<(), String> {
+        let deletions = std::mem::take(&mut *self.deletions.lock());
+        for replica in deletions {
+            let Some(excluded_at) = self.excluded_at.get(&replica) else { continue };
+            let is_member = excluded_at.is_none_or(|time| time + DELETION_DELAY < now);
+            if is_member {
+                let Replica { group, machine } = replica;
+                return Err(format!(
+                    "proven_deletion: {machine} has deleted {group}, of which it is a member"
+                ));
+            }
         }
         Ok(())
     }

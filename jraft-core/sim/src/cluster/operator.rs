@@ -6,20 +6,26 @@ use std::time::Duration;
 use jraft_cluster::admin::{Admin, ClusterStatus, InitOptions};
 use jraft_cluster::{ClusterClient, Error, Sharded};
 
-use super::world::{Check, MACHINES, World, address, seeds};
+use super::world::{Check, Invariant, MACHINES, World, address, seeds};
 
 const EPISODES: usize = 6;
 
 impl<S: Sharded> World<S> {
+    /// Creates a random cluster, and runs random episodes on it.
     pub(super) fn run_episodes(&mut self) -> Check {
         self.zones = self.rng.choose(&[0, 0, 2, 3, 3]);
         self.settings.replicas = self.rng.choose(&[3, 3, 3, 5]);
-        let (machines, shards) = (1 + self.rng.index(6), 1 + self.rng.index(8));
+        let machines = 1 + self.rng.index(6);
+        let shards = 1 + self.rng.index(8);
         self.create(machines, shards)?;
+
         for episode in 0..EPISODES {
             // The first episodes lose nothing, so that each run checks the user's invariants.
             match self.rng.below(if episode < 2 { 5 } else { 9 }) {
-                0 if self.members.len() < 7 => (self.inject_faults(), self.join()).0,
+                0 if self.members.len() < 7 => {
+                    self.inject_faults();
+                    self.join();
+                }
                 0 | 1 => self.drain_random()?,
                 2 => self.wipe_random(),
                 3 => self.replace_automatically()?,
@@ -42,26 +48,35 @@ impl<S: Sharded> World<S> {
     }
 
     pub(super) fn status(&mut self) -> Check<ClusterStatus> {
-        self.eventually("progress: status", 60, |it| it.admin(async |admin| admin.status().await))
+        self.eventually("progress: status", 60, |world| {
+            world.admin(async |admin| admin.status().await)
+        })
     }
 
     pub(super) fn client(&self) -> ClusterClient<S::Api> {
         self.remote_client.clone().expect("the cluster has been created")
     }
 
+    /// Starts `machines` machines, and creates a cluster with `shards` shards on them.
     pub(super) fn create(&mut self, machines: usize, shards: usize) -> Check {
         self.members = (0..machines).collect();
-        (0..machines).for_each(|node| self.start(node));
+        for node in 0..machines {
+            self.start(node);
+        }
+
         self.note(format!("init {shards} shards in {} zones, {:?}", self.zones, self.settings));
         self.inject_faults();
         let mut options = InitOptions::default();
-        (options.settings, options.min_machines) = (self.settings, Some(machines));
-        self.eventually("progress: init", 120, |it| {
-            let result = it.admin(async move |admin| admin.init(shards, options).await)?;
+        options.settings = self.settings;
+        options.min_machines = Some(machines);
+        self.eventually("progress: init", 120, |world| {
+            let result = world.admin(async move |admin| admin.init(shards, options).await)?;
             Ok(result.or_else(|error| if error == Error::Exists { Ok(()) } else { Err(error) }))
         })?;
         self.end_faults();
-        self.connect().and_then(|()| self.converge())
+
+        self.connect()?;
+        self.converge()
     }
 
     /// Starts a remote client with the address of one machine.
@@ -74,14 +89,16 @@ impl<S: Sharded> World<S> {
         Ok(())
     }
 
+    /// Lets single members fail, one after the other, for a random time.
     pub(super) fn inject_faults(&mut self) {
         self.faults_until = self.now() + Duration::from_secs(self.rng.choose(&[0, 5, 15]));
     }
 
     /// Starts an empty machine, possibly at the address of a removed one.
     pub(super) fn join(&mut self) -> usize {
-        let is_free =
-            |it: &usize| !self.members.contains(it) && self.machines[*it].expected_exit.is_none();
+        let is_free = |node: &usize| {
+            !self.members.contains(node) && self.machines[*node].expected_exit.is_none()
+        };
         let node = (0..MACHINES).find(is_free).expect("an address is free");
         self.members.push(node);
         self.start(node);
@@ -90,7 +107,7 @@ impl<S: Sharded> World<S> {
 
     /// Takes a machine out of the members, for which `exit` is then the right way to end.
     pub(super) fn dismiss(&mut self, node: usize, exit: Error) {
-        self.members.retain(|it| *it != node);
+        self.members.retain(|member| *member != node);
         self.machines[node].expected_exit = Some(exit);
     }
 
@@ -115,8 +132,8 @@ impl<S: Sharded> World<S> {
     pub(super) fn drain(&mut self, node: usize) -> Check {
         self.note(format_args!("drain m{node}"));
         self.dismiss(node, Error::Drained);
-        self.eventually("progress: drain", 120, |it| {
-            it.admin(async move |admin| admin.drain(&[address(node)]).await)
+        self.eventually("progress: drain", 120, |world| {
+            world.admin(async move |admin| admin.drain(&[address(node)]).await)
         })?;
         self.expect_drained(node)
     }
@@ -132,8 +149,8 @@ impl<S: Sharded> World<S> {
     }
 
     pub(super) fn wait_for_exit(&mut self, rule: &str, node: usize, seconds: u64) -> Check<Error> {
-        self.eventually(rule, seconds, |it| {
-            Ok(it.machines[node].exit.lock().clone().ok_or_else(|| format!("m{node} runs")))
+        self.eventually(rule, seconds, |world| {
+            Ok(world.machines[node].exit.lock().clone().ok_or_else(|| format!("m{node} runs")))
         })
     }
 
@@ -152,47 +169,62 @@ impl<S: Sharded> World<S> {
         self.inject_faults();
     }
 
+    /// Stops a machine until the cluster has replaced it without the operator.
     fn replace_automatically(&mut self) -> Check {
-        let set = |it: &mut Self, time| {
-            it.eventually("progress: set", 60, |it| {
-                it.admin(async move |admin| admin.set_replace_after(time).await)
-            })
-        };
-        set(self, Some(Duration::from_secs(25)))?;
+        self.set_replace_after(Some(Duration::from_secs(25)))?;
         let node = self.dismiss_random();
         self.crash(node);
         self.inject_faults();
         self.converge()?;
-        set(self, None)?;
+        self.set_replace_after(None)?;
         self.expect_drained(node)
+    }
+
+    fn set_replace_after(&mut self, time: Option<Duration>) -> Check {
+        self.eventually("progress: set", 60, |world| {
+            world.admin(async move |admin| admin.set_replace_after(time).await)
+        })
     }
 
     /// Stops a quorum of the placement group for a while.
     pub(super) fn outage(&mut self) -> Check {
-        let (groups, quorum) = (self.status()?.groups, self.settings.replicas / 2 + 1);
+        let groups = self.status()?.groups;
+        let (placement, shards) = groups.split_first().expect("the placement group is the first");
+        let quorum = self.settings.replicas / 2 + 1;
         let hosts =
-            self.members.iter().copied().filter(|it| groups[0].replicas.contains(&address(*it)));
-        let down = Vec::from_iter(hosts.take(quorum));
-        down.iter().for_each(|node| self.crash(*node));
+            self.members.iter().filter(|node| placement.replicas.contains(&address(**node)));
+        let down = Vec::from_iter(hosts.copied().take(quorum));
+        for node in &down {
+            self.crash(*node);
+        }
         // A restart must not need the placement group either.
-        for node in self.members.clone().into_iter().filter(|it| !down.contains(it)) {
+        for node in self.members.clone().into_iter().filter(|node| !down.contains(node)) {
             self.crash(node);
             self.start(node);
         }
         self.sleep_ms(20_000, 20_000)?;
-        for (shard, status) in self.client().shards().into_iter().zip(&groups[1..]) {
-            let has_quorum = down.iter().any(|it| !status.replicas.contains(&address(*it)));
-            let (start, result) =
-                (self.now(), self.block_on(async move { shard.new_request_id().await })?);
+
+        for (shard, status) in self.client().shards().into_iter().zip(shards) {
+            let has_quorum = down.iter().any(|node| !status.replicas.contains(&address(*node)));
+            let start = self.now();
+            let result = self.block_on(async move { shard.new_request_id().await })?;
             let time = self.now() - start;
-            if result.is_ok() != has_quorum || !has_quorum && time > Duration::from_millis(200) {
+            let is_expected = if has_quorum {
+                result.is_ok()
+            } else {
+                result.is_err() && time <= Duration::from_millis(200)
+            };
+            if !is_expected {
                 return Err(format!(
                     "independent_shards: {} returns {result:?} after {time:?}",
                     status.group
                 ));
             }
         }
-        down.into_iter().for_each(|node| self.start(node));
+
+        for node in down {
+            self.start(node);
+        }
         Ok(())
     }
 
@@ -201,32 +233,35 @@ impl<S: Sharded> World<S> {
         while self.members.len() < self.settings.replicas {
             self.join();
         }
-        self.eventually("progress: the cluster must become healthy", 180, |it| {
-            it.sleep_ms(1000, 1000)?;
-            let status = it.status()?;
-            let replicas: usize = it
-                .members
-                .iter()
-                .flat_map(|node| &it.machines[*node].runtime)
-                .map(|it| it.nodes().len())
-                .sum();
-            let is_done = status.is_healthy()
-                && status.is_balanced
-                && status.machines.len() == it.members.len()
-                && replicas == status.groups.len() * it.settings.replicas
-                && it.now() > it.faults_until + Duration::from_secs(3);
-            Ok(is_done.then_some(()).ok_or_else(|| format!("{replicas} replicas run; {status:?}")))
+        self.eventually("progress: the cluster must become healthy", 180, |world| {
+            world.sleep_ms(1000, 1000)?;
+            let status = world.status()?;
+            Ok(world.check_converged(&status))
         })?;
+
         let _paused = self.block_on(Arc::clone(&self.clients).write_owned())?;
-        for (name, check) in self.workload.invariants.clone() {
-            self.eventually(name, 60, |it| {
-                let result = it.block_on(check(it.client(), it.losses.clone()))?;
-                Ok(result.and_then(|holds| {
-                    holds.then_some(()).ok_or_else(|| "invariant violated".into())
-                }))
+        for Invariant { name, check } in self.workload.invariants.clone() {
+            self.eventually(name, 60, |world| {
+                Ok(match world.block_on(check(world.client(), world.losses.clone()))? {
+                    Ok(true) => Ok(()),
+                    Ok(false) => Err("invariant violated".into()),
+                    Err(error) => Err(error),
+                })
             })?;
         }
         self.note("the cluster is healthy");
         Ok(())
+    }
+
+    /// Checks that the faults have ended, and that the members run exactly the desired replicas.
+    fn check_converged(&self, status: &ClusterStatus) -> Result<(), String> {
+        let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
+        let replicas: usize = runtimes.map(|runtime| runtime.nodes().len()).sum();
+        let has_converged = status.is_healthy()
+            && status.is_balanced
+            && status.machines.len() == self.members.len()
+            && replicas == status.groups.len() * self.settings.replicas
+            && self.now() > self.faults_until + Duration::from_secs(3);
+        if has_converged { Ok(()) } else { Err(format!("{replicas} replicas run; {status:?}")) }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use jraft_cluster::{BoxError, ClusterClient, Sharded};
 
-use super::world::{Check, Workload, World};
+use super::world::{Check, Invariant, Workload, World};
 use crate::SimRng;
 use crate::failure::{report_dir, test_name};
 
@@ -49,11 +49,10 @@ impl<S: Sharded> ClusterSim<S> {
     where
         F: Future<Output = Result<bool, BoxError>> + Send + 'static,
     {
-        let check = move |cluster, losses: Vec<_>| match losses.is_empty() {
-            true => check(cluster).boxed(),
-            false => async { Ok(true) }.boxed(),
+        let check = move |cluster, losses: Vec<_>| {
+            if losses.is_empty() { check(cluster).boxed() } else { async { Ok(true) }.boxed() }
         };
-        self.workload.invariants.push((name, Arc::new(check)));
+        self.workload.invariants.push(Invariant { name, check: Arc::new(check) });
         self
     }
 
@@ -75,32 +74,67 @@ impl<S: Sharded> ClusterSim<S> {
         }
     }
 
-    /// Runs `script`, and returns the simulated seconds and the digest of the run.
+    /// Runs `script` in a new world, and panics if it ends with a violation.
     #[track_caller]
-    pub(super) fn run_script(&self, seed: u64, script: fn(&mut World<S>) -> Check) -> (u64, u64) {
+    pub(super) fn run_script(&self, seed: u64, script: fn(&mut World<S>) -> Check) -> Summary {
         let test = test_name();
         let run = || {
             jraft_tripwire::seed_hash_maps(seed);
             let mut world = World::<S>::new(seed, self.workload.clone());
-            let result = script(&mut world)
-                .map_err(|violation| (violation, world.steps.join("\n"), world.log()));
-            result.map(|()| (world.now().as_secs(), world.executor.digest()))
+            match script(&mut world) {
+                Ok(()) => {
+                    Ok(Summary { seconds: world.now().as_secs(), digest: world.executor.digest() })
+                }
+                Err(violation) => {
+                    Err(Failure { violation, steps: world.steps.join("\n"), log: world.log() })
+                }
+            }
         };
         // A new thread has neither a Tokio runtime nor keys for its hash maps.
-        let result = std::thread::scope(|scope| scope.spawn(run).join());
-        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)).unwrap_or_else(|(violation, steps, log)| {
-            let path = report_dir().join(test.replace("::", "-") + ".log");
-            drop(std::fs::create_dir_all(report_dir()).and_then(|()| std::fs::write(&path, log)));
-            panic!(
-                "{violation}\n\nSteps:\n{steps}\n\nLog: {}\nTo reproduce: JRAFT_SIM_SEEDS={seed}..{} cargo test {test}",
-                path.display(), seed + 1
-            )
-        })
+        match std::thread::scope(|scope| scope.spawn(run).join()) {
+            Ok(Ok(summary)) => summary,
+            Ok(Err(failure)) => failure.report(&test, seed),
+            Err(panic) => std::panic::resume_unwind(panic),
+        }
     }
 }
 
 impl<S: Sharded> std::fmt::Debug for ClusterSim<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ClusterSim({:?})", self.seeds)
+    }
+}
+
+/// The result of a run without a violation.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Summary {
+    /// The simulated duration.
+    pub(super) seconds: u64,
+    digest: u64,
+}
+
+/// The result of a run with a violation.
+struct Failure {
+    violation: String,
+    /// What the operator did.
+    steps: String,
+    /// The log of all machines.
+    log: String,
+}
+
+impl Failure {
+    /// Writes the log to a file, and fails the test.
+    #[track_caller]
+    fn report(self, test: &str, seed: u64) -> ! {
+        let Self { violation, steps, log } = self;
+        let path = report_dir().join(test.replace("::", "-") + ".log");
+        // The violation must be reported even if the log cannot be written.
+        drop(std::fs::create_dir_all(report_dir()).and_then(|()| std::fs::write(&path, log)));
+        panic!(
+            "{violation}\n\nSteps:\n{steps}\n\nLog: {}\n\
+             To reproduce: JRAFT_SIM_SEEDS={seed}..{} cargo test {test}",
+            path.display(),
+            seed + 1
+        )
     }
 }

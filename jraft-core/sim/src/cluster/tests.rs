@@ -14,7 +14,8 @@ use jraft_core::{
 use parking_lot::Mutex;
 
 use super::ClusterSim;
-use super::world::{Check, Loss, World, address};
+use super::simulation::Summary;
+use super::world::{Check, Invariant, Loss, World, address};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Ledger(BTreeSet<u64>, LogId);
@@ -67,7 +68,8 @@ async fn has_writes(
     for shard in cluster.shards() {
         values.push(shard.query(()).await?);
     }
-    let may_be_lost = |shard, id| losses.iter().any(|it| it.0 == shard && it.1.contains(&id));
+    let may_be_lost =
+        |shard, id| losses.iter().any(|loss| loss.shard == shard && loss.entries.contains(&id));
     let lost = writes
         .lock()
         .iter()
@@ -76,7 +78,7 @@ async fn has_writes(
     lost.map_or(Ok(true), |write| Err(format!("{write:?} is lost").into()))
 }
 
-fn run(seed: u64, script: fn(&mut World<Ledger>) -> Check) -> (u64, u64) {
+fn run(seed: u64, script: fn(&mut World<Ledger>) -> Check) -> Summary {
     let writes = Writes::default();
     let (recorded, checked) = (Arc::clone(&writes), Arc::clone(&writes));
     let mut sim = ClusterSim::<Ledger>::new(move |cluster, mut rng| {
@@ -88,7 +90,7 @@ fn run(seed: u64, script: fn(&mut World<Ledger>) -> Check) -> (u64, u64) {
         }
     });
     let check = move |cluster, losses| has_writes(cluster, Arc::clone(&checked), losses).boxed();
-    sim.workload.invariants.push(("surviving_writes", Arc::new(check)));
+    sim.workload.invariants.push(Invariant { name: "surviving_writes", check: Arc::new(check) });
     let result = sim.run_script(seed, script);
     assert!(writes.lock().len() > 10);
     result
@@ -99,7 +101,10 @@ fn run(seed: u64, script: fn(&mut World<Ledger>) -> Check) -> (u64, u64) {
 #[ignore = "slow"]
 fn random_episodes() {
     let seeds = crate::settings::seeds().unwrap_or(1..5);
-    println!("simulated {} s", seeds.map(|seed| run(seed, World::run_episodes).0).sum::<u64>());
+    println!(
+        "simulated {} s",
+        seeds.map(|seed| run(seed, World::run_episodes).seconds).sum::<u64>()
+    );
 }
 
 #[test]

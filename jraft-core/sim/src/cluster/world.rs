@@ -1,10 +1,12 @@
 //! The machines, the operator's host and the network of one run.
 
 use std::future::poll_fn;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::join;
 use jraft_cluster::placement::Settings;
 use jraft_cluster::{BoxError, Cluster, ClusterClient, Error, Sharded};
 use jraft_core::env::{BoxFuture, SpawnTarget, Spawner};
@@ -32,11 +34,28 @@ const TICK: Duration = Duration::from_millis(100);
 /// The error is a violation.
 pub(super) type Check<T = ()> = Result<T, String>;
 type Callback<P, A, R> = Arc<dyn Fn(ClusterClient<P>, A) -> BoxFuture<'static, R> + Send + Sync>;
-type Invariant<P> = (&'static str, Callback<P, Vec<Loss>, Result<bool, BoxError>>);
 
-/// A shard, and the range of its entries that a recovery was allowed to lose.
-pub(super) type Loss = (usize, std::ops::Range<LogId>);
+/// The entries of a shard that a recovery was allowed to lose.
+#[derive(Clone)]
+#[cfg_attr(not(test), expect(dead_code, reason = "only jraft's own invariant tolerates losses"))]
+pub(super) struct Loss {
+    pub(super) shard: usize,
+    pub(super) entries: Range<LogId>,
+}
 
+/// A condition over all shards that must hold after each episode.
+pub(super) struct Invariant<P> {
+    pub(super) name: &'static str,
+    pub(super) check: Callback<P, Vec<Loss>, Result<bool, BoxError>>,
+}
+
+impl<P> Clone for Invariant<P> {
+    fn clone(&self) -> Self {
+        Self { name: self.name, check: Arc::clone(&self.check) }
+    }
+}
+
+/// What the test supplies, for the API `P`.
 pub(super) struct Workload<P> {
     pub(super) client: Callback<P, SimRng, ()>,
     pub(super) invariants: Vec<Invariant<P>>,
@@ -48,6 +67,7 @@ impl<P> Clone for Workload<P> {
     }
 }
 
+/// A host with its disk, and its process if one is running.
 pub(super) struct Machine {
     pub(super) disk: SimDisk,
     /// The path of the data directory on `disk`. A database is in the real directory.
@@ -55,14 +75,19 @@ pub(super) struct Machine {
     pub(super) runtime: Option<Runtime>,
     /// Why its latest process has ended by itself.
     pub(super) exit: Arc<Mutex<Option<Error>>>,
-    /// The only reason for which it may.
+    /// The only reason for which its process may end by itself.
     pub(super) expected_exit: Option<Error>,
 }
 
 impl Machine {
     pub(super) fn new(seed: u64) -> Self {
-        let (disk, dir) = (SimDisk::new(seed), crate::stored::temp_dir());
-        Self { disk, dir, runtime: None, exit: Arc::default(), expected_exit: None }
+        Self {
+            disk: SimDisk::new(seed),
+            dir: crate::stored::temp_dir(),
+            runtime: None,
+            exit: Arc::default(),
+            expected_exit: None,
+        }
     }
 }
 
@@ -74,6 +99,7 @@ pub(super) struct World<S: Sharded> {
     pub(super) machines: Vec<Machine>,
     /// The machines of which the operator wants the cluster to consist.
     pub(super) members: Vec<usize>,
+    /// The number of zones. With 0, the machines name no zone.
     pub(super) zones: usize,
     pub(super) settings: Settings,
     pub(super) workload: Workload<S::Api>,
@@ -82,9 +108,11 @@ pub(super) struct World<S: Sharded> {
     pub(super) remote_client: Option<ClusterClient<S::Api>>,
     pub(super) observer: Observer,
     pub(super) losses: Vec<Loss>,
+    /// What the operator has done, for the report of a violation.
     pub(super) steps: Vec<String>,
     /// Until when single members crash, pause or are cut off.
     pub(super) faults_until: Duration,
+    /// The machine that has such a fault.
     faulty: Option<usize>,
 }
 
@@ -92,8 +120,9 @@ pub(super) fn address(machine: usize) -> Endpoint {
     Endpoint::new(format!("m{machine}"), 1)
 }
 
+/// Returns the addresses of `machines`, separated by commas.
 pub(super) fn seeds(machines: &[usize]) -> String {
-    Vec::from_iter(machines.iter().map(|it| address(*it).to_string())).join(",")
+    Vec::from_iter(machines.iter().map(|machine| address(*machine).to_string())).join(",")
 }
 
 impl<S: Sharded> World<S> {
@@ -106,6 +135,7 @@ impl<S: Sharded> World<S> {
             executor
                 .with_clock(Some(node), |clock, now| clock.set_wall_time(now, START_WALL_NANOS));
         }
+
         let profile = NetProfile {
             delay: (100, rng.choose(&[1000, 20_000])),
             reports_loss: rng.chance(500),
@@ -143,10 +173,12 @@ impl<S: Sharded> World<S> {
     }
 
     pub(super) fn log(&self) -> String {
-        let lines = self.timeline.lines().1.into_iter();
+        let (_, lines) = self.timeline.lines();
         lines
-            .map(|it| {
-                format!("{:8.3} m{} {}\n", it.at as f64 / 1e9, it.node.unwrap_or(MACHINES), it.text)
+            .into_iter()
+            .map(|line| {
+                let seconds = line.at as f64 / 1e9;
+                format!("{seconds:8.3} m{} {}\n", line.node.unwrap_or(MACHINES), line.text)
             })
             .collect()
     }
@@ -172,24 +204,28 @@ impl<S: Sharded> World<S> {
             return;
         }
         self.note(format_args!("start m{node}"));
-        let (runtime, run_client) = (self.start_runtime(node), self.client_task());
+        let runtime = self.start_runtime(node);
+        let run_client = self.client_task();
+
         let machine = &mut self.machines[node];
         machine.exit = Arc::default();
+        let zone = node.checked_rem(self.zones).map_or_else(String::new, |zone| format!("z{zone}"));
         let builder = Cluster::builder("sim", &address(node).to_string())
             .seeds(&seeds(&self.members))
-            .zone(&node.checked_rem(self.zones).map_or_else(String::new, |zone| format!("z{zone}")))
+            .zone(&zone)
             .data_dir(machine.dir.path())
             .options(options())
             .runtime(&runtime);
         let exit = Arc::clone(&machine.exit);
-        let observe =
+        let watch_deletions =
             self.observer.watch_deletions(address(node), &runtime, machine.dir.path().join("raft"));
+
         runtime.env().spawn_on_loop("boot", async move {
             let error = match builder.start::<S>().await {
                 Ok(cluster) => tokio::select! {
                     biased;
                     error = cluster.stopped() => error,
-                    _ = futures_util::future::join(run_client(cluster.client()), observe) => unreachable!(),
+                    _ = join(run_client(cluster.client()), watch_deletions) => unreachable!(),
                 },
                 Err(error) => error,
             };
@@ -201,9 +237,10 @@ impl<S: Sharded> World<S> {
     pub(super) fn client_task(
         &mut self,
     ) -> impl FnOnce(ClusterClient<S::Api>) -> BoxFuture<'static, ()> + use<S> {
-        let (client, pause) = (Arc::clone(&self.workload.client), Arc::clone(&self.clients));
-        let (executor, mut rng) =
-            (Arc::clone(&self.executor), SimRng::new(self.rng.below(u64::MAX), "client"));
+        let client = Arc::clone(&self.workload.client);
+        let pause = Arc::clone(&self.clients);
+        let executor = Arc::clone(&self.executor);
+        let mut rng = SimRng::new(self.rng.below(u64::MAX), "client");
         move |cluster| {
             Box::pin(async move {
                 loop {
@@ -220,10 +257,9 @@ impl<S: Sharded> World<S> {
         if self.executor.stop(node) {
             self.note(format_args!("stop m{node}"));
             self.machines[node].disk.crash(Crash::LoseUnsynced);
-            drop((
-                self.machines[node].runtime.take(),
-                self.executor.take_tasks_of_dead_processes(),
-            ));
+            let tasks = self.executor.take_tasks_of_dead_processes();
+            self.machines[node].runtime = None;
+            drop(tasks);
         }
     }
 
@@ -238,7 +274,7 @@ impl<S: Sharded> World<S> {
     pub(super) fn set_partition(&mut self, side: &[usize], is_cut: bool) {
         self.note(format_args!("{} {side:?}", if is_cut { "cut off" } else { "reconnect" }));
         let mut links = self.net.links.lock();
-        for other in (0..=MACHINES).filter(|it| !side.contains(it)) {
+        for other in (0..=MACHINES).filter(|host| !side.contains(host)) {
             for node in side {
                 links.set_cut(*node, other, is_cut);
                 links.set_cut(other, *node, is_cut);
@@ -253,13 +289,16 @@ impl<S: Sharded> World<S> {
             if self.net.links.lock().is_cut(node, MACHINES) {
                 self.set_partition(&[node], false);
             }
-            return self.start(node);
-        }
-        if self.now() < self.faults_until {
-            let node = *self.faulty.insert(self.rng.choose(&self.members));
+            self.start(node);
+        } else if self.now() < self.faults_until {
+            let node = self.rng.choose(&self.members);
+            self.faulty = Some(node);
             match self.rng.below(4) {
                 0 => self.set_partition(&[node], true),
-                1 => (self.note(format_args!("pause m{node}")), self.executor.pause(node)).1,
+                1 => {
+                    self.note(format_args!("pause m{node}"));
+                    self.executor.pause(node);
+                }
                 _ => self.crash(node),
             }
         }
@@ -270,6 +309,7 @@ impl<S: Sharded> World<S> {
         self.change_fault();
     }
 
+    /// Runs for one [`TICK`], and then checks the invariants that apply at all times.
     fn tick(&mut self) -> Check {
         let end = (self.now() + TICK).as_nanos() as u64;
         while self.executor.now() < end {
@@ -278,6 +318,18 @@ impl<S: Sharded> World<S> {
         if self.rng.chance(50) || self.now() >= self.faults_until {
             self.change_fault();
         }
+
+        self.handle_exits()?;
+        let runtimes = self.machines.iter().flat_map(|machine| &machine.runtime);
+        let statuses = runtimes.flat_map(Runtime::nodes).map(|node| node.status());
+        self.observer.check(statuses, Duration::from_nanos(end))?;
+        // This includes the panics that the library catches, such as those of a leader's task.
+        self.executor.report_panic();
+        self.executor.violation().map_or(Ok(()), Err)
+    }
+
+    /// Stops the machines whose process has ended, and checks their reasons (`machine_exit`).
+    fn handle_exits(&mut self) -> Check {
         for node in 0..MACHINES {
             let exit = self.machines[node].exit.lock().clone();
             match exit {
@@ -288,15 +340,16 @@ impl<S: Sharded> World<S> {
                 None => {}
             }
         }
-        let nodes = self.machines.iter().flat_map(|it| &it.runtime).flat_map(Runtime::nodes);
-        self.observer.check(nodes.map(|node| node.status()), Duration::from_nanos(end))?;
-        // This includes the panics that the library catches, such as those of a leader's task.
-        self.executor.report_panic();
-        self.executor.violation().map_or(Ok(()), Err)
+        Ok(())
     }
 
+    /// Runs for a random time between `min` and `max` milliseconds.
     pub(super) fn sleep_ms(&mut self, min: u64, max: u64) -> Check {
-        (0..self.rng.within(min, max) / TICK.as_millis() as u64).try_for_each(|_| self.tick())
+        let ticks = self.rng.within(min, max) / TICK.as_millis() as u64;
+        for _ in 0..ticks {
+            self.tick()?;
+        }
+        Ok(())
     }
 
     /// Runs `task` on the operator's host.
@@ -305,7 +358,9 @@ impl<S: Sharded> World<S> {
         task: impl Future<Output = T> + Send + 'static,
     ) -> Check<T> {
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
-        self.operator().env().spawn_on_loop("operator", task.map(|it| drop(sender.send(it))));
+        self.operator()
+            .env()
+            .spawn_on_loop("operator", async move { drop(sender.send(task.await)) });
         self.eventually("progress: a call must end", 300, |_| Ok(receiver.try_recv()))
     }
 
@@ -330,7 +385,9 @@ impl<S: Sharded> World<S> {
 
 impl<S: Sharded> Drop for World<S> {
     fn drop(&mut self) {
-        (0..=MACHINES).for_each(|node| self.crash(node));
+        for node in 0..=MACHINES {
+            self.crash(node);
+        }
         self.executor.clear();
     }
 }
@@ -339,8 +396,10 @@ fn options() -> NodeOptions {
     let mut options = NodeOptions::default();
     // Fewer heartbeats make a run faster, and a short log makes replicas need snapshots.
     options.raft.election_heartbeat_factor = 3;
-    (options.raft.snapshot_log_bytes, options.raft.log_retention_bytes) = (8000, 0);
-    (options.runtime.wal_segment_bytes, options.runtime.min_free_disk_bytes) = (256 << 10, 0);
+    options.raft.snapshot_log_bytes = 8000;
+    options.raft.log_retention_bytes = 0;
+    options.runtime.wal_segment_bytes = 256 << 10;
+    options.runtime.min_free_disk_bytes = 0;
     options
 }
 

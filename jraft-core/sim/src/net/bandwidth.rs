@@ -74,7 +74,8 @@ impl RateLimiter {
         let mut state = self.state.lock();
         if state.rate == 0 {
             drop(state);
-            return callback();
+            callback();
+            return;
         }
         let completed = state.advance(self.executor.now());
         let transmission =
@@ -110,13 +111,17 @@ impl RateLimiter {
         completed: Vec<Callback>,
     ) {
         state.version += 1;
-        let (version, next) = (state.version, state.next_completion());
+        let version = state.version;
+        let next_completion = state.next_completion();
         drop(state);
-        if let Some(delay) = next {
+
+        if let Some(delay) = next_completion {
             let limiter = Arc::clone(self);
             self.executor.schedule_after(delay, move || limiter.wake(version));
         }
-        completed.into_iter().for_each(|callback| callback());
+        for callback in completed {
+            callback();
+        }
     }
 
     fn wake(self: &Arc<Self>, version: u64) {
@@ -147,15 +152,14 @@ impl LimiterState {
             (now - self.advanced_at).saturating_mul(self.rate) / self.queues.len().max(1) as u64;
         self.advanced_at = now;
         let mut completed = Vec::new();
-        self.queues.retain(|_, queue| {
-            if let Some(head) = queue.front_mut() {
-                head.remaining = head.remaining.saturating_sub(transmitted);
-            }
-            if queue.front().is_some_and(|head| head.remaining == 0) {
+        for queue in self.queues.values_mut() {
+            let head = queue.front_mut().expect("no queue is empty");
+            head.remaining = head.remaining.saturating_sub(transmitted);
+            if head.remaining == 0 {
                 completed.extend(queue.pop_front().map(|transmission| transmission.callback));
             }
-            !queue.is_empty()
-        });
+        }
+        self.queues.retain(|_, queue| !queue.is_empty());
         completed
     }
 }

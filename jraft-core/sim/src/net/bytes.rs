@@ -37,9 +37,15 @@ pub struct ByteNet {
 
 /// The retransmission interval towards a host that is powered off.
 const RETRANSMIT_NANOS: u64 = 200_000_000;
+/// The time between the arrival of the last chunk and that of the end of the stream.
+const CLOSE_DELAY_NANOS: u64 = 100_000;
 
-/// A listening port: the process that owns it, and its accept queue.
-type Port = (ProcessId, Arc<Backlog>);
+/// A listening port.
+#[derive(Clone)]
+struct Port {
+    pid: ProcessId,
+    backlog: Arc<Backlog>,
+}
 
 /// Connections waiting to be accepted.
 #[derive(Default)]
@@ -52,6 +58,18 @@ struct BacklogState {
     acceptor: Option<Waker>,
 }
 
+impl Backlog {
+    fn push(&self, stream: ByteStream) {
+        let mut state = self.0.lock();
+        state.streams.push_back(stream);
+        let acceptor = state.acceptor.take();
+        drop(state);
+        if let Some(acceptor) = acceptor {
+            acceptor.wake();
+        }
+    }
+}
+
 impl ByteNet {
     /// Creates a network that shares the links and bandwidth limits of `message_net`.
     pub fn new(
@@ -59,10 +77,14 @@ impl ByteNet {
         peers: Vec<PeerId>,
         message_net: &MessageNet,
     ) -> Arc<Self> {
-        let ports = Mutex::new(peers.iter().map(|_| None).collect());
-        let (executor, connection_count) = (Arc::clone(executor), Mutex::new(0));
-        let (links, bandwidth) = (Arc::clone(&message_net.links), message_net.bandwidth.clone());
-        Arc::new(Self { executor, links, bandwidth, peers, ports, connection_count })
+        Arc::new(Self {
+            executor: Arc::clone(executor),
+            links: Arc::clone(&message_net.links),
+            bandwidth: message_net.bandwidth.clone(),
+            ports: Mutex::new(vec![None; peers.len()]),
+            peers,
+            connection_count: Mutex::new(0),
+        })
     }
 
     /// Returns the network interface of process `pid`.
@@ -84,31 +106,29 @@ impl ByteNet {
             return None;
         }
         let port = self.ports.lock()[node].clone();
-        if port.as_ref().is_some_and(|(pid, _)| self.is_powered_off(*pid)) {
+        if port.as_ref().is_some_and(|port| self.is_powered_off(port.pid)) {
             return None;
         }
-        let Some((server, backlog)) = port.filter(|(pid, _)| self.executor.is_alive(*pid)) else {
+        let Some(port) = port.filter(|port| self.executor.is_alive(port.pid)) else {
             return connection_refused();
         };
-        let mut connection_count = self.connection_count.lock();
-        *connection_count += 1;
-        let connection_number = *connection_count;
-        drop(connection_count);
-        let (forward, backward) =
-            (Pipe::new(connection_number * 2), Pipe::new(connection_number * 2 + 1));
-        let stream = |from: ProcessId, to: ProcessId, outbound: &Arc<Pipe>, inbound: &Arc<Pipe>| {
-            let (net, outbound, inbound) =
-                (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));
-            ByteStream(ConnectionEnd { net, from, to, outbound, inbound })
+
+        let number = self.next_connection_number();
+        let client_end = ConnectionEnd {
+            net: Arc::clone(self),
+            from,
+            to: port.pid,
+            outbound: Pipe::new(number * 2),
+            inbound: Pipe::new(number * 2 + 1),
         };
-        let mut backlog = backlog.0.lock();
-        backlog.streams.push_back(stream(server, from, &backward, &forward));
-        let waker = backlog.acceptor.take();
-        drop(backlog);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-        Some(Ok(stream(from, server, &forward, &backward)))
+        port.backlog.push(ByteStream(client_end.opposite()));
+        Some(Ok(ByteStream(client_end)))
+    }
+
+    fn next_connection_number(&self) -> u64 {
+        let mut count = self.connection_count.lock();
+        *count += 1;
+        *count
     }
 }
 
@@ -127,14 +147,33 @@ struct PipeState {
     chunk_count: u64,
     /// The scheduled arrival time of the latest chunk, in nanoseconds.
     last_arrival: u64,
-    is_closed: bool,
-    /// The meaning depends on the state of the pipe:
-    /// - Closed: the reader gets a reset instead of the end of the stream.
-    /// - Open: a chunk was not delivered, and the next chunk to arrive resets the pipe. If the
-    ///   receiving host is powered off, the flag also shows that a retransmission is scheduled.
-    is_reset: bool,
+    status: PipeStatus,
     reader: Option<Waker>,
     writer: Option<Waker>,
+}
+
+/// Whether a pipe is open, and whether its stream of bytes is complete.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum PipeStatus {
+    #[default]
+    Open,
+    /// A chunk was not delivered, and the next chunk to arrive resets the pipe. If the receiving
+    /// host is powered off, a retransmission is scheduled.
+    OpenWithGap,
+    /// The reader gets the end of the stream.
+    Closed,
+    /// The reader gets a connection reset.
+    Reset,
+}
+
+impl PipeStatus {
+    const fn is_open(self) -> bool {
+        matches!(self, Self::Open | Self::OpenWithGap)
+    }
+
+    const fn has_gap(self) -> bool {
+        matches!(self, Self::OpenWithGap | Self::Reset)
+    }
 }
 
 /// The capacity of a pipe.
@@ -155,18 +194,36 @@ impl Pipe {
         }
     }
 
-    /// Closes the pipe. The reader gets a clean end of stream, unless `is_reset` is set.
+    fn has_gap(&self) -> bool {
+        self.state.lock().status.has_gap()
+    }
+
+    /// Records that a chunk was not delivered.
+    fn mark_gap(&self) {
+        let status = &mut self.state.lock().status;
+        *status = if status.is_open() { PipeStatus::OpenWithGap } else { PipeStatus::Reset };
+    }
+
+    /// Records that the missing chunk is sent again.
+    fn clear_gap(&self) {
+        let status = &mut self.state.lock().status;
+        *status = if status.is_open() { PipeStatus::Open } else { PipeStatus::Closed };
+    }
+
+    /// Closes the pipe. The reader gets a clean end of stream, unless the stream has a gap.
     fn close(&self) {
         let mut state = self.state.lock();
-        state.is_closed = true;
+        state.status = if state.status.has_gap() { PipeStatus::Reset } else { PipeStatus::Closed };
         let wakers = [state.reader.take(), state.writer.take()];
         drop(state);
-        wakers.into_iter().flatten().for_each(Waker::wake);
+        for waker in wakers.into_iter().flatten() {
+            waker.wake();
+        }
     }
 
     /// Closes the pipe with a connection reset.
     fn reset(&self) {
-        self.state.lock().is_reset = true;
+        self.mark_gap();
         self.close();
     }
 }
@@ -185,6 +242,17 @@ struct ConnectionEnd {
 struct ByteStream(ConnectionEnd);
 
 impl ConnectionEnd {
+    /// Returns the other end of the connection.
+    fn opposite(&self) -> Self {
+        Self {
+            net: Arc::clone(&self.net),
+            from: self.to,
+            to: self.from,
+            outbound: Arc::clone(&self.inbound),
+            inbound: Arc::clone(&self.outbound),
+        }
+    }
+
     /// Sends a prefix of `bytes` as one chunk, and returns the length of that prefix.
     ///
     /// Every random choice is a hash of `key`, which identifies the chunk. The arbitrary constants
@@ -198,14 +266,16 @@ impl ConnectionEnd {
         // Half of the chunks are limited to 1, 7 or 100 bytes, to exercise partial reads.
         let max_chunk = [1, 7, 100, usize::MAX, usize::MAX, usize::MAX][key.number() as usize % 6];
         let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
+
         let mut links = self.net.links.lock();
         links.stats.sent += 1;
-        let NetProfile { delay: (min_micros, max_micros), tail: tail_latency, loss, .. } =
-            links.profile;
-        let (late_chance, max_extra_delay) = tail_latency;
+        let NetProfile { delay, tail, loss, .. } = links.profile;
+        let (min_micros, max_micros) = delay;
+        let (late_chance, max_extra_delay) = tail;
         if key.with(1).chance(loss / 4) {
             links.stats.lost += 1;
-            drop((links, state));
+            drop(links);
+            drop(state);
             self.reset();
             return count;
         }
@@ -216,9 +286,11 @@ impl ConnectionEnd {
         let delay_nanos = (key.with(4).within(min_micros, max_micros) + extra_delay) * 1000;
         state.in_flight += count;
         drop(state);
+
         // The digest is a hash of the whole run, used to check that the run is deterministic.
         executor.add_to_digest(key.number() ^ count as u64);
-        let (end, chunk) = (self.clone(), bytes[..count].to_vec());
+        let end = self.clone();
+        let chunk = bytes[..count].to_vec();
         let limiter = &self.net.bandwidth[self.from.node].uplink;
         let propagate = move || end.propagate(delay_nanos, chunk);
         limiter.transmit(self.outbound.number, count as u64, propagate);
@@ -231,9 +303,11 @@ impl ConnectionEnd {
         let executor = Arc::clone(&self.net.executor);
         let mut state = self.outbound.state.lock();
         state.last_arrival = state.last_arrival.max(executor.now() + delay);
-        let (last_arrival, mut links) = (state.last_arrival, self.net.links.lock());
+        let last_arrival = state.last_arrival;
+        let mut links = self.net.links.lock();
         links.last_arrival = links.last_arrival.max(last_arrival);
-        drop((links, state));
+        drop(links);
+        drop(state);
         executor.schedule_after(last_arrival - executor.now(), move || self.deliver(&chunk));
     }
 
@@ -244,36 +318,40 @@ impl ConnectionEnd {
             drop(links);
             // The stream now has a gap. The first chunk that arrives after the link heals will
             // reset the pipe.
-            self.outbound.state.lock().is_reset = true;
+            self.outbound.mark_gap();
             return;
         }
         drop(links);
+
         if !self.net.executor.is_alive(self.to) {
-            return self.on_peer_dead();
+            self.on_peer_dead();
+        } else if self.outbound.has_gap() {
+            self.outbound.reset();
+        } else {
+            self.outbound.receive(chunk);
         }
-        let has_gap = self.outbound.state.lock().is_reset;
-        if has_gap { self.outbound.reset() } else { self.outbound.receive(chunk) }
     }
 
     /// Handles a chunk for a dead process. If its host is running, the connection is reset. If the
     /// host is powered off, the sender retransmits.
     fn on_peer_dead(self) {
-        if self.net.is_powered_off(self.to) {
-            let is_retrying = std::mem::replace(&mut self.outbound.state.lock().is_reset, true);
-            if !is_retrying {
-                let executor = Arc::clone(&self.net.executor);
-                executor.schedule_after(RETRANSMIT_NANOS, move || self.retransmit());
-            }
+        if !self.net.is_powered_off(self.to) {
+            self.reset();
             return;
         }
-        self.reset();
+        let is_retransmission_scheduled = self.outbound.has_gap();
+        if !is_retransmission_scheduled {
+            self.outbound.mark_gap();
+            let executor = Arc::clone(&self.net.executor);
+            executor.schedule_after(RETRANSMIT_NANOS, move || self.retransmit());
+        }
     }
 
     /// Retransmits to a host that was powered off. An empty chunk is enough: the receiving process
     /// is dead, so the chunk can only cause a reset or another retransmission.
     fn retransmit(self) {
         if self.net.executor.is_alive(self.from) {
-            self.outbound.state.lock().is_reset = false;
+            self.outbound.clear_gap();
             self.deliver(&[]);
         }
     }
@@ -281,6 +359,19 @@ impl ConnectionEnd {
     fn reset(&self) {
         self.outbound.reset();
         self.inbound.reset();
+    }
+
+    /// Schedules the arrival of the end of the stream, after all chunks in flight.
+    fn propagate_close(self) {
+        let executor = Arc::clone(&self.net.executor);
+        let last_arrival = self.outbound.state.lock().last_arrival;
+        let delay = last_arrival.saturating_sub(executor.now()) + CLOSE_DELAY_NANOS;
+        executor.schedule_after(delay, move || {
+            if !self.net.links.lock().is_cut(self.from.node, self.to.node) {
+                self.outbound.close();
+                self.inbound.reset();
+            }
+        });
     }
 }
 
@@ -292,15 +383,16 @@ impl AsyncRead for ByteStream {
     ) -> Poll<io::Result<()>> {
         let mut state = self.0.inbound.state.lock();
         if state.received.is_empty() {
-            if state.is_reset && state.is_closed {
-                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-            }
-            if state.is_closed {
-                return Poll::Ready(Ok(()));
-            }
-            state.reader = Some(context.waker().clone());
-            return Poll::Pending;
+            return match state.status {
+                PipeStatus::Reset => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
+                PipeStatus::Closed => Poll::Ready(Ok(())),
+                PipeStatus::Open | PipeStatus::OpenWithGap => {
+                    state.reader = Some(context.waker().clone());
+                    Poll::Pending
+                }
+            };
         }
+
         let count = state.received.len().min(buffer.remaining());
         let bytes: Vec<u8> = state.received.drain(..count).collect();
         buffer.put_slice(&bytes);
@@ -321,7 +413,7 @@ impl AsyncWrite for ByteStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.outbound.state.lock();
-        if state.is_closed || !self.0.net.executor.is_alive(self.0.from) {
+        if !state.status.is_open() || !self.0.net.executor.is_alive(self.0.from) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if state.in_flight >= PIPE_BYTES {
@@ -351,17 +443,7 @@ impl Drop for ByteStream {
         let end = self.0.clone();
         let limiter = &self.0.net.bandwidth[end.from.node].uplink;
         let fin_bytes = 1;
-        limiter.transmit(end.outbound.number, fin_bytes, move || {
-            let executor = Arc::clone(&end.net.executor);
-            let delay =
-                end.outbound.state.lock().last_arrival.saturating_sub(executor.now()) + 100_000;
-            executor.schedule_after(delay, move || {
-                if !end.net.links.lock().is_cut(end.from.node, end.to.node) {
-                    end.outbound.close();
-                    end.inbound.reset();
-                }
-            });
-        });
+        limiter.transmit(end.outbound.number, fin_bytes, move || end.propagate_close());
     }
 }
 
@@ -372,7 +454,9 @@ struct ProcessNet {
 
 impl Net for ProcessNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let (net, pid, to) = (Arc::clone(&self.net), self.pid, to.clone());
+        let net = Arc::clone(&self.net);
+        let pid = self.pid;
+        let to = to.clone();
         Box::pin(async move {
             let (_, max_delay) = net.links.lock().profile.delay;
             net.executor.sleep(Some(pid.node), std::time::Duration::from_micros(max_delay)).await;
@@ -385,7 +469,8 @@ impl Net for ProcessNet {
 
     fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let backlog = Arc::<Backlog>::default();
-        self.net.ports.lock()[self.pid.node] = Some((self.pid, Arc::clone(&backlog)));
+        self.net.ports.lock()[self.pid.node] =
+            Some(Port { pid: self.pid, backlog: Arc::clone(&backlog) });
         let port = endpoint.port();
         Box::pin(async move { Ok(Box::new(Listener { backlog, port }) as Box<dyn Accept>) })
     }

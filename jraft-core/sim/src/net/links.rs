@@ -36,10 +36,9 @@ pub struct NetProfile {
 
 impl Default for NetProfile {
     fn default() -> Self {
-        let (delay, tail) = ((100, 1000), (0, 0));
         Self {
-            delay,
-            tail,
+            delay: (100, 1000),
+            tail: (0, 0),
             loss: 0,
             duplicate: 0,
             in_order: true,
@@ -191,9 +190,13 @@ impl MessageHeader {
 pub enum Delivery {
     /// The message is lost.
     Lost,
-    /// The message arrives after the first delay. If there is a second delay, a duplicate arrives
-    /// after that delay. Both are in nanoseconds from the time of sending.
-    Arrives(u64, Option<u64>),
+    /// The message arrives.
+    Arrives {
+        /// The nanoseconds from the time of sending until the arrival.
+        delay: u64,
+        /// The nanoseconds from the time of sending until a duplicate arrives, if one does.
+        duplicate_delay: Option<u64>,
+    },
     /// A script rule holds the message back until the script releases it.
     Held,
 }
@@ -331,6 +334,7 @@ impl Links {
             Some((_, RuleAction::Drop)) => return Delivery::Lost,
             _ => {}
         }
+
         let count = self.send_counts.entry(header).or_default();
         *count += 1;
         // The constant and the numbers 1 to 7 below are arbitrary keys. They make the random
@@ -345,15 +349,18 @@ impl Links {
             self.stats.lost += 1;
             return Delivery::Lost;
         }
+
         let arrival = self.arrival_time(header, key.with(2), now);
         let is_duplicated =
             header.kind != MessageKind::Command && key.with(3).chance(self.profile.duplicate);
-        let duplicate_delay = is_duplicated.then(|| {
+        let duplicate_delay = if is_duplicated {
             self.stats.duplicate += 1;
-            self.random_delay(key.with(4))
-        });
+            Some(self.random_delay(key.with(4)))
+        } else {
+            None
+        };
         self.last_arrival = self.last_arrival.max(arrival).max(now + duplicate_delay.unwrap_or(0));
-        Delivery::Arrives(arrival - now, duplicate_delay)
+        Delivery::Arrives { delay: arrival - now, duplicate_delay }
     }
 
     fn random_delay(&mut self, key: KeyedRng) -> u64 {

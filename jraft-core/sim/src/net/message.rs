@@ -77,13 +77,20 @@ struct Port {
 }
 
 #[derive(Default)]
-struct Inbox(Mutex<(VecDeque<Rpc>, Option<Waker>)>);
+struct Inbox(Mutex<InboxState>);
+
+#[derive(Default)]
+struct InboxState {
+    requests: VecDeque<Rpc>,
+    /// Wakes the task that waits in `pop`.
+    server: Option<Waker>,
+}
 
 impl Inbox {
     fn push(&self, rpc: Rpc) {
         let mut inbox = self.0.lock();
-        inbox.0.push_back(rpc);
-        let waker = inbox.1.take();
+        inbox.requests.push_back(rpc);
+        let waker = inbox.server.take();
         drop(inbox);
         if let Some(waker) = waker {
             waker.wake();
@@ -96,14 +103,14 @@ impl Inbox {
         let mut is_first_poll = true;
         std::future::poll_fn(|context| {
             let mut inbox = self.0.lock();
-            if std::mem::take(&mut is_first_poll) && !inbox.0.is_empty() {
+            if std::mem::take(&mut is_first_poll) && !inbox.requests.is_empty() {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if let Some(rpc) = inbox.0.pop_front() {
+            if let Some(rpc) = inbox.requests.pop_front() {
                 return Poll::Ready(rpc);
             }
-            inbox.1 = Some(context.waker().clone());
+            inbox.server = Some(context.waker().clone());
             Poll::Pending
         })
         .await
@@ -179,7 +186,8 @@ impl MessageNet {
     fn enqueue(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
-            return self.send(rpc);
+            self.send(rpc);
+            return;
         }
         let connection = self.connection_id(to, &rpc.header);
         let net = Arc::clone(self);
@@ -206,9 +214,10 @@ impl MessageNet {
                 let deliver = Box::new(move || net.receive(rpc.clone()));
                 self.held_messages.lock().push_back(HeldMessage { header, summary: "", deliver });
             }
-            Delivery::Arrives(delay_nanos, duplicate_delay) => {
-                for delay in [Some(delay_nanos), duplicate_delay].into_iter().flatten() {
-                    let (net, rpc) = (Arc::clone(self), rpc.clone());
+            Delivery::Arrives { delay, duplicate_delay } => {
+                for delay in std::iter::once(delay).chain(duplicate_delay) {
+                    let net = Arc::clone(self);
+                    let rpc = rpc.clone();
                     self.executor.schedule_after(delay, move || net.receive(rpc));
                 }
             }
@@ -225,7 +234,8 @@ impl MessageNet {
     fn dispatch(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {
-            return self.report_loss(&rpc, "link cut");
+            self.report_loss(&rpc, "link cut");
+            return;
         }
         match self.listening_port(to) {
             Some(port) => port.inbox.push(rpc),
@@ -241,13 +251,15 @@ impl MessageNet {
         if !links.profile.reports_loss || links.is_cut(header.from, header.to) {
             return;
         }
-        // Use the maximum message delay, converted from microseconds to nanoseconds.
-        let delay = links.profile.delay.1 * 1000;
+        let (_, max_delay_micros) = links.profile.delay;
         drop(links);
+
         let to = self.peers[header.to].endpoint().clone();
         let error = RpcError::ConnectionLost { to, reason: reason.to_owned() };
-        let (net, rpc) = (Arc::clone(self), rpc.clone());
-        self.executor.schedule_after(delay, move || net.complete(&rpc, Err(error)));
+        let net = Arc::clone(self);
+        let rpc = rpc.clone();
+        self.executor
+            .schedule_after(max_delay_micros * 1000, move || net.complete(&rpc, Err(error)));
     }
 
     fn respond(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
@@ -270,7 +282,7 @@ impl MessageNet {
                 let deliver = Box::new(move || net.complete(&rpc, response.clone()));
                 self.held_messages.lock().push_back(HeldMessage { header, summary, deliver });
             }
-            Delivery::Arrives(delay, _) => {
+            Delivery::Arrives { delay, .. } => {
                 let net = Arc::clone(self);
                 self.executor.schedule_after(delay, move || {
                     let is_cut = net.links.lock().is_cut(header.from, header.to);
@@ -297,7 +309,8 @@ async fn serve(net: Arc<MessageNet>, port: Port, handlers: RequestHandlers) {
     loop {
         let rpc = port.inbox.pop().await;
         let response = handlers.dispatch(rpc.request.clone());
-        let (net, pid) = (Arc::clone(&net), port.pid);
+        let net = Arc::clone(&net);
+        let pid = port.pid;
         let executor = Arc::clone(&net.executor);
         let task = async move {
             let response = response.await;
@@ -317,8 +330,12 @@ struct Factory {
 
 impl RaftRpcFactory for Factory {
     fn client(&self) -> Arc<dyn RaftClientService> {
-        let (host, pid) = (self.pid.node, Some(self.pid));
-        Arc::new(Client { net: Arc::clone(&self.net), host, pid, env: self.env.clone() })
+        Arc::new(Client {
+            net: Arc::clone(&self.net),
+            host: self.pid.node,
+            pid: Some(self.pid),
+            env: self.env.clone(),
+        })
     }
 
     fn listen(
@@ -358,25 +375,32 @@ struct Client {
 }
 
 impl Client {
+    /// Returns whether a request to `node` is sent at all. Only a remote client learns at once that
+    /// a connection is refused.
+    fn can_send_to(&self, node: usize) -> bool {
+        match self.pid {
+            Some(pid) => self.net.executor.is_alive(pid),
+            None => !self.net.refuses_connections(self.host, node),
+        }
+    }
+
     fn send_request(
         &self,
         to: &Endpoint,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, RpcResult> {
-        let can_connect = |node: &usize| match self.pid {
-            Some(pid) => self.net.executor.is_alive(pid),
-            None => !self.net.refuses_connections(self.host, *node),
-        };
-        let Some(node) = self.net.node_at(to).filter(can_connect) else {
+        let Some(node) = self.net.node_at(to).filter(|node| self.can_send_to(*node)) else {
             let reason = "no such node".to_owned();
             return ready(Err(RpcError::NotConnected { to: to.clone(), reason }));
         };
+
         let (sender, response) = oneshot::channel();
         let header = request.header(self.host, node);
         let reply = Arc::new(Mutex::new(Some(sender)));
         let bytes = request.wire_size();
         self.net.enqueue(Rpc { header, request, bytes, caller: self.pid, reply });
+
         let deadline = self.env.clock.sleep_until(self.env.clock.now() + timeout);
         let to = to.clone();
         Box::pin(async move {

@@ -123,10 +123,12 @@ impl RaftClientService for Client {
     /// Sometimes reports a refusal although the port is open, as a proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let process = Arc::clone(&self.process);
-        let (executor, node) = (&process.groups[0].executor, process.pid.node);
+        let executor = &process.groups[0].executor;
+        let node = process.pid.node;
         let key = KeyedRng::new(executor.seed, FALSE_REFUSAL_STREAM).with(node as u64);
         let is_falsely_refused = key.with(executor.now()).chance(FALSE_REFUSALS_PER_MILLE);
         let false_refusal = is_falsely_refused.then(|| process.clock.now());
+
         let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
             let refused_at = probe.await.or(false_refusal)?;
@@ -152,10 +154,13 @@ impl RaftServerService for Server {
         let process = Arc::clone(&self.process);
         let request = if process.is_sofajraft { strip_inbound_request(request) } else { request };
         let Some(group) = process.group_of(&request) else {
-            return self.inner.handle(request, reply);
+            self.inner.handle(request, reply);
+            return;
         };
         group.request_received(process.pid, &request);
-        let (received_request, received_at) = (request.clone(), group.executor.now());
+
+        let received_request = request.clone();
+        let received_at = group.executor.now();
         let observed_reply = Replier::new(move |response| {
             let response = process.strip(response);
             if let Ok(response) = &response {

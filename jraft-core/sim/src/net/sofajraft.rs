@@ -4,33 +4,38 @@
 use std::sync::Arc;
 
 use jraft_core::storage::LogEntry;
+use jraft_spi::ClusterId;
 use jraft_spi::message::{EntryBatch, RaftRequest, RaftResponse};
 
 /// Removes the extension fields from a request.
 pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
     match &mut request {
         RaftRequest::RequestVote(vote) => {
-            (vote.cluster_id, vote.needs_all_votes) = (Default::default(), false);
+            vote.cluster_id = ClusterId::UNKNOWN;
+            vote.needs_all_votes = false;
             vote.initial_conf = None;
         }
         RaftRequest::AppendEntries(append) => {
-            (append.cluster_id, append.lease) = (Default::default(), None);
+            append.cluster_id = ClusterId::UNKNOWN;
+            append.lease = None;
             append.is_peer_unhealthy = false;
-            let has_incarnations = |entry: &LogEntry| {
-                entry.conf.as_ref().is_some_and(|conf| !conf.incarnations.is_empty())
-            };
             if append.entries.entries().iter().any(has_incarnations) {
                 let entries = append.entries.entries().iter().cloned().map(strip_entry);
                 append.entries = EntryBatch::new(entries.collect());
             }
         }
         RaftRequest::TimeoutNow(request) => {
-            (request.cluster_id, request.cause) = (Default::default(), Default::default());
+            request.cluster_id = ClusterId::UNKNOWN;
+            request.cause = Default::default();
         }
-        RaftRequest::InstallSnapshot(request) => request.cluster_id = Default::default(),
+        RaftRequest::InstallSnapshot(request) => request.cluster_id = ClusterId::UNKNOWN,
         _ => {}
     }
     request
+}
+
+fn has_incarnations(entry: &LogEntry) -> bool {
+    entry.conf.as_ref().is_some_and(|conf| !conf.incarnations.is_empty())
 }
 
 fn strip_entry(mut entry: LogEntry) -> LogEntry {
@@ -57,9 +62,13 @@ pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
 /// Removes the extension fields from a response.
 pub fn strip_response(mut response: RaftResponse) -> RaftResponse {
     match &mut response {
-        RaftResponse::RequestVote(vote) => (vote.incarnation, vote.rejection) = (0, None),
+        RaftResponse::RequestVote(vote) => {
+            vote.incarnation = 0;
+            vote.rejection = None;
+        }
         RaftResponse::AppendEntries(append) => {
-            (append.incarnation, append.lease) = (0, 0);
+            append.incarnation = 0;
+            append.lease = 0;
             append.report.is_unready = false;
             append.state_machine = Default::default();
         }

@@ -35,12 +35,14 @@ pub fn app_plan(seed: u64) -> Plan {
         fault_ms: fault_phase_ms,
         ..Plan::default()
     };
+
     let kills_only = rng.chance(500);
     let mut at = rng.within(300_000, 1_000_000);
     while at < fault_phase_ms * 1000 {
         add_fault(&mut plan, &mut rng, at, kills_only);
         at += rng.within(50_000, 800_000);
     }
+
     // Schedule up to three forward jumps of the group time. Each jumps to the next wakeup time
     // that the application has requested.
     let mut rng = SimRng::new(seed, "time");
@@ -48,6 +50,7 @@ pub fn app_plan(seed: u64) -> Plan {
         let at = rng.within(200_000, fault_phase_ms * 1000);
         plan.events.push(Event { at, action: Action::AdvanceToWakeup });
     }
+
     plan.events.retain(|event| event.at < fault_phase_ms * 1000);
     plan.events.sort_by_key(|event| event.at);
     plan
@@ -96,6 +99,7 @@ pub fn upgrade_plan(seed: u64) -> Plan {
         let position = 1 + rng.index(plan.nodes - 1);
         steps.splice(position..position, [Action::RollBack(first), Action::Upgrade(first)]);
     }
+
     let mut at = 300_000;
     for action in steps {
         at += rng.within(200_000, 500_000);
@@ -109,6 +113,7 @@ pub fn upgrade_plan(seed: u64) -> Plan {
         }
         plan.events.push(Event { at, action });
     }
+
     // Leave time for the commands that require the new version.
     plan.fault_ms = plan.fault_ms.max(at / 1000 + 1000);
     plan.events.sort_by_key(|event| event.at);
@@ -154,7 +159,9 @@ fn add_fault(plan: &mut Plan, rng: &mut SimRng, at: u64, kills_only: bool) {
         5 => {
             // Crash all nodes at once.
             add(at, Action::Blackout(mode));
-            (0..nodes).for_each(|node| add(restart_at, Action::Boot(node)));
+            for node in 0..nodes {
+                add(restart_at, Action::Boot(node));
+            }
         }
         6 | 7 if nodes > 1 => {
             add(at, Action::Isolate(node));

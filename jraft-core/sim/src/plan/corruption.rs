@@ -15,6 +15,7 @@ pub(super) fn add_file_corruptions(plan: &mut Plan) {
     if !is_eligible || plan.corrupts_disk() || !rng.chance(200) {
         return;
     }
+
     // Every configuration needs three voters, because a repair needs a quorum that excludes the
     // corrupt member.
     plan.non_members = 0;
@@ -23,6 +24,7 @@ pub(super) fn add_file_corruptions(plan: &mut Plan) {
         Action::Wipe(_) | Action::Backup(_) => false,
         _ => true,
     });
+
     let mut at = 0;
     for _ in 0..rng.choose(&[1, 2, 3]) {
         at += rng.within(1_000_000, 3_000_000);
@@ -73,6 +75,7 @@ fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Steps {
     } else {
         steps.push((at, Action::Stop(corrupt)));
     }
+
     // The shutdown of a leader waits for a transfer, for up to an election timeout.
     at += if crashes { 10_000 } else { 1_100_000 };
     steps.push((at, Action::Corrupt(corrupt, rng.choose(&Damage::ALL), rng.below(1 << 30))));
@@ -81,6 +84,7 @@ fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Steps {
         let mode = CrashMode::Tear(rng.below(1 << 20));
         steps.push((at, Action::CrashAtOp(corrupt, mode, rng.within(1, 60))));
     }
+
     steps.extend([corrupt, lagging].map(|node| (at + 50_000, Action::Boot(node))));
     steps.push((at + 300_000, Action::Boot(corrupt)));
     at += rng.choose(&[100_000, 1_000_000, 3_000_000]);

@@ -20,17 +20,20 @@ pub fn plan_with_groups(seed: u64) -> Plan {
     if rng.chance(250) {
         return generate_plan_for_groups(seed, rng.choose(&[2, 3]));
     }
+
     let mut plan = generate_settings(seed, rng);
     if plan.forwarding && !plan.real_transport {
         plan.remote_clients = rng.choose(&[0, 1, 1, if plan.groups == 2 { 10 } else { 1 }]);
     }
     limit_resources(&mut plan, rng);
     lower_thresholds(&mut plan, rng);
+
     let mut at = rng.choose(&[0, 1_000_000, 1_000_000]);
     while at < plan.fault_ms * 1000 {
-        let steps = match rng.chance(400) {
-            true => generate_member_fault(&plan, rng, /* may_lose_data */ true),
-            false => generate_node_fault(rng, plan.nodes),
+        let steps = if rng.chance(400) {
+            generate_member_fault(&plan, rng, /* may_lose_data */ true)
+        } else {
+            generate_node_fault(rng, plan.nodes)
         };
         add_steps(&mut plan, at, steps);
         at += rng.within(50_000, 1_300_000);
@@ -125,7 +128,8 @@ fn limit_resources(plan: &mut Plan, rng: &mut SimRng) {
         thresholds.push(("snapshot_bytes_per_sec", rate));
         thresholds.push(("snapshot_transfers", 1));
     }
-    plan.thresholds = thresholds.into_iter().map(|(name, n)| (name.to_owned(), n)).collect();
+    plan.thresholds =
+        thresholds.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
 }
 
 fn generate_node_fault(rng: &mut SimRng, nodes: usize) -> Steps {
@@ -135,6 +139,7 @@ fn generate_node_fault(rng: &mut SimRng, nodes: usize) -> Steps {
     let mode = rng.choose(&[CrashMode::Kill, CrashMode::Power, tear, tear]);
     let with_restart = |action| vec![(0, action), (100_000 + outage, Action::Boot(node))];
     let with_heal = |action| vec![(0, action), (outage, Action::Heal)];
+
     match rng.below(16) {
         0 => with_restart(Action::Crash(node, mode)),
         1 | 2 => with_restart(Action::CrashAtOp(node, mode, rng.within(1, 40))),

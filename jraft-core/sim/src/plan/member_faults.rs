@@ -3,7 +3,7 @@
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
 use super::options::THRESHOLDS;
-use super::steps::{Steps, add_steps};
+use super::steps::{Steps, add_steps, random_fault_time};
 use super::{Action, Callback, CrashMode, Plan};
 use crate::fault::points::REMOVAL_POINT;
 use crate::rng::SimRng;
@@ -18,7 +18,7 @@ pub(super) fn add_member_faults(plan: &mut Plan) {
     // The generator of wipes has checked that the group can lose the data of a member.
     let may_lose_data = plan.events.iter().any(|event| matches!(event.action, Action::Wipe(_)));
     for _ in 0..rng.choose(&[0, 0, 0, 0, 2, 8]) {
-        let at = rng.within(500_000, plan.fault_ms * 1000);
+        let at = random_fault_time(plan, rng);
         let steps = generate_member_fault(plan, rng, may_lose_data);
         add_steps(plan, at, steps);
     }
@@ -34,17 +34,21 @@ pub(super) fn lower_thresholds(plan: &mut Plan, rng: &mut SimRng) {
     }
 }
 
+/// Returns the steps of a random fault. It destroys a member only if `may_lose_data` is set.
 pub(super) fn generate_member_fault(plan: &Plan, rng: &mut SimRng, may_lose_data: bool) -> Steps {
-    let (node, group) = (rng.index(plan.nodes), rng.index(plan.groups));
+    let node = rng.index(plan.nodes);
+    let group = rng.index(plan.groups);
     let outage = rng.choose(&[20_000, 200_000, 700_000, 1_500_000]);
-    let restart = match may_lose_data && rng.chance(500) {
-        true => Action::RecreateMember(node, group, outage),
-        false => Action::RestartMember(node, group, outage),
+    let restart = if may_lose_data && rng.chance(500) {
+        Action::RecreateMember(node, group, outage)
+    } else {
+        Action::RestartMember(node, group, outage)
     };
-    let callback = if rng.chance(300) { Callback::Apply } else { rng.choose(&Callback::ALL).0 };
+    let callback = if rng.chance(300) { Callback::Apply } else { rng.choose(&Callback::ALL) };
     let duration = rng.choose(&[Some(outage), Some(3_000_000), Some(20_000_000), None]);
     let stall = Action::StallCallback(node, group, callback, duration);
     let boot = (100_000 + outage, Action::Boot(node));
+
     match rng.below(10) {
         0 | 1 => vec![(0, stall)],
         // The member stops while its callback still runs.
@@ -58,9 +62,10 @@ pub(super) fn generate_member_fault(plan: &Plan, rng: &mut SimRng, may_lose_data
             } else {
                 rng.choose(&[CrashMode::Kill, CrashMode::Power, tear])
             };
-            let crash = match rng.chance(300) {
-                true => Action::CrashAt(node, mode, 1, REMOVAL_POINT.to_owned()),
-                false => Action::CrashAtOp(node, mode, rng.within(1, 40)),
+            let crash = if rng.chance(300) {
+                Action::CrashAt(node, mode, 1, REMOVAL_POINT.to_owned())
+            } else {
+                Action::CrashAtOp(node, mode, rng.within(1, 40))
             };
             vec![(0, restart), (0, crash), boot]
         }

@@ -189,24 +189,43 @@ pub enum Callback {
 }
 
 impl Callback {
-    /// All callbacks, each with its name in a plan, and the name under which a stall is counted.
-    const ALL: [(Self, &str, &str); 8] = [
-        (Self::Open, "open", "stall in open"),
-        (Self::Apply, "apply", "stall in apply"),
-        (Self::Capture, "capture", "stall in capture"),
-        (Self::Save, "save", "stall in save"),
-        (Self::Load, "load", "stall in load"),
-        (Self::Sync, "sync", "stall in sync"),
-        (Self::Completion, "completion", "stall in completion"),
-        (Self::Read, "read", "stall in read"),
+    const ALL: [Self; 8] = [
+        Self::Open,
+        Self::Apply,
+        Self::Capture,
+        Self::Save,
+        Self::Load,
+        Self::Sync,
+        Self::Completion,
+        Self::Read,
     ];
 
+    /// Returns the name in the text of a plan.
     const fn keyword(self) -> &'static str {
-        Self::ALL[self as usize].1
+        match self {
+            Self::Open => "open",
+            Self::Apply => "apply",
+            Self::Capture => "capture",
+            Self::Save => "save",
+            Self::Load => "load",
+            Self::Sync => "sync",
+            Self::Completion => "completion",
+            Self::Read => "read",
+        }
     }
 
+    /// Returns the name under which a stall is counted.
     pub(crate) const fn fault_name(self) -> &'static str {
-        Self::ALL[self as usize].2
+        match self {
+            Self::Open => "stall in open",
+            Self::Apply => "stall in apply",
+            Self::Capture => "stall in capture",
+            Self::Save => "stall in save",
+            Self::Load => "stall in load",
+            Self::Sync => "stall in sync",
+            Self::Completion => "stall in completion",
+            Self::Read => "stall in read",
+        }
     }
 }
 
@@ -468,7 +487,8 @@ impl Plan {
 
     /// Returns the value of the threshold `name`, or `default` if the plan does not replace it.
     pub(crate) fn threshold(&self, name: &str, default: u64) -> u64 {
-        self.thresholds.iter().find(|(other, _)| other == name).map_or(default, |it| it.1)
+        let replaced = self.thresholds.iter().find(|(threshold, _)| threshold == name);
+        replaced.map_or(default, |(_, value)| *value)
     }
 
     /// Returns whether the groups may run short of memory for request IDs and replies.

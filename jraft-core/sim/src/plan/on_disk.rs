@@ -3,7 +3,7 @@
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
 use super::snapshots::add_snapshots;
-use super::steps::add_with_restart;
+use super::steps::{add_with_restart, random_data_loss_time, random_fault_time};
 use super::{Action, CrashMode, Event, Plan};
 use crate::fault::points::{SNAPSHOT_POINTS, SYNC_POINTS};
 use crate::rng::SimRng;
@@ -18,26 +18,30 @@ pub(super) fn enable_on_disk(plan: &mut Plan) {
 
 /// Moves the state machines of `plan` to disk, unless they already are.
 pub fn move_state_to_disk(plan: &mut Plan) {
-    if std::mem::replace(&mut plan.on_disk, true) {
+    if plan.on_disk {
         return;
     }
+    plan.on_disk = true;
     let rng = &mut SimRng::new(plan.seed, "database faults");
     plan.options.retain(|(name, _)| name != "raft.sync");
     if !plan.snapshots && rng.chance(950) {
         add_snapshots(plan, rng);
     }
+
     for _ in 0..rng.choose(&[0, 2, 6]) {
-        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let at = random_fault_time(plan, rng);
+        let node = rng.index(plan.nodes);
         if rng.chance(150) {
             add_with_restart(plan, rng, at, Action::FailDatabaseSync(node));
         } else {
-            add_crash(plan, rng, (at, node), &SYNC_POINTS);
+            add_crash(plan, rng, at, node, &SYNC_POINTS);
         }
     }
+
     if tolerates_database_loss(plan) && rng.chance(700) {
         add_database_losses(plan, rng);
         for _ in 0..rng.choose(&[0, 1, 3]) {
-            let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
+            let at = random_data_loss_time(plan, rng);
             let mask = rng.within(1, (1 << (plan.nodes - plan.learners)) - 1);
             let action =
                 Action::UnmountDatabases(mask, rng.choose(&[100_000, 1_000_000, 3_000_000]));
@@ -62,16 +66,18 @@ fn add_database_losses(plan: &mut Plan, rng: &mut SimRng) {
     plan.events
         .retain(|event| !matches!(&event.action, Action::Members(voters, _) if voters.len() < 3));
     for _ in 0..rng.choose(&[1, 3, 8]) {
-        let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
-        let (node, age) = (rng.index(plan.nodes - plan.learners), rng.within(1, 3));
-        let loss = match rng.chance(500) {
-            true => Action::LoseDatabase(node),
-            false => Action::StaleDatabase(node, age),
+        let at = random_data_loss_time(plan, rng);
+        let node = rng.index(plan.nodes - plan.learners);
+        let age = rng.within(1, 3);
+        let loss = if rng.chance(500) {
+            Action::LoseDatabase(node)
+        } else {
+            Action::StaleDatabase(node, age)
         };
         plan.events.push(Event { at, action: loss });
         // Interrupt the repair, or delay it.
         match rng.below(6) {
-            0 | 1 => add_crash(plan, rng, (at, node), &SNAPSHOT_POINTS),
+            0 | 1 => add_crash(plan, rng, at, node, &SNAPSHOT_POINTS),
             2 => {
                 let crash = Action::CrashAtOp(node, crash_mode(rng), rng.within(1, 60));
                 add_with_restart(plan, rng, at, crash);
@@ -87,7 +93,7 @@ fn add_database_losses(plan: &mut Plan, rng: &mut SimRng) {
 }
 
 /// Crashes `node` when it first reaches one of `points` after the time `at`.
-fn add_crash(plan: &mut Plan, rng: &mut SimRng, (at, node): (u64, usize), points: &[&str]) {
+fn add_crash(plan: &mut Plan, rng: &mut SimRng, at: u64, node: usize, points: &[&str]) {
     let crash = Action::CrashAt(node, crash_mode(rng), 1, rng.choose(points).to_owned());
     add_with_restart(plan, rng, at, crash);
 }

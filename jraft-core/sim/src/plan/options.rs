@@ -57,7 +57,8 @@ pub(crate) fn thresholds(plan: &Plan) -> Vec<(String, u64)> {
 pub fn member_options(plan: &Plan, node: usize, group: usize) -> Result<NodeOptions, String> {
     let mut options = node_options(plan, node)?;
     if plan.is_quiet(group) {
-        (options.raft.snapshot_log_bytes, options.snapshot_interval_secs) = (1 << 20, 3600);
+        options.raft.snapshot_log_bytes = 1 << 20;
+        options.snapshot_interval_secs = 3600;
     }
     Ok(options)
 }

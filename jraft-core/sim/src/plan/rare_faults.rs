@@ -9,7 +9,7 @@ use super::DATA_DIR_PARTS;
 use super::corruption::{add_file_corruptions, prevents_corruption};
 use super::on_disk::enable_on_disk;
 use super::snapshots::add_snapshots;
-use super::steps::add_steps;
+use super::steps::{add_steps, random_data_loss_time, random_fault_time};
 use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, Event, Plan};
 use crate::rng::SimRng;
@@ -73,7 +73,8 @@ const OVERHEAD_BYTES: u64 = 220;
 
 /// Returns the value of a numeric option, if the plan sets it.
 fn numeric_option(plan: &Plan, name: &str) -> Option<u64> {
-    plan.options.iter().find(|(option_name, _)| option_name == name)?.1.parse().ok()
+    let (_, value) = plan.options.iter().find(|(option_name, _)| option_name == name)?;
+    value.parse().ok()
 }
 
 /// Calls [`add_snapshots`] for half of the plans.
@@ -91,11 +92,11 @@ fn add_corruption(plan: &mut Plan) {
     if plan.nodes - plan.learners < 3 || plan.corrupts_disk() || !rng.chance(70) {
         return;
     }
-    let part = rng
-        // The last part is the snapshot, which exists only if snapshots are enabled.
-        .choose(if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] })
-        .to_owned();
-    let (at, node) = (rng.within(1_000_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+    // The last part is the snapshot, which exists only if snapshots are enabled.
+    let parts = if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] };
+    let part = rng.choose(parts).to_owned();
+    let at = rng.within(1_000_000, plan.fault_ms * 1000);
+    let node = rng.index(plan.nodes);
     let fault = if rng.chance(500) {
         Action::FlipBit(node, part, rng.below(1 << 30))
     } else {
@@ -115,8 +116,9 @@ fn add_transfers(plan: &mut Plan) {
         return;
     }
     for _ in 0..rng.choose(&[1, 3, 10, 30]) {
-        let (at, to) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
-        plan.events.push(Event { at, action: Action::Transfer(to) });
+        let at = random_fault_time(plan, &mut rng);
+        let target = rng.index(plan.nodes);
+        plan.events.push(Event { at, action: Action::Transfer(target) });
     }
     plan.events.sort_by_key(|event| event.at);
 }
@@ -128,7 +130,8 @@ fn add_disconnects(plan: &mut Plan) {
         return;
     }
     for _ in 0..rng.choose(&[1, 10, 100]) {
-        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let at = random_fault_time(plan, &mut rng);
+        let node = rng.index(plan.nodes);
         plan.events.push(Event { at, action: Action::Disconnect(node) });
     }
     plan.events.sort_by_key(|event| event.at);
@@ -167,8 +170,9 @@ fn add_random_configurations(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
     // Use the default memory limit: with a tiny one, a new member needs minutes to catch up.
     plan.options.retain(|(name, _)| name != "raft.max_logs_in_memory_bytes");
     for _ in 0..changes {
-        let at = rng.within(500_000, plan.fault_ms * 1000);
-        let (mut voters, mut learners) = (Vec::new(), Vec::new());
+        let at = random_fault_time(plan, rng);
+        let mut voters = Vec::new();
+        let mut learners = Vec::new();
         for node in 0..plan.nodes {
             match rng.below(5) {
                 0 => {}
@@ -205,8 +209,8 @@ fn add_wipes(plan: &mut Plan) {
         _ => true,
     });
     for _ in 0..rng.choose(&[1, 1, 4, 12]) {
-        // Between 20% and 90% of the fault phase, in microseconds.
-        let (at, node) = (rng.within(plan.fault_ms * 200, plan.fault_ms * 900), rng.index(voters));
+        let at = random_data_loss_time(plan, &mut rng);
+        let node = rng.index(voters);
         plan.events.push(Event { at, action: Action::Wipe(node) });
     }
     plan.events.sort_by_key(|event| event.at);
@@ -220,8 +224,7 @@ fn add_stale_backups(plan: &mut Plan) {
     if voters < 3 || plan.corrupts_disk() || !rng.chance(100) {
         return;
     }
-    // Between 20% and 90% of the fault phase, in microseconds.
-    let at = rng.within(plan.fault_ms * 200, plan.fault_ms * 900);
+    let at = random_data_loss_time(plan, &mut rng);
     plan.events.extend((0..voters).map(|node| Event { at, action: Action::Backup(node) }));
     plan.events.sort_by_key(|event| event.at);
 }
@@ -233,7 +236,9 @@ fn enable_leases(plan: &mut Plan) {
     }
     plan.options.push(("raft.read_only_options".to_owned(), "lease_based".to_owned()));
     let clamp_drift = |drift: i64| drift.clamp(-MAX_LEASE_DRIFT, MAX_LEASE_DRIFT);
-    plan.drifts.iter_mut().for_each(|drift| *drift = clamp_drift(*drift));
+    for drift in &mut plan.drifts {
+        *drift = clamp_drift(*drift);
+    }
     plan.events.retain(|event| !matches!(event.action, Action::ClockJump(..)));
     for event in &mut plan.events {
         if let Action::Drift(_, drift) = &mut event.action {
@@ -266,8 +271,7 @@ fn emulate_sofajraft(plan: &mut Plan) {
     plan.sofajraft = (0..plan.nodes).filter(|_| rng.chance(500)).collect();
     // SOFAJRaft counts a member that has lost its data towards the quorum, which is unsafe. Remove
     // the wipes, corruptions and stale backups, because they would cause violations.
-    let is_data_loss = |action: &Action| loses_data(action) || matches!(action, Action::Backup(_));
-    plan.events.retain(|event| !is_data_loss(&event.action));
+    plan.events.retain(|event| !event.action.corrupts_disk() && !event.action.replaces_data());
 }
 
 /// Overrides options on individual nodes, so that the members' options differ.
@@ -322,7 +326,8 @@ fn add_node_failures(plan: &mut Plan) {
         return;
     }
     for _ in 0..rng.choose(&[1, 3, 8]) {
-        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let at = random_fault_time(plan, &mut rng);
+        let node = rng.index(plan.nodes);
         // Either the state machine fails, with a panic (`true`) or an error (`false`), or the n-th
         // disk read after the event fails.
         let action = match rng.below(4) {
@@ -344,7 +349,8 @@ fn add_foreign_requests(plan: &mut Plan) {
         return;
     }
     for _ in 0..rng.choose(&[1, 5, 20]) {
-        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let at = random_fault_time(plan, &mut rng);
+        let node = rng.index(plan.nodes);
         plan.events.push(Event { at, action: Action::ForeignGroup(node) });
     }
     plan.events.sort_by_key(|event| event.at);
@@ -363,7 +369,7 @@ fn enable_forwarding(plan: &mut Plan) {
     // Skew only one node's clock: the group time (the replicated clock) must tolerate that.
     let node = rng.index(voters);
     for _ in 0..rng.choose(&[1, 1, 3]) {
-        let at = rng.within(500_000, plan.fault_ms * 1000);
+        let at = random_fault_time(plan, &mut rng);
         let action = Action::SkewWallClock(node, rng.choose(&[HOUR_MS, -HOUR_MS, 63 * YEAR_MS]));
         plan.events.push(Event { at, action });
     }
@@ -384,11 +390,13 @@ fn enable_watchers(plan: &mut Plan) {
     const OUTAGE_MS: u64 = 40_000;
     let mut rng = SimRng::new(plan.seed, "watchers");
     plan.watchers = plan.forwarding && rng.chance(500);
-    let has_light_load = plan.load.think_time.0 >= 20_000 && !plan.id_abuse;
+    let (min_think_time, _) = plan.load.think_time;
+    let has_light_load = min_think_time >= 20_000 && !plan.id_abuse;
     if !plan.watchers || plan.nodes < 3 || !has_light_load || !rng.chance(400) {
         return;
     }
-    let (at, node) = (plan.fault_ms * 1000, rng.index(plan.nodes));
+    let at = plan.fault_ms * 1000;
+    let node = rng.index(plan.nodes);
     let stall = Action::StallDisk(node, OUTAGE_MS * 1000);
     let action = if rng.chance(500) { Action::Isolate(node) } else { stall };
     plan.events.push(Event { at, action });
@@ -421,9 +429,10 @@ fn add_disk_stalls(plan: &mut Plan) {
         return;
     }
     for _ in 0..rng.within(1, 4) {
-        let at = rng.within(500_000, plan.fault_ms * 1000);
+        let at = random_fault_time(plan, &mut rng);
         let micros = rng.choose(&[20_000, 300_000, 3_000_000, 60_000_000]);
-        let (stalls_all, stalled_node) = (rng.chance(300), rng.index(plan.nodes));
+        let stalls_all = rng.chance(300);
+        let stalled_node = rng.index(plan.nodes);
         let nodes = (0..plan.nodes).filter(|&node| stalls_all || node == stalled_node);
         plan.events.extend(nodes.map(|node| Event { at, action: Action::StallDisk(node, micros) }));
     }

@@ -4,7 +4,7 @@
 //! the rest of the run similar. A simplified plan is kept if it violates the same invariant as the
 //! original, even if the time and the message of the violation differ.
 
-use super::{Action, CrashMode, Event, Plan};
+use super::{Action, CrashMode, Plan};
 use crate::executor::scheduler::Policy;
 use crate::net::links::NetProfile;
 
@@ -57,13 +57,21 @@ pub fn shrink(
     report: &mut dyn FnMut(&str),
 ) -> Result<ShrinkResult, String> {
     let violation = run(plan).ok_or("the plan causes no violation, so it cannot be shrunk")?;
-    let (invariant, best) = (violation.invariant(), plan.clone());
-    let rejected_plans = Vec::new();
-    let mut shrinker =
-        Shrinker { best, violation, invariant, rejected_plans, runs: 1, budget, run, report };
+    let mut shrinker = Shrinker {
+        best: plan.clone(),
+        invariant: violation.invariant(),
+        violation,
+        rejected_plans: Vec::new(),
+        runs: 1,
+        budget,
+        run,
+        report,
+    };
     shrinker.minimize();
+
     let Shrinker { mut best, violation, invariant, runs, .. } = shrinker;
-    let (events_before, events_after) = (plan.events.len(), best.events.len());
+    let events_before = plan.events.len();
+    let events_after = best.events.len();
     best.comments = vec![
         violation.text.clone(),
         format!("Shrunk from {events_before} events to {events_after} in {runs} runs."),
@@ -89,7 +97,10 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 const SIMPLIFICATIONS: [Simplification; 36] = [
     ("no shortage", |plan| plan.shortage = None),
-    ("no sustained load", |plan| (plan.sustained_load, plan.shortage) = (false, None)),
+    ("no sustained load", |plan| {
+        plan.sustained_load = false;
+        plan.shortage = None;
+    }),
     ("no exit on errors", |plan| plan.exit_on_error = false),
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no rolling restart", |plan| plan.rolling_restart = false),
@@ -157,7 +168,9 @@ impl Shrinker<'_> {
             self.rejected_plans.push(plan);
             return false;
         };
-        (self.best, self.violation) = (plan, violation);
+
+        self.best = plan;
+        self.violation = violation;
         let Plan { nodes, events, fault_ms, .. } = &self.best;
         let events = events.len();
         (self.report)(&format!(
@@ -233,11 +246,13 @@ impl Shrinker<'_> {
         }
         for (name, _) in self.best.options.clone() {
             let step = format!("default {name}");
-            self.try_change(&step, |plan| plan.options.retain(|(other, _)| *other != name));
+            self.try_change(&step, |plan| plan.options.retain(|(option, _)| *option != name));
         }
         for (name, _) in self.best.thresholds.clone() {
             let step = format!("default {name}");
-            self.try_change(&step, |plan| plan.thresholds.retain(|(other, _)| *other != name));
+            self.try_change(&step, |plan| {
+                plan.thresholds.retain(|(threshold, _)| *threshold != name)
+            });
         }
     }
 
@@ -248,18 +263,19 @@ impl Shrinker<'_> {
                     break;
                 }
             }
-            // Round the event's time down to a whole second, or else to 100 ms, 10 ms or 1 ms.
-            for granularity in [1_000_000, 100_000, 10_000, 1_000] {
-                // Preserve the order of events.
-                let round = |event: &mut Event, previous_at: u64| {
-                    event.at = (event.at / granularity * granularity).max(previous_at);
-                };
-                let previous_at = index.checked_sub(1).map_or(0, |last| self.best.events[last].at);
-                if self.try_change("rounded event time", |plan| {
-                    round(&mut plan.events[index], previous_at)
-                }) {
-                    break;
-                }
+            self.round_event_time(index);
+        }
+    }
+
+    /// Rounds the time of an event down to a whole second, or else to 100 ms, 10 ms or 1 ms.
+    fn round_event_time(&mut self, index: usize) {
+        let at = self.best.events[index].at;
+        let previous_at = index.checked_sub(1).map_or(0, |previous| self.best.events[previous].at);
+        for granularity in [1_000_000, 100_000, 10_000, 1_000] {
+            // Preserve the order of events.
+            let rounded = (at / granularity * granularity).max(previous_at);
+            if self.try_change("rounded event time", |plan| plan.events[index].at = rounded) {
+                return;
             }
         }
     }
@@ -272,11 +288,12 @@ fn remove_group(plan: &mut Plan, group: usize) {
     plan.quiet_groups = plan.quiet_groups.min(plan.groups - 1);
     plan.events.retain(|event| event.action.group() != Some(group));
     for event in &mut plan.events {
-        if let Action::RestartMember(_, other, _)
-        | Action::RecreateMember(_, other, _)
-        | Action::StallCallback(_, other, ..) = &mut event.action
+        if let Action::RestartMember(_, number, _)
+        | Action::RecreateMember(_, number, _)
+        | Action::StallCallback(_, number, ..) = &mut event.action
+            && *number > group
         {
-            *other -= usize::from(*other > group);
+            *number -= 1;
         }
     }
 }
@@ -309,30 +326,20 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
 /// simpler than one that waits until the node reaches a crash point (`CrashAt`) or a disk operation
 /// (`CrashAtOp`) for the `nth` time.
 fn simpler_actions(action: &Action) -> Vec<Action> {
-    let simpler_modes = |mode: &CrashMode| match mode {
-        CrashMode::Kill => vec![],
-        CrashMode::Power => vec![CrashMode::Kill],
-        CrashMode::Tear(_) => vec![CrashMode::Kill, CrashMode::Power],
-    };
-    let with_simpler_modes =
-        |mode: &CrashMode, make: &dyn Fn(CrashMode) -> Action| -> Vec<Action> {
-            simpler_modes(mode).into_iter().map(make).collect()
-        };
     match action {
-        Action::Crash(node, mode) => with_simpler_modes(mode, &|mode| Action::Crash(*node, mode)),
+        Action::Crash(node, mode) => with_simpler_modes(*mode, |mode| Action::Crash(*node, mode)),
         // A blackout crashes all nodes at once.
-        Action::Blackout(mode) => with_simpler_modes(mode, &Action::Blackout),
+        Action::Blackout(mode) => with_simpler_modes(*mode, Action::Blackout),
         Action::CrashAt(node, mode, nth, point) => {
+            let crash_at = |mode, nth| Action::CrashAt(*node, mode, nth, point.clone());
             let mut actions = vec![Action::Crash(*node, *mode)];
-            actions.extend(with_simpler_modes(mode, &|mode| {
-                Action::CrashAt(*node, mode, *nth, point.clone())
-            }));
-            actions.push(Action::CrashAt(*node, *mode, 1, point.clone()));
+            actions.extend(with_simpler_modes(*mode, |mode| crash_at(mode, *nth)));
+            actions.push(crash_at(*mode, 1));
             actions
         }
         Action::CrashAtOp(node, mode, nth) => {
             let mut actions = vec![Action::Crash(*node, *mode)];
-            actions.extend(with_simpler_modes(mode, &|mode| Action::CrashAtOp(*node, mode, *nth)));
+            actions.extend(with_simpler_modes(*mode, |mode| Action::CrashAtOp(*node, mode, *nth)));
             actions
         }
         Action::Stop(node) => vec![Action::Crash(*node, CrashMode::Kill)],
@@ -340,8 +347,18 @@ fn simpler_actions(action: &Action) -> Vec<Action> {
     }
 }
 
+/// Returns the result of `crash` for each mode that is simpler than `mode`, the simplest first.
+fn with_simpler_modes(mode: CrashMode, crash: impl Fn(CrashMode) -> Action) -> Vec<Action> {
+    match mode {
+        CrashMode::Kill => Vec::new(),
+        CrashMode::Power => vec![crash(CrashMode::Kill)],
+        CrashMode::Tear(_) => vec![crash(CrashMode::Kill), crash(CrashMode::Power)],
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::Event;
     use super::super::swarm::generate_plan;
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Adds snapshots and their faults to a plan.
 
-use super::steps::add_with_restart;
+use super::steps::{add_with_restart, random_fault_time};
 use super::{Action, CrashMode, Event, Plan};
 use crate::fault::points::SNAPSHOT_POINTS;
 use crate::rng::SimRng;
@@ -19,21 +19,26 @@ pub(super) fn add_snapshots(plan: &mut Plan, rng: &mut SimRng) {
     if rng.chance(500) {
         set("raft.max_byte_count_per_rpc", rng.choose(&[50, 1_000]));
     }
+
     // Without fsync, a power failure could leave a log that ends before the snapshot. In a plan
     // without fsync, every crash is therefore a process kill.
     let is_kill_only = plan.is_fsync_off() || plan.crashes_keep_unsynced_data();
     for _ in 0..rng.choose(&[0, 2, 6]) {
-        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let at = random_fault_time(plan, rng);
+        let node = rng.index(plan.nodes);
         let mode = match rng.below(3) {
             1 if !is_kill_only => CrashMode::Power,
             2 if !is_kill_only => CrashMode::Tear(rng.below(1 << 20)),
             _ => CrashMode::Kill,
         };
-        let (nth, point) = (rng.choose(&[1, 1, 2]), rng.choose(&SNAPSHOT_POINTS).to_owned());
+        let nth = rng.choose(&[1, 1, 2]);
+        let point = rng.choose(&SNAPSHOT_POINTS).to_owned();
         add_with_restart(plan, rng, at, Action::CrashAt(node, mode, nth, point));
     }
+
     for _ in 0..rng.choose(&[0, 0, 3]) {
-        let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
+        let at = random_fault_time(plan, rng);
+        let node = rng.index(plan.nodes);
         plan.events.push(Event { at, action: Action::Snapshot(node) });
     }
     if rng.chance(500) {

@@ -38,9 +38,10 @@ pub(super) fn generate_plan_for_groups(seed: u64, groups: usize) -> Plan {
         ..Plan::default()
     };
     plan.load.clients = plan.load.clients.div_ceil(groups as u64);
+
     let voters = nodes - plan.learners;
     let faults = FaultWeights::new(&mut rng, nodes, voters);
-    if faults.crash_kind == KILL_ONLY && SimRng::new(seed, "sync").chance(300) {
+    if faults.crash_kind == CrashKind::Kill && SimRng::new(seed, "sync").chance(300) {
         // This plan has no power failures, so writes survive in the page cache without fsync.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
@@ -161,54 +162,82 @@ fn generate_load(rng: &mut SimRng) -> Workload {
     }
 }
 
-/// The value of [`FaultWeights::crash_kind`] for plans with process kills but no power failures.
-const KILL_ONLY: u64 = 0;
+/// How the nodes of one plan crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CrashKind {
+    Kill,
+    Power,
+    Tear,
+    /// Each crash has one of the other kinds.
+    Mixed,
+}
+
+impl CrashKind {
+    fn choose_mode(self, rng: &mut SimRng) -> CrashMode {
+        match self {
+            Self::Kill => CrashMode::Kill,
+            Self::Power => CrashMode::Power,
+            Self::Tear => CrashMode::Tear(rng.below(1 << 20)),
+            Self::Mixed => rng.choose(&[Self::Kill, Self::Power, Self::Tear]).choose_mode(rng),
+        }
+    }
+}
+
+/// A kind of fault that a plan either omits or injects repeatedly.
+#[derive(Clone, Copy)]
+enum FaultKind {
+    Crash,
+    /// A crash when the node reaches one of the named points in `CRASH_POINTS`.
+    CrashAtPoint,
+    CrashAtDiskOp,
+    /// A crash of all nodes at once.
+    Blackout,
+    /// A graceful shutdown.
+    Stop,
+    Pause,
+    Partition,
+    LinkFlaps,
+    Disk,
+    Clock,
+    BitFlip,
+}
 
 /// The relative frequency of each kind of fault in one plan, and the settings for generating the
-/// faults. Most weights are 0.
+/// faults.
 struct FaultWeights {
     nodes: usize,
     voters: usize,
-    crash: u64,
-    /// A crash when the node reaches one of the named points in `CRASH_POINTS`.
-    crash_at_point: u64,
-    crash_at_disk_op: u64,
-    crash_all_nodes: u64,
-    /// A graceful shutdown.
-    stop: u64,
-    pause: u64,
-    partition: u64,
-    link_flaps: u64,
-    disk: u64,
-    clock_fault: u64,
-    bit_flip: u64,
+    /// The kinds that the plan injects, each with its weight.
+    weights: Vec<(FaultKind, u64)>,
     /// The typical time between two faults, in microseconds.
     interval: u64,
-    /// How nodes crash: 0 for kills, 1 for power failures, 2 for torn writes, 3 for a mix.
-    crash_kind: u64,
+    crash_kind: CrashKind,
 }
 
 impl FaultWeights {
     fn new(rng: &mut SimRng, nodes: usize, voters: usize) -> Self {
-        let mut weight_or_zero =
-            |per_mille: u64, weight: u64| if rng.chance(per_mille) { weight } else { 0 };
-        Self {
-            nodes,
-            voters,
-            crash: weight_or_zero(500, 10),
-            crash_at_point: weight_or_zero(400, 10),
-            crash_at_disk_op: weight_or_zero(400, 10),
-            crash_all_nodes: weight_or_zero(200, 2),
-            stop: weight_or_zero(200, 3),
-            pause: weight_or_zero(300, 6),
-            partition: weight_or_zero(500, 10),
-            link_flaps: weight_or_zero(300, 10),
-            disk: weight_or_zero(250, 4),
-            clock_fault: weight_or_zero(200, 4),
-            bit_flip: weight_or_zero(100, 2),
-            interval: rng.choose(&[100_000, 400_000, 1_500_000]),
-            crash_kind: rng.below(4),
+        let mut weights = Vec::new();
+        for (kind, per_mille_of_plans, weight) in [
+            (FaultKind::Crash, 500, 10),
+            (FaultKind::CrashAtPoint, 400, 10),
+            (FaultKind::CrashAtDiskOp, 400, 10),
+            (FaultKind::Blackout, 200, 2),
+            (FaultKind::Stop, 200, 3),
+            (FaultKind::Pause, 300, 6),
+            (FaultKind::Partition, 500, 10),
+            (FaultKind::LinkFlaps, 300, 10),
+            (FaultKind::Disk, 250, 4),
+            (FaultKind::Clock, 200, 4),
+            (FaultKind::BitFlip, 100, 2),
+        ] {
+            if rng.chance(per_mille_of_plans) {
+                weights.push((kind, weight));
+            }
         }
+        let interval = rng.choose(&[100_000, 400_000, 1_500_000]);
+        let crash_kind =
+            rng.choose(&[CrashKind::Kill, CrashKind::Power, CrashKind::Tear, CrashKind::Mixed]);
+        Self { nodes, voters, weights, interval, crash_kind }
     }
 
     fn generate_events(&self, rng: &mut SimRng, end: u64) -> Vec<Event> {
@@ -228,87 +257,74 @@ impl FaultWeights {
         events
     }
 
-    fn crash_mode(&self, rng: &mut SimRng) -> CrashMode {
-        match self.crash_kind {
-            KILL_ONLY => CrashMode::Kill,
-            1 => CrashMode::Power,
-            2 => CrashMode::Tear(rng.below(1 << 20)),
-            _ => match rng.below(3) {
-                0 => CrashMode::Kill,
-                1 => CrashMode::Power,
-                _ => CrashMode::Tear(rng.below(1 << 20)),
-            },
+    /// Chooses a kind of fault by weight. Returns `None` if the plan omits all kinds.
+    fn choose_kind(&self, rng: &mut SimRng) -> Option<FaultKind> {
+        let total_weight = self.weights.iter().map(|(_, weight)| weight).sum();
+        let mut remaining = rng.below(total_weight);
+        for &(kind, weight) in &self.weights {
+            if remaining < weight {
+                return Some(kind);
+            }
+            remaining -= weight;
         }
+        None
     }
 
     /// Chooses a fault by weight, and calls `add` with each of its actions and that action's delay
     /// in microseconds.
     fn add_fault(&self, rng: &mut SimRng, add: &mut impl FnMut(u64, Action)) {
-        let weights = [
-            self.crash,
-            self.crash_at_point,
-            self.crash_at_disk_op,
-            self.crash_all_nodes,
-            self.stop,
-            self.pause,
-            self.partition,
-            self.link_flaps,
-            self.disk,
-            self.clock_fault,
-            self.bit_flip,
-        ];
-        let mut remaining = rng.below(weights.iter().sum());
-        let kind = weights.iter().position(|&weight| {
-            let is_selected = remaining < weight;
-            remaining = remaining.saturating_sub(weight);
-            is_selected
-        });
+        let kind = self.choose_kind(rng);
         let node = rng.index(self.nodes);
         let outage_micros = rng.choose(&[500, 5_000, 30_000, 300_000, 2_000_000]);
-        // `kind` is an index into `weights`.
+        let Some(kind) = kind else { return };
+
         match kind {
-            Some(0) => {
-                add(0, Action::Crash(node, self.crash_mode(rng)));
+            FaultKind::Crash => {
+                add(0, Action::Crash(node, self.crash_kind.choose_mode(rng)));
                 add(outage_micros, Action::Boot(node));
             }
-            Some(1) => {
+            FaultKind::CrashAtPoint => {
                 let point = rng.choose(&crate::fault::points::CRASH_POINTS).to_owned();
                 let nth = rng.choose(&[1, 1, 2, 5, 20]);
-                add(0, Action::CrashAt(node, self.crash_mode(rng), nth, point));
+                add(0, Action::CrashAt(node, self.crash_kind.choose_mode(rng), nth, point));
                 add(outage_micros + 200_000, Action::Boot(node));
             }
-            Some(2) => {
-                add(0, Action::CrashAtOp(node, self.crash_mode(rng), rng.within(1, 30)));
+            FaultKind::CrashAtDiskOp => {
+                add(
+                    0,
+                    Action::CrashAtOp(node, self.crash_kind.choose_mode(rng), rng.within(1, 30)),
+                );
                 add(outage_micros + 200_000, Action::Boot(node));
             }
-            // `Blackout` crashes all nodes at once.
-            Some(3) => {
-                add(0, Action::Blackout(self.crash_mode(rng)));
-                (0..self.nodes).for_each(|node| {
-                    add(outage_micros + rng.below(outage_micros), Action::Boot(node))
-                });
+            FaultKind::Blackout => {
+                add(0, Action::Blackout(self.crash_kind.choose_mode(rng)));
+                for node in 0..self.nodes {
+                    add(outage_micros + rng.below(outage_micros), Action::Boot(node));
+                }
             }
-            Some(4) => {
+            FaultKind::Stop => {
                 add(0, Action::Stop(node));
                 add(outage_micros + 500_000, Action::Boot(node));
             }
-            Some(5) => add(0, Action::Pause(node, rng.choose(&[5_000, 200_000, 1_500_000]))),
-            Some(6) => self.add_partition(rng, outage_micros, add),
-            Some(7) => self.add_link_flaps(rng, outage_micros, add),
-            Some(8) => self.add_disk_fault(rng, node, outage_micros, add),
-            Some(9) if rng.chance(500) => {
+            FaultKind::Pause => {
+                add(0, Action::Pause(node, rng.choose(&[5_000, 200_000, 1_500_000])))
+            }
+            FaultKind::Partition => self.add_partition(rng, outage_micros, add),
+            FaultKind::LinkFlaps => self.add_link_flaps(rng, outage_micros, add),
+            FaultKind::Disk => self.add_disk_fault(rng, node, outage_micros, add),
+            FaultKind::Clock if rng.chance(500) => {
                 add(0, Action::Drift(node, rng.within(0, 600_000) as i64 - 300_000));
             }
-            Some(9) => {
+            FaultKind::Clock => {
                 add(0, Action::ClockJump(node, rng.choose(&[10_000, 1_000_000, 60_000_000])))
             }
             // Always corrupt node 0, so that the other voters remain an intact quorum.
-            Some(10) if self.voters > 2 => {
+            FaultKind::BitFlip if self.voters > 2 => {
                 add(0, Action::Stop(0));
                 add(400_000, Action::FlipBit(0, "log".to_owned(), rng.below(1 << 30)));
                 add(600_000, Action::Boot(0));
             }
-            _ => {}
+            FaultKind::BitFlip => {}
         }
     }
 
@@ -319,16 +335,14 @@ impl FaultWeights {
         add: &mut impl FnMut(u64, Action),
     ) {
         let node = rng.index(self.nodes);
-        add(
-            0,
-            match rng.below(4) {
-                // The number is a bit mask of the nodes on one side of the partition.
-                0 => Action::Split(rng.within(1, (1 << self.nodes) - 1)),
-                // Two partitions, with only `node` connected to both.
-                1 => Action::Bridge(node),
-                _ => Action::Isolate(node),
-            },
-        );
+        let partition = match rng.below(4) {
+            // The number is a bit mask of the nodes on one side of the partition.
+            0 => Action::Split(rng.within(1, (1 << self.nodes) - 1)),
+            // Two partitions, with only `node` connected to both.
+            1 => Action::Bridge(node),
+            _ => Action::Isolate(node),
+        };
+        add(0, partition);
         add(outage_micros + 300_000, Action::Heal);
     }
 
@@ -338,7 +352,8 @@ impl FaultWeights {
         outage_micros: u64,
         add: &mut impl FnMut(u64, Action),
     ) {
-        let (from, to) = (rng.index(self.nodes), rng.index(self.nodes));
+        let from = rng.index(self.nodes);
+        let to = rng.index(self.nodes);
         if from == to {
             return;
         }
@@ -360,7 +375,10 @@ impl FaultWeights {
             0 => add(0, Action::FailSync(node, /* loses data */ rng.chance(500))),
             1 => add(0, Action::FailWrite(node)),
             2 => add(0, Action::LimitFreeSpace(node, rng.choose(&[0, 1_000, 20_000]))),
-            _ => return add(0, Action::SlowDisk(node, rng.choose(&[20_000, 200_000, 1_000_000]))),
+            _ => {
+                add(0, Action::SlowDisk(node, rng.choose(&[20_000, 200_000, 1_000_000])));
+                return;
+            }
         }
         // Restart the node in case it failed.
         add(outage_micros + 400_000, Action::Boot(node));

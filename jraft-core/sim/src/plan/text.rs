@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use super::DATA_DIR_PARTS;
 use super::options::THRESHOLDS;
-use super::{Action, Callback, CrashMode, Damage, DiskLatency, Event, Plan, Shortage, Workload};
+use super::{Action, Callback, CrashMode, Damage, Event, Plan, Shortage, Workload};
 use crate::executor::scheduler::Policy;
 use crate::net::links::NetProfile;
 
@@ -30,7 +30,7 @@ impl FromStr for CrashMode {
         match text.split_once(':') {
             None if text == "kill" => Ok(Self::Kill),
             None if text == "power" => Ok(Self::Power),
-            Some(("tear", seed)) => seed.parse().map(Self::Tear).map_err(|e| e.to_string()),
+            Some(("tear", seed)) => seed.parse().map(Self::Tear).map_err(|error| error.to_string()),
             _ => Err(format!("invalid crash mode {text:?}: expected kill, power or tear:<number>")),
         }
     }
@@ -98,7 +98,8 @@ impl fmt::Display for Action {
                 write!(f, "recreate-member {node} {group} {micros}")
             }
             Self::StallCallback(node, group, callback, micros) => {
-                let duration = micros.map_or_else(|| "forever".to_owned(), |it| it.to_string());
+                let duration =
+                    micros.map_or_else(|| "forever".to_owned(), |micros| micros.to_string());
                 write!(f, "stall-callback {node} {group} {} {duration}", callback.keyword())
             }
             Self::FailOp(node, nth) => write!(f, "fail-op {node} {nth}"),
@@ -116,15 +117,27 @@ fn format_numbers<T: fmt::Display>(numbers: &[T]) -> String {
 
 /// Writes each count that is not 0 on its own line.
 fn fmt_counts(f: &mut fmt::Formatter<'_>, counts: &[(&str, usize)]) -> fmt::Result {
-    counts
-        .iter()
-        .filter(|(_, count)| *count > 0)
-        .try_for_each(|(name, n)| writeln!(f, "{name} {n}"))
+    for (name, count) in counts {
+        if *count > 0 {
+            writeln!(f, "{name} {count}")?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes the name of each flag that is set on its own line.
 fn fmt_flags(f: &mut fmt::Formatter<'_>, flags: &[(bool, &str)]) -> fmt::Result {
-    flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, name)| writeln!(f, "{name}"))
+    for (is_set, name) in flags {
+        if *is_set {
+            writeln!(f, "{name}")?;
+        }
+    }
+    Ok(())
+}
+
+/// Formats a pair of numbers such as `10..20`.
+fn format_range((from, to): (u64, u64)) -> String {
+    format!("{from}..{to}")
 }
 
 /// Parses `word`, which must be one of two keywords, as a boolean.
@@ -140,6 +153,11 @@ pub fn parse_flag(word: &str, if_true: &str, if_false: &str) -> Result<bool, Str
 struct Words<'a>(std::str::SplitWhitespace<'a>);
 
 impl<'a> Words<'a> {
+    /// Returns the next word without consuming it.
+    fn peek(&self) -> Option<&'a str> {
+        self.0.clone().next()
+    }
+
     fn word(&mut self) -> Result<&'a str, String> {
         self.0.next().ok_or_else(|| "unexpected end of line".to_owned())
     }
@@ -153,7 +171,7 @@ impl<'a> Words<'a> {
     /// Parses all remaining words.
     fn values<T: FromStr>(&mut self) -> Result<Vec<T>, String> {
         let mut values = Vec::new();
-        while self.0.clone().next().is_some() {
+        while self.peek().is_some() {
             values.push(self.value()?);
         }
         Ok(values)
@@ -180,7 +198,9 @@ impl<'a> Words<'a> {
 
     /// Parses a configuration such as `0 1 learners 2`.
     fn members(&mut self) -> Result<Action, String> {
-        let (mut voters, mut learners, mut in_learners) = (Vec::new(), Vec::new(), false);
+        let mut voters = Vec::new();
+        let mut learners = Vec::new();
+        let mut in_learners = false;
         for word in self.0.by_ref() {
             let node = word.parse().map_err(|_| format!("invalid node index {word:?}"));
             match word {
@@ -202,10 +222,15 @@ impl<'a> Words<'a> {
 
     /// Parses the arguments of a stall, such as `1 0 apply 5000` or `1 0 save forever`.
     fn stall(&mut self) -> Result<Action, String> {
-        let (node, group) = (self.value()?, self.value()?);
-        let (callback, ..) = self.one_of(&Callback::ALL, |(_, keyword, _)| keyword)?;
-        let is_endless = self.0.clone().next() == Some("forever");
-        let micros = if is_endless { self.0.next().and(None) } else { Some(self.value()?) };
+        let node = self.value()?;
+        let group = self.value()?;
+        let callback = self.one_of(&Callback::ALL, Callback::keyword)?;
+        let micros = if self.peek() == Some("forever") {
+            self.word()?;
+            None
+        } else {
+            Some(self.value()?)
+        };
         Ok(Action::StallCallback(node, group, callback, micros))
     }
 
@@ -242,7 +267,8 @@ impl FromStr for Action {
         let action = match words.word()? {
             "crash" => Self::Crash(words.value()?, words.word()?.parse()?),
             "crash-at" => {
-                let (node, mode) = (words.value()?, words.word()?.parse()?);
+                let node = words.value()?;
+                let mode = words.word()?.parse()?;
                 Self::CrashAt(node, mode, words.value()?, words.rest())
             }
             "crash-at-op" => {
@@ -299,7 +325,8 @@ impl FromStr for Action {
             "hostile-client" => Self::HostileClient(words.value()?),
             other => return Err(format!("unknown action {other:?}")),
         };
-        words.expect_end().map(|()| action)
+        words.expect_end()?;
+        Ok(action)
     }
 }
 
@@ -326,38 +353,10 @@ impl fmt::Display for Plan {
         self.fmt_forwarding(f)?;
         fmt_flags(f, &[(self.real_transport, "wire"), (self.exit_on_error, "exit-on-error")])?;
         writeln!(f, "policy {}", self.policy)?;
-        let NetProfile {
-            delay,
-            tail,
-            loss,
-            duplicate,
-            in_order,
-            reports_loss,
-            uplink,
-            shares_one_connection,
-        } = self.net;
-        let (order, reports_loss) = (
-            if in_order { "in-order" } else { "any-order" },
-            if reports_loss { "report-loss" } else { "silent-loss" },
-        );
-        writeln!(
-            f,
-            "net delay {}..{} tail {}..{} loss {loss} duplicate {duplicate} {order} {reports_loss}",
-            delay.0, delay.1, tail.0, tail.1
-        )?;
-        if uplink > 0 {
-            writeln!(
-                f,
-                "uplink {uplink} {}",
-                if shares_one_connection { "one-queue" } else { "two-queues" }
-            )?;
-        }
-        let DiskLatency { log, meta } = self.disk;
-        writeln!(
-            f,
-            "disk log {}..{} meta {}..{} segment {}",
-            log.0, log.1, meta.0, meta.1, self.segment_bytes
-        )?;
+        self.fmt_net(f)?;
+        let log = format_range(self.disk.log);
+        let meta = format_range(self.disk.meta);
+        writeln!(f, "disk log {log} meta {meta} segment {}", self.segment_bytes)?;
         fmt_flags(f, &[(self.snapshots, "snapshots"), (self.on_disk, "on-disk")])?;
         if !self.drifts.is_empty() {
             writeln!(f, "drifts{}", format_numbers(&self.drifts))?;
@@ -371,13 +370,7 @@ impl fmt::Display for Plan {
         for (name, value) in &self.thresholds {
             writeln!(f, "threshold {name} {value}")?;
         }
-        let Workload { clients, keys, think_time, payload, timeout_ms, read_index } = self.load;
-        let reads = if read_index { " read-index" } else { "" };
-        writeln!(
-            f,
-            "load clients {clients} keys {keys} think {}..{} payload {payload} timeout {timeout_ms}{reads}",
-            think_time.0, think_time.1
-        )?;
+        self.fmt_load(f)?;
         self.fmt_phases(f)?;
         for event in &self.events {
             writeln!(f, "at {} {}", event.at, event.action)?;
@@ -414,6 +407,45 @@ impl Plan {
         ];
         fmt_flags(f, flags)?;
         fmt_counts(f, &[("remote-clients", self.remote_clients)])
+    }
+
+    /// Writes the behaviour of the network.
+    fn fmt_net(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let NetProfile {
+            delay,
+            tail,
+            loss,
+            duplicate,
+            in_order,
+            reports_loss,
+            uplink,
+            shares_one_connection,
+        } = self.net;
+        let delay = format_range(delay);
+        let tail = format_range(tail);
+        let order = if in_order { "in-order" } else { "any-order" };
+        let reports_loss = if reports_loss { "report-loss" } else { "silent-loss" };
+        writeln!(
+            f,
+            "net delay {delay} tail {tail} loss {loss} duplicate {duplicate} {order} {reports_loss}"
+        )?;
+        if uplink > 0 {
+            let queues = if shares_one_connection { "one-queue" } else { "two-queues" };
+            writeln!(f, "uplink {uplink} {queues}")?;
+        }
+        Ok(())
+    }
+
+    /// Writes the client workload.
+    fn fmt_load(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Workload { clients, keys, think_time, payload, timeout_ms, read_index } = self.load;
+        let think_time = format_range(think_time);
+        let reads = if read_index { " read-index" } else { "" };
+        writeln!(
+            f,
+            "load clients {clients} keys {keys} think {think_time} payload {payload} timeout \
+             {timeout_ms}{reads}"
+        )
     }
 
     /// Writes the settings of the phases.
@@ -565,7 +597,9 @@ impl Plan {
         if let Some((name, _)) = self.thresholds.iter().find(|(_, value)| *value == 0) {
             return Err(format!("the threshold `{name}` must be at least 1"));
         }
-        let changes_members = self.events.iter().any(|it| matches!(it.action, Action::Members(..)));
+
+        let changes_members =
+            self.events.iter().any(|event| matches!(event.action, Action::Members(..)));
         let is_group_fixed = self.learners + self.non_members == 0 && !changes_members;
         if self.sustained_load && !(is_group_fixed && self.nodes >= 3 && self.sofajraft.is_empty())
         {
@@ -576,7 +610,7 @@ impl Plan {
         if self.shortage.is_some() && !self.sustained_load {
             return Err("`shortage` needs `sustained-load`".to_owned());
         }
-        let is_out_of_range = |node: usize| node >= self.nodes;
+
         for Event { action, .. } in &self.events {
             if action.group().is_some_and(|group| group >= self.groups) {
                 return Err(format!("{action}: the plan has {} `groups`", self.groups));
@@ -587,7 +621,7 @@ impl Plan {
             if action.needs_database() && !self.on_disk {
                 return Err(format!("{action}: the plan lacks the line `on-disk`"));
             }
-            if action.nodes().into_iter().any(is_out_of_range) {
+            if action.nodes().into_iter().any(|node| node >= self.nodes) {
                 return Err(format!("{action}: node index out of range 0..={}", self.nodes - 1));
             }
         }
@@ -597,26 +631,28 @@ impl Plan {
 
 impl Words<'_> {
     fn policy(&mut self) -> Result<Policy, String> {
-        let micros = |words: &mut Self| -> Result<u64, String> {
-            let word = words.word()?;
-            let number = word.strip_suffix("us").and_then(|number| number.parse().ok());
-            number.ok_or_else(|| format!("invalid duration {word:?}: expected a form like 200us"))
-        };
         Ok(match self.word()? {
             "fair" => Policy::Fair,
             "uniform" => Policy::Uniform,
             "lifo" => Policy::Lifo,
             "pct" => Policy::Pct,
             "starve-task" => {
-                let micros = micros(self)?;
+                let micros = self.micros()?;
                 Policy::StarveTask(self.rest(), micros)
             }
             "starve-node" => {
-                let micros = micros(self)?;
+                let micros = self.micros()?;
                 Policy::StarveNode(self.value()?, micros)
             }
             other => return Err(format!("unknown scheduling policy {other:?}")),
         })
+    }
+
+    /// Parses a duration such as `200us`.
+    fn micros(&mut self) -> Result<u64, String> {
+        let word = self.word()?;
+        let number = word.strip_suffix("us").and_then(|number| number.parse().ok());
+        number.ok_or_else(|| format!("invalid duration {word:?}: expected a form like 200us"))
     }
 
     fn net_profile(&mut self) -> Result<NetProfile, String> {

@@ -14,10 +14,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::sim::RawHandle;
-use jraft_core::{Error, RaftError, RaftGroupService, Rejection, RequestId, Runtime, Status};
+use jraft_core::{
+    Error, LogId, RaftError, RaftGroupService, Rejection, RequestId, Runtime, Status,
+};
 
 use super::command::{Call, Command, Output};
-
 use super::requests::RequestTracker;
 use crate::checks::linear::Completion;
 use crate::executor::env::client_env;
@@ -30,8 +31,8 @@ use crate::rng::SimRng;
 const CALLERS: u64 = 3;
 /// The ID of the first caller in the history. It is above those of the other clients.
 const FIRST_CALLER: u64 = 500;
-/// The minimum and maximum pause between the calls of one caller, in microseconds.
-const THINK_MICROS: (u64, u64) = (0, 300_000);
+/// The maximum pause between the calls of one caller, in microseconds.
+const MAX_THINK_MICROS: u64 = 300_000;
 /// The number of concurrent commands in a flood, which is enough to fill the session table.
 const FLOOD_LEN: u64 = 210;
 /// The number of the first command of a flood. It is above the numbers in the history.
@@ -54,16 +55,20 @@ impl Api for SimApi {
 
 /// Serves remote clients on `node`.
 pub(crate) fn serve(service: &RaftGroupService<RawHandle>, group: &Arc<SimGroup>, node: usize) {
-    let (group, queried_group) = (Arc::downgrade(group), Arc::downgrade(group));
+    let weak_group = Arc::downgrade(group);
     let allow = move |_: Option<&_>, request: Request<'_, SimApi>| {
-        if let (Request::Command(command), Some(group)) = (request, group.upgrade()) {
-            group.request_tracker.iter().for_each(|it| it.record_arrival(command.number, node));
+        if let Request::Command(command) = request
+            && let Some(group) = weak_group.upgrade()
+            && let Some(requests) = &group.request_tracker
+        {
+            requests.record_arrival(command.number, node);
         }
         true
     };
+    let weak_group = Arc::downgrade(group);
     let query = move |(key, call)| {
         let read = |group: Arc<SimGroup>| group.members[node].machine_state.lock().read(key, call);
-        ready(Ok(queried_group.upgrade().and_then(read)))
+        ready(Ok(weak_group.upgrade().and_then(read)))
     };
     service.serve::<SimApi, _>(allow, query).expect("a member must call `serve` only once");
 }
@@ -94,7 +99,8 @@ pub(crate) fn start_full_disk_client(
 
 /// Returns a client with wrong clocks, and its timeout in nanoseconds of simulated time.
 pub(super) fn connect(group: &SimGroup, net: &Arc<MessageNet>, rng: &mut SimRng) -> (Client, u64) {
-    let (seed, rate_percent) = (rng.below(u64::MAX), rng.choose(&[50, 100, 100, 200]));
+    let seed = rng.below(u64::MAX);
+    let rate_percent = rng.choose(&[50, 100, 100, 200]);
     // Any time between 1970 and 2100.
     let wall_start = Duration::from_secs(rng.below(4_100_000_000));
     let env = client_env(&group.executor, seed, rate_percent, wall_start);
@@ -139,19 +145,14 @@ impl RemoteClient {
     /// Sends commands and queries together. Before the time `until`, while the leader's disk stays
     /// full, each command must be rejected, and each query must succeed.
     async fn call_full_leader(self, until: u64) {
-        let full_leader = || {
-            let status = self.group.node(self.group.leaders().next()?)?.status();
-            let is_full = status.disk_full.is_some() && self.group.executor.now() < until;
-            is_full.then_some(status.last_log)
-        };
         let first = FIRST_FLOOD_NUMBER + self.number * FLOOD_LEN;
         for number in first..first + FULL_DISK_CALLS {
             self.sleep(Duration::from_millis(300)).await;
-            let before = full_leader();
+            let before = self.last_entry_of_full_leader(until);
             let command = self.send(Command { number, key: 0, call: Call::Read }, None);
             let (completion, answer) =
                 tokio::join!(biased; command, self.client.query((0, Call::Read)));
-            if before.is_none() || before != full_leader() {
+            if before.is_none() || before != self.last_entry_of_full_leader(until) {
                 continue;
             }
             self.group.fault_counts.lock().increment("call to a full leader");
@@ -163,19 +164,30 @@ impl RemoteClient {
         }
         self.group.history.client_finished();
     }
+
+    /// Returns the last entry of the leader, if its disk is full and the time is before `until`.
+    fn last_entry_of_full_leader(&self, until: u64) -> Option<LogId> {
+        let leader = self.group.leaders().next()?;
+        let status = self.group.node(leader)?.status();
+        let is_full = status.disk_full.is_some() && self.now() < until;
+        is_full.then_some(status.last_log)
+    }
+
     /// Calls the group during the fault phase. Once all faults have ended, a command and a query
     /// must succeed (`progress`).
     async fn run(self, flood_at: Option<Duration>) {
         let callers = (0..CALLERS).map(|caller| FIRST_CALLER + self.number * CALLERS + caller);
         let callers = join_all(callers.map(|caller| self.run_caller(caller as u32)));
         tokio::join!(callers, self.flood(flood_at));
+
         self.group.history.stopped().await;
         let caller = (FIRST_CALLER + self.number * CALLERS) as u32;
         for _ in 0..30 {
             if self.propose(caller, 0, Call::Add(1), None).await
                 && self.query(caller, 0, Call::Add(0)).await
             {
-                return self.group.history.client_finished();
+                self.group.history.client_finished();
+                return;
             }
             self.sleep(Duration::from_millis(50)).await;
         }
@@ -185,7 +197,8 @@ impl RemoteClient {
     async fn run_caller(&self, caller: u32) {
         let mut rng = SimRng::new(self.group.seed, &format!("caller {caller}"));
         for count in (1..).take_while(|_| !self.group.history.are_clients_throttled()) {
-            let (key, unique_value) = (rng.below(self.keys), u64::from(caller) << 32 | count);
+            let key = rng.below(self.keys);
+            let unique_value = u64::from(caller) << 32 | count;
             let read = rng.choose(&[Call::Read, Call::Add(0)]);
             let write = rng.choose(&[Call::Write(unique_value), Call::Add(1)]);
             match rng.below(20) {
@@ -198,12 +211,12 @@ impl RemoteClient {
                 // Cancel the call. Its outcome in the history stays unknown.
                 8 => tokio::select! {
                     biased;
-                    _ = self.propose(caller, key, write, None) => {}
-                    () = self.sleep(Duration::from_micros(rng.below(5_000))) => {}
+                    _ = self.propose(caller, key, write, None) => {},
+                    () = self.sleep(Duration::from_micros(rng.below(5_000))) => {},
                 },
                 _ => drop(self.propose(caller, key, write, None).await),
             }
-            self.sleep(Duration::from_micros(rng.within(THINK_MICROS.0, THINK_MICROS.1))).await;
+            self.sleep(Duration::from_micros(rng.within(0, MAX_THINK_MICROS))).await;
         }
     }
 
@@ -236,12 +249,15 @@ impl RemoteClient {
 
     /// Proposes a command, and checks the result.
     async fn send(&self, command: Command, id: Option<RequestId>) -> Completion<Output> {
-        let (number, started_at, requests) = (command.number, self.now(), self.requests());
+        let number = command.number;
+        let started_at = self.now();
+        let requests = self.requests();
         requests.begin_remote(number, id, started_at);
         let result = match id {
             Some(id) => self.client.propose_once(id, command).await,
             None => self.client.propose(command).await,
         };
+
         let (verdict, completion) = match result {
             Ok((reply_number, response)) if reply_number == number => (
                 requests.record_remote_reply(number, response),
@@ -258,8 +274,8 @@ impl RemoteClient {
             Err(Error::ReplyUnavailable { index, reason }) if reason.is(RaftError::ENOENT) => {
                 (requests.check_missing_reply(number, index), Completion::Unknown)
             }
-            other => (
-                Err(format!("same_reply: request {number} returned {other:?}")),
+            unexpected => (
+                Err(format!("same_reply: request {number} returned {unexpected:?}")),
                 Completion::Unknown,
             ),
         };
@@ -271,8 +287,13 @@ impl RemoteClient {
 
     /// Checks that the client has either retried until its timeout, or lost its session
     /// (`client_outcome`).
-    fn check_unknown_outcome(&self, number: u64, status: &Status, at: u64) -> Result<(), String> {
-        let elapsed = self.now() - at;
+    fn check_unknown_outcome(
+        &self,
+        number: u64,
+        status: &Status,
+        started_at: u64,
+    ) -> Result<(), String> {
+        let elapsed = self.now() - started_at;
         let is_evicted = status.is(RaftError::ESTALE) && self.requests().record_eviction(number);
         if is_evicted || !self.has_steady_time || elapsed >= self.timeout_nanos {
             return Ok(());

@@ -40,13 +40,15 @@ pub(super) struct Budgets {
 
 impl Budgets {
     pub(super) fn new(plan: &Plan, options: &NodeOptions) -> Self {
-        let (groups, raft) = (plan.groups as u64, &options.raft);
+        let groups = plan.groups as u64;
+        let raft = &options.raft;
         let dir_bytes = options.runtime.log_dir_bytes;
         let share = (dir_bytes / groups).max(plan.threshold("min_log_share_bytes", 4 << 20));
         let margin = (dir_bytes / 4).max(plan.threshold("min_log_margin_bytes", 8 << 20));
         // When the margin is used up, the groups below their limit can still reach it.
         let group_bytes = 2 * (share + SNAPSHOT_BYTES) + share;
         let allowance = margin.max(raft.log_retention_for_peer_bytes);
+
         // A member that holds nothing accepts one batch, and small amounts are not charged.
         let uncharged_bytes = plan.threshold("memory_charge_bytes", 16 << 10);
         let batch_bytes = u64::from(raft.max_body_size) * 2 + uncharged_bytes;
@@ -74,12 +76,14 @@ impl Budgets {
             self.peak_growth = self.peak_growth.max(live.saturating_sub(before));
         }
         self.peak_live_bytes = self.peak_live_bytes.max(live);
+
         let limit = self.max_live_bytes + REACTION_INTERVALS * self.peak_growth;
         if live > limit {
             return Err(format!(
                 "disk_budget: {live} bytes of entries exceed the limit of {limit}"
             ));
         }
+
         // Files are freed some time after their entries, so compare them with the peak, which may
         // have been between two measurements.
         let limit = 3 * (self.peak_live_bytes + self.peak_growth) + 5 * segment;
@@ -113,15 +117,12 @@ impl World {
         let Some(LogUsage { live_bytes, groups: 1.., .. }) = usage else { return Ok(()) };
         // A corrupt entry keeps its segment, and damaged files are set aside for the operator.
         let is_exempt = self.groups[0].checker.lock().facts.nodes[node].was_corrupted;
-        let files = sim_node.disk.files().into_iter().filter(|(path, _)| {
-            !is_exempt && path.starts_with(LOG_DIR) && path.extension() == Some(OsStr::new("wal"))
-        });
-        let overhead = SEGMENT_OVERHEAD + GROUP_STATE_BYTES * self.groups.len() as u64;
-        let file_bytes = files.map(|(_, length)| length.saturating_sub(overhead)).sum();
+        let file_bytes = if is_exempt { 0 } else { self.log_file_bytes(node) };
         budgets.check_log(node, live_bytes, file_bytes, self.plan.segment_bytes)?;
 
         let members = self.groups.iter().filter_map(|group| group.node(node));
-        let bytes: usize = members.map(|it| it.inspect(|view| view.bytes_in_memory())).sum();
+        let bytes: usize =
+            members.map(|member| member.inspect(|view| view.bytes_in_memory())).sum();
         let limit = budgets.max_memory_bytes;
         // A single group has only its own limit, which `bounded_queues` checks.
         if bytes as u64 > limit && self.groups.len() > 1 {
@@ -130,5 +131,14 @@ impl World {
             ));
         }
         Ok(())
+    }
+
+    /// Returns the space for entries in the log segments of `node`.
+    fn log_file_bytes(&self, node: usize) -> u64 {
+        let overhead = SEGMENT_OVERHEAD + GROUP_STATE_BYTES * self.groups.len() as u64;
+        let segments = self.nodes[node].disk.files().into_iter().filter(|(path, _)| {
+            path.starts_with(LOG_DIR) && path.extension() == Some(OsStr::new("wal"))
+        });
+        segments.map(|(_, length)| length.saturating_sub(overhead)).sum()
     }
 }

@@ -16,7 +16,7 @@ use jraft_storage::WalOptions;
 use jraft_storage::sim_disk::Crash;
 
 use super::service::{NoopProcessor, Process, Service};
-use super::{World, initial_conf};
+use super::{DeadProcess, World, initial_conf};
 use crate::checks::Observation;
 use crate::checks::record::DATA_DIR;
 use crate::executor::ProcessId;
@@ -41,7 +41,7 @@ fn is_healthy(status: &NodeStatus) -> bool {
 impl World {
     /// Returns whether all members of a node are running, and none has failed or halted.
     pub fn is_healthy(&self, node: usize) -> bool {
-        self.all_groups(|group| group.node(node).is_some_and(|it| is_healthy(&it.status())))
+        self.all_groups(|group| group.node(node).is_some_and(|member| is_healthy(&member.status())))
     }
 
     /// Returns whether a corrupt disk prevented a node from starting.
@@ -57,22 +57,25 @@ impl World {
     /// Starts every node that is down, unless its disk is corrupt. Call this repeatedly while
     /// waiting for a recovery, because a node that is still shutting down can only start later.
     pub(crate) fn restart_down_nodes(self: &Arc<Self>) {
-        self.nodes_with_intact_disks().for_each(|node| self.ensure_running(node));
+        for node in self.nodes_with_intact_disks() {
+            self.ensure_running(node);
+        }
     }
 
     /// Starts a node if it is down, and restarts it if a member has failed or halted. The restart
     /// begins with a graceful shutdown, which runs the callbacks of the pending tasks.
     pub fn ensure_running(self: &Arc<Self>, node: usize) {
         if self.executor.pid(node).is_none() {
-            return self.start_process(node);
+            self.start_process(node);
+            return;
         }
         for group in &self.groups {
-            if let Some(status) =
-                group.node(node).map(|it| it.status()).filter(|it| !is_healthy(it))
-            {
+            let Some(status) = group.node(node).map(|member| member.status()) else { continue };
+            if !is_healthy(&status) {
                 self.check_halt_is_expected(group, node, &status);
                 let world = Arc::clone(self);
-                return self.stop_then(node, move || world.start_soon(node));
+                self.stop_then(node, move || world.start_soon(node));
+                return;
             }
         }
     }
@@ -93,13 +96,16 @@ impl World {
     }
 
     async fn boot(self: Arc<Self>, pid: ProcessId) {
-        let (sim_node, process) = (&self.nodes[pid.node], self.new_process(pid));
+        let sim_node = &self.nodes[pid.node];
+        let process = self.new_process(pid);
         // A process with several groups asks its data directory which ones it has.
         if self.groups.len() > 1
             && let Err(error) = process.runtime.stored_groups(DATA_DIR).await
         {
-            return self.on_start_error(pid, None, &error.to_string());
+            self.on_start_error(pid, None, &error.to_string());
+            return;
         }
+
         *sim_node.process.lock() = Some(process);
         join_all(self.groups.iter().map(|group| self.start_member(pid, group))).await;
         if self.with_process(pid, |process| process.has_booted = true).is_some() {
@@ -156,7 +162,8 @@ impl World {
         if is_sofajraft {
             self.fault_counts.lock().increment("SOFAJRaft member");
         }
-        let (groups, clock) = (self.groups.clone(), Arc::clone(&env.clock));
+        let groups = self.groups.clone();
+        let clock = Arc::clone(&env.clock);
         let process = Arc::new(ObservedProcess { pid, groups, clock, is_sofajraft });
         let server = Arc::clone(&self.nodes[pid.node].server);
         Arc::new(ObservedTransport { inner, process, server })
@@ -174,20 +181,27 @@ impl World {
 
     /// Starts the member of `group`, and retries while its previous instance has not stopped.
     async fn start_member(self: &Arc<Self>, pid: ProcessId, group: &Arc<SimGroup>) {
-        while let Some(builder) = self.with_process(pid, |it| self.builder(pid, group, it)) {
+        while let Some(builder) =
+            self.with_process(pid, |process| self.builder(pid, group, process))
+        {
             let machine = self.state_machine(pid, group);
             match Service::start(builder, machine, self.plan.forwarding).await {
                 _ if !self.executor.is_alive(pid) => return,
                 Ok(service) => {
                     group.members[pid.node].database.on_started();
                     service.attach_clients(group, pid, &self.plan);
-                    self.with_process(pid, |it| it.services[group.number] = Some(service));
+                    self.with_process(pid, |process| {
+                        process.services[group.number] = Some(service)
+                    });
                     return;
                 }
                 Err(StartError::NotStopped(_)) => {
                     self.fault_counts.lock().increment("start refused")
                 }
-                Err(error) => return self.on_start_error(pid, Some(group), &error.to_string()),
+                Err(error) => {
+                    self.on_start_error(pid, Some(group), &error.to_string());
+                    return;
+                }
             }
         }
     }
@@ -250,7 +264,8 @@ impl World {
     /// Handles a failed start, which is allowed only with a corrupt disk, an injected fault, or a
     /// database that belongs to another data directory.
     fn on_start_error(self: &Arc<Self>, pid: ProcessId, group: Option<&SimGroup>, reason: &str) {
-        let (node, sim_node) = (pid.node, &self.nodes[pid.node]);
+        let node = pid.node;
+        let sim_node = &self.nodes[node];
         if !self.executor.is_alive(pid) {
             return;
         }
@@ -258,13 +273,17 @@ impl World {
         if group.is_some_and(|group| group.members[node].database.resolve_refusal(reason)) {
             self.fault_counts.lock().increment("database refused");
             self.crash(node, CrashMode::Kill);
-            return self.start_soon(node);
+            self.start_soon(node);
+            return;
         }
+
         let is_corrupt = sim_node.may_find_corruption();
         if is_corrupt {
             // Discard any violation found in the recovered state, because the node never used that
             // state.
-            self.members(node).for_each(|member| drop(member.durability.lock().take_violation()));
+            for member in self.members(node) {
+                member.durability.lock().take_violation();
+            }
         } else if !sim_node.armed_faults.lock().may_fail_to_start() {
             self.executor.fail(format!("crash_recovery: node {node} cannot start: {reason}"));
         }
@@ -327,7 +346,8 @@ impl World {
             group.members[node].stalls.lock().clear();
             self.on_member_stopped(group, node);
         }
-        self.dead_processes.lock().push((node, sim_node.process.lock().take()));
+        let process = sim_node.process.lock().take();
+        self.dead_processes.lock().push(DeadProcess { node, _process: process });
     }
 
     fn on_member_stopped(&self, group: &SimGroup, node: usize) {
@@ -369,7 +389,9 @@ impl World {
     /// Returns whether [`Self::restart_member`] would have an effect.
     pub(crate) fn can_restart_member(&self, node: usize, group: &SimGroup) -> bool {
         let process = self.nodes[node].process.lock();
-        process.as_ref().is_some_and(|it| it.has_booted && it.services[group.number].is_some())
+        process
+            .as_ref()
+            .is_some_and(|process| process.has_booted && process.services[group.number].is_some())
     }
 
     /// Shuts one member down, and starts it again in the same process after `pause`. If `destroys`
@@ -381,16 +403,16 @@ impl World {
         pause: Duration,
         destroys: bool,
     ) {
-        let Some(pid) = self.executor.pid(node).filter(|_| self.can_restart_member(node, group))
-        else {
+        let Some(pid) = self.executor.pid(node) else { return };
+        if !self.can_restart_member(node, group) {
             return;
-        };
-        let Some(Some(service)) = self.with_process(pid, |it| it.services[group.number].take())
-        else {
-            return;
-        };
+        }
+        let service = self.with_process(pid, |process| process.services[group.number].take());
+        let Some(service) = service.flatten() else { return };
         *group.members[node].removal.lock() = destroys.then_some(Removal::Requested);
-        let (world, group) = (Arc::clone(self), Arc::clone(group));
+
+        let world = Arc::clone(self);
+        let group = Arc::clone(group);
         let task = async move {
             let has_stopped = if destroys {
                 service.destroy().await.is_ok()
@@ -410,19 +432,23 @@ impl World {
     fn on_member_shut_down(&self, pid: ProcessId, group: &SimGroup, is_ok: bool) {
         self.on_member_stopped(group, pid.node);
         if !is_ok {
-            return self.fault_counts.lock().increment("incomplete shutdown");
+            self.fault_counts.lock().increment("incomplete shutdown");
+            return;
         }
         group.check_no_writer(pid, "its shutdown has succeeded");
         let removal = &group.members[pid.node].removal;
         if removal.lock().is_none() {
-            return self.fault_counts.lock().increment("member restarted");
+            self.fault_counts.lock().increment("member restarted");
+            return;
         }
+
         *removal.lock() = Some(Removal::Confirmed);
         self.fault_counts.lock().increment("member removed");
         // With a custom log engine, the caller deletes the snapshots. If that fails, the next
         // start of the process does.
-        let dir = self.with_process(pid, |process| process.wal.dir());
-        drop(dir.map(|dir| dir.delete_removed_snapshots()));
+        if let Some(dir) = self.with_process(pid, |process| process.wal.dir()) {
+            drop(dir.delete_removed_snapshots());
+        }
     }
 
     /// Passes a change of the stalled callbacks of `node` to the executor.

@@ -105,13 +105,20 @@ pub struct World {
     plan: Plan,
     options: NodeOptions,
     peers: Vec<PeerId>,
-    /// The nodes whose processes have ended, with what remains of those. They are dropped only
-    /// after the current executor step, because a crash can be triggered from within the process's
-    /// own code, which is then still running.
-    dead_processes: Mutex<Vec<(usize, Option<Process>)>>,
+    /// The processes that have ended. They are dropped only after the current executor step,
+    /// because a crash can be triggered from within the process's own code, which is then still
+    /// running.
+    dead_processes: Mutex<Vec<DeadProcess>>,
     /// The last node whose disk was corrupted.
     pub(crate) last_corrupted: Mutex<Option<usize>>,
     budgets: Mutex<Budgets>,
+}
+
+/// A process that has ended, but has not been dropped.
+struct DeadProcess {
+    node: usize,
+    /// `None` if the process was starting or shutting down.
+    _process: Option<Process>,
 }
 
 /// The addresses of the nodes.
@@ -133,6 +140,38 @@ fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     let is_member = |peer: &&PeerId| peers[..plan.nodes - plan.non_members].contains(peer);
     let members = |peers: &[PeerId]| peers.iter().filter(is_member).cloned().collect();
     Configuration::new(members(voters), members(learners))
+}
+
+/// Gives the monotonic clock of each node a random start and its drift, and sets the wall clocks.
+fn set_clocks(plan: &Plan, executor: &Executor) {
+    for node in 0..plan.nodes {
+        let drift = plan.drifts.get(node).copied().unwrap_or(0);
+        let start = KeyedRng::new(plan.seed, 0xc10c).with(node as u64).within(1, 1 << 40);
+        executor.with_clock(Some(node), |clock, now| {
+            *clock = NodeClock::new(start, drift);
+            if plan.forwarding {
+                clock.set_wall_time(now, START_WALL_NANOS);
+            }
+        });
+    }
+}
+
+/// Returns what the checks of the group with this `number` know before any node has started.
+fn initial_facts(
+    plan: &Plan,
+    number: usize,
+    options: &NodeOptions,
+    peers: &[PeerId],
+    nodes: &[SimNode],
+) -> Facts {
+    let trackers =
+        nodes.iter().map(|node| Arc::new(Mutex::new(DurabilityTracker::new(node.disk.clone()))));
+    let mut facts = Facts::new(options.clone(), peers.to_vec(), trackers.collect());
+    facts.has_inaccurate_clock = plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
+    facts.is_on_disk = plan.on_disk;
+    facts.is_quiet = plan.is_quiet(number);
+    facts.confs = Confs::new(initial_conf(plan, peers));
+    facts
 }
 
 impl SimNode {
@@ -168,7 +207,9 @@ impl HookGuard {
         panics::install_hook();
         panics::take();
         install_hooks(Arc::downgrade(world), thresholds(&world.plan));
-        let (weak_world, thresholds) = (Arc::downgrade(world), thresholds(&world.plan));
+
+        let weak_world = Arc::downgrade(world);
+        let thresholds = thresholds(&world.plan);
         let prepare = move || install_hooks(weak_world.clone(), thresholds.clone());
         world.executor.prepare_thread.get_or_init(|| Box::new(prepare));
         Self
@@ -224,29 +265,15 @@ impl World {
         let peers = peer_ids(plan)?;
         let executor = Executor::new(plan.seed, plan.nodes, plan.policy.clone());
         let nodes: Vec<SimNode> = (0..plan.nodes).map(|node| SimNode::new(plan, node)).collect();
-        for node in 0..plan.nodes {
-            let drift = plan.drifts.get(node).copied().unwrap_or(0);
-            let start = KeyedRng::new(plan.seed, 0xc10c).with(node as u64).within(1, 1 << 40);
-            executor.with_clock(Some(node), |clock, now| {
-                *clock = NodeClock::new(start, drift);
-                if plan.forwarding {
-                    clock.set_wall_time(now, START_WALL_NANOS);
-                }
-            });
-        }
+        set_clocks(plan, &executor);
         let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::default() };
-        let group = |number| {
-            let tracker =
-                |node: &SimNode| Arc::new(DurabilityTracker::new(node.disk.clone()).into());
-            let trackers = nodes.iter().map(tracker).collect();
-            let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
-            facts.has_inaccurate_clock =
-                plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
-            (facts.is_on_disk, facts.is_quiet) = (plan.on_disk, plan.is_quiet(number));
-            facts.confs = Confs::new(initial_conf(plan, &peers));
-            SimGroup::new(plan, number, &executor, facts, &timeline)
-        };
-        let groups = (0..plan.groups).map(group).collect();
+        let groups = (0..plan.groups)
+            .map(|number| {
+                let facts = initial_facts(plan, number, &options, &peers, &nodes);
+                SimGroup::new(plan, number, &executor, facts, &timeline)
+            })
+            .collect();
+
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
         let net = MessageNet::new(&executor, peers.clone(), links);
         let byte_net = ByteNet::new(&executor, peers.clone(), &net);
@@ -277,15 +304,19 @@ impl World {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
             sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed_faults), listener)));
+
             let armed_faults = Arc::clone(&sim_node.armed_faults);
             let trackers: Vec<_> =
-                self.members(node).map(|it| Arc::clone(&it.durability)).collect();
+                self.members(node).map(|member| Arc::clone(&member.durability)).collect();
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
-                armed_faults.lock().on_read().then(|| {
-                    // The recovery check treats an unreadable sector like disk corruption.
-                    trackers.iter().for_each(|tracker| tracker.lock().mark_corrupt());
-                    ErrorKind::Other
-                })
+                if !armed_faults.lock().on_read() {
+                    return None;
+                }
+                // The recovery check treats an unreadable sector like disk corruption.
+                for tracker in &trackers {
+                    tracker.lock().mark_corrupt();
+                }
+                Some(ErrorKind::Other)
             })));
         }
     }
@@ -302,12 +333,16 @@ impl World {
 
     /// Passes an event to the checks of every group.
     pub(crate) fn observe(&self, observation: &Observation<'_>) {
-        self.groups.iter().for_each(|group| group.observe(observation));
+        for group in &self.groups {
+            group.observe(observation);
+        }
     }
 
     /// Changes what the checks of every group know.
     pub(crate) fn update_facts(&self, change: impl Fn(&mut Facts)) {
-        self.groups.iter().for_each(|group| change(&mut group.checker.lock().facts));
+        for group in &self.groups {
+            change(&mut group.checker.lock().facts);
+        }
     }
 
     /// Returns when the last message that a fault has delayed arrives.
@@ -317,7 +352,9 @@ impl World {
 
     /// Pauses or resumes the clients of all groups.
     pub(crate) fn set_clients_paused(&self, is_paused: bool) {
-        self.groups.iter().for_each(|group| group.history.set_clients_paused(is_paused));
+        for group in &self.groups {
+            group.history.set_clients_paused(is_paused);
+        }
     }
 
     /// Returns whether no invariant has been violated.
@@ -328,7 +365,9 @@ impl World {
     /// Changes the network behaviour.
     pub fn set_net_profile(&self, profile: NetProfile) {
         self.net.links.lock().profile = profile;
-        self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.uplink.set_rate(profile.uplink));
+        for bandwidth in &self.net.bandwidth {
+            bandwidth.uplink.set_rate(profile.uplink);
+        }
     }
 
     /// Records that a process reached a crash point, and crashes the node if a crash is scheduled
@@ -391,7 +430,9 @@ impl World {
         if let StepOutcome::Polled(Some(pid)) = step
             && self.executor.is_alive(pid)
         {
-            self.groups.iter().for_each(|group| self.check_member(group, pid.node));
+            for group in &self.groups {
+                self.check_member(group, pid.node);
+            }
             self.check_budgets();
         }
         if !self.dead_processes.lock().is_empty() {
@@ -406,7 +447,9 @@ impl World {
         // then starts with that data, so this step does not report it.
         if !*self.nodes[node].is_corrupt.lock() {
             let violation = group.members[node].durability.lock().take_violation();
-            violation.into_iter().for_each(|text| group.fail(format!("{text} (node {node})")));
+            if let Some(violation) = violation {
+                group.fail(format!("{violation} (node {node})"));
+            }
         }
         if group.checker.lock().facts.nodes[node].role == Role::Error
             && let Some(handle) = group.node(node)
@@ -493,7 +536,7 @@ impl World {
             [group] => group.describe(),
             groups => groups
                 .iter()
-                .map(|it| format!("\n  group {}: {}", it.number, it.describe()))
+                .map(|group| format!("\n  group {}: {}", group.number, group.describe()))
                 .collect(),
         }
     }
@@ -505,9 +548,13 @@ impl World {
             || self.nodes.iter().map(|node| node.disk.rejected_ops_after_crash()).sum::<u64>();
         let dead_processes = std::mem::take(&mut *self.dead_processes.lock());
         // The blocked callbacks of a dead process return, and have no effect.
-        dead_processes.iter().for_each(|(node, _)| self.update_stalls(*node));
+        for process in &dead_processes {
+            self.update_stalls(process.node);
+        }
+
         let before = rejected_ops_after_crash();
-        drop((self.executor.take_tasks_of_dead_processes(), dead_processes));
+        drop(self.executor.take_tasks_of_dead_processes());
+        drop(dead_processes);
         if rejected_ops_after_crash() != before {
             self.executor.fail("killed_process: a destructor of a dead process wrote to its disk");
         }
@@ -518,7 +565,9 @@ impl World {
         for node in 0..self.nodes.len() {
             self.executor.stop(node);
             self.executor.set_stall_count(node, 0);
-            self.groups.iter().for_each(|group| group.unregister_node(node));
+            for group in &self.groups {
+                group.unregister_node(node);
+            }
             let process = self.nodes[node].process.lock().take();
             self.nodes[node].disk.set_hook(None);
             self.nodes[node].disk.set_read_fault(None);

@@ -42,8 +42,8 @@ impl Service {
         is_forwarding: bool,
     ) -> Result<Self, StartError> {
         if is_forwarding {
-            let ((version, required_version), client_fn) =
-                (machine.versions(), machine.client_fn());
+            let (version, required_version) = machine.versions();
+            let client_fn = machine.client_fn();
             let service = builder.start_with_version(machine, version, required_version).await?;
             return Ok(Self::Forwarding(service, client_fn));
         }
