@@ -29,7 +29,8 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 51] = [
+const FAULTS: [&str; 52] = [
+    "remote client on bolt",
     "database lost",
     "database refused",
     "database sync error",
@@ -88,7 +89,8 @@ const FAULTS: [&str; 51] = [
 ];
 
 /// The faults and events that the seeds with several groups per node must cover.
-const GROUP_FAULTS: [&str; 33] = [
+const GROUP_FAULTS: [&str; 34] = [
+    "remote client on bolt",
     "database lost",
     "database refused",
     "stale database",

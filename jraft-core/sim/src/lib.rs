@@ -131,6 +131,7 @@ mod stored;
 // Start with `plan`, which describes a run, and `run`, which executes it in a `world`.
 //
 // - `executor`, `net` and `storage` are the simulated environment.
+// - `process` builds the runtime of a process in that environment.
 // - `workload` has the clients and the state machine, and `app` runs an application's instead.
 // - `fault` injects the faults, and `checks` verifies the invariants.
 // - `group` has the members, the checks and the client history of one group.
@@ -149,6 +150,7 @@ pub mod group;
 pub mod net;
 #[doc(hidden)]
 pub mod plan;
+mod process;
 #[doc(hidden)]
 pub mod run;
 #[doc(hidden)]

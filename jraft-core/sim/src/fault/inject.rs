@@ -12,6 +12,7 @@ use crate::checks::time_rate::START_WALL_NANOS;
 use crate::executor::scheduler::Policy;
 use crate::group::Stall;
 use crate::net::links::NetProfile;
+use crate::net::transport::Transport;
 use crate::plan::{Action, Callback, CrashMode, DiskLatency};
 use crate::rng::SimRng;
 use crate::timeline::columns::LineKind;
@@ -21,6 +22,8 @@ use crate::world::World;
 /// The maximum duration by which one action advances the wall clocks.
 const MAX_ADVANCE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
+/// How long a hostile client keeps its connections open.
+const ATTACK_DURATION: Duration = Duration::from_secs(2);
 
 impl World {
     /// Executes one action of a plan.
@@ -148,20 +151,31 @@ impl World {
         self.update_stalls(node);
     }
 
-    /// Attacks `node` with malformed requests, or with malformed frames on the real transport.
+    /// Attacks `node` with malformed requests, or with malformed frames on the real transport. If
+    /// the plan has remote clients on that transport, does both, and also opens many connections.
     fn start_hostile_client(&self, node: usize) {
         let mut rng =
             SimRng::new(self.executor.seed, &format!("attack at {}", self.executor.now()));
         let to = self.peers()[node].endpoint();
         self.fault_counts.lock().increment("hostile client");
-        if !self.plan().real_transport {
+        let Transport::Bolt(byte_net) = &self.transport else {
             let group = &self.groups[rng.index(self.groups.len())];
-            return hostile::send_requests(group, &self.net, to, &mut rng);
+            hostile::send_requests(group, &self.transport, to, &mut rng);
+            return;
+        };
+        if self.plan().remote_clients > 0 {
+            let group = &self.groups[rng.index(self.groups.len())];
+            hostile::send_requests(group, &self.transport, to, &mut rng);
+            // A full port delays the new connections of members too, so this ends with the faults.
+            let now = Duration::from_nanos(self.executor.now());
+            let remaining = Duration::from_millis(self.plan().fault_ms).saturating_sub(now);
+            let duration = remaining.min(ATTACK_DURATION);
+            hostile::occupy_connections(group, &self.transport, to, duration, &mut rng);
         }
         // Connections originate in a process, so borrow that of another node.
         if let Some(pid) = self.executor.pid((node + 1) % self.nodes.len()) {
-            let close = self.executor.sleep(Some(pid.node), Duration::from_secs(2));
-            let task = hostile::send_bytes(self.byte_net.for_process(pid), to.clone(), rng, close);
+            let close = self.executor.sleep(Some(pid.node), ATTACK_DURATION);
+            let task = hostile::send_bytes(byte_net.for_process(pid), to.clone(), rng, close);
             self.executor.spawn(Some(pid), "client", Box::pin(task));
         }
     }

@@ -11,6 +11,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use jraft_core::PeerId;
 use jraft_core::env::BoxFuture;
@@ -30,7 +31,7 @@ pub struct ByteNet {
     executor: Arc<Executor>,
     links: Arc<Mutex<Links>>,
     bandwidth: Vec<Bandwidth>,
-    peers: Vec<PeerId>,
+    pub(super) peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
     connection_count: Mutex<u64>,
 }
@@ -39,6 +40,33 @@ pub struct ByteNet {
 const RETRANSMIT_NANOS: u64 = 200_000_000;
 /// The time between the arrival of the last chunk and that of the end of the stream.
 const CLOSE_DELAY_NANOS: u64 = 100_000;
+
+/// The owner of one end of a connection.
+#[derive(Clone, Copy)]
+enum Owner {
+    Process(ProcessId),
+    /// A remote client. It shares the links of the node `host`, but not its crashes or its clock.
+    RemoteClient {
+        host: usize,
+    },
+}
+
+impl Owner {
+    /// Returns the node whose links carry the bytes.
+    const fn node(self) -> usize {
+        match self {
+            Self::Process(pid) => pid.node,
+            Self::RemoteClient { host } => host,
+        }
+    }
+
+    const fn pid(self) -> Option<ProcessId> {
+        match self {
+            Self::Process(pid) => Some(pid),
+            Self::RemoteClient { .. } => None,
+        }
+    }
+}
 
 /// A listening port.
 #[derive(Clone)]
@@ -72,41 +100,48 @@ impl Backlog {
 
 impl ByteNet {
     /// Creates a network that shares the links and bandwidth limits of `message_net`.
-    pub fn new(
-        executor: &Arc<Executor>,
-        peers: Vec<PeerId>,
-        message_net: &MessageNet,
-    ) -> Arc<Self> {
+    pub fn new(message_net: &MessageNet) -> Arc<Self> {
         Arc::new(Self {
-            executor: Arc::clone(executor),
+            executor: Arc::clone(&message_net.executor),
             links: Arc::clone(&message_net.links),
             bandwidth: message_net.bandwidth.clone(),
-            ports: Mutex::new(vec![None; peers.len()]),
-            peers,
+            peers: message_net.peers.clone(),
+            ports: Mutex::new(vec![None; message_net.peers.len()]),
             connection_count: Mutex::new(0),
         })
     }
 
     /// Returns the network interface of process `pid`.
     pub fn for_process(self: &Arc<Self>, pid: ProcessId) -> Arc<dyn Net> {
-        Arc::new(ProcessNet { net: Arc::clone(self), pid })
+        Arc::new(Interface { net: Arc::clone(self), owner: Owner::Process(pid) })
     }
 
-    fn is_powered_off(&self, pid: ProcessId) -> bool {
-        self.links.lock().is_powered_off(pid, &self.executor)
+    /// Returns the network interface of a remote client that shares the links of the node `host`.
+    pub fn for_remote_client(self: &Arc<Self>, host: usize) -> Arc<dyn Net> {
+        Arc::new(Interface { net: Arc::clone(self), owner: Owner::RemoteClient { host } })
+    }
+
+    fn is_alive(&self, owner: Owner) -> bool {
+        owner.pid().is_none_or(|pid| self.executor.is_alive(pid))
+    }
+
+    fn is_powered_off(&self, owner: Owner) -> bool {
+        owner.pid().is_some_and(|pid| self.links.lock().is_powered_off(pid, &self.executor))
     }
 
     /// Opens a connection. Returns `None` if the attempt gets no response at all.
-    fn connect(self: &Arc<Self>, from: ProcessId, to: &Endpoint) -> Option<io::Result<ByteStream>> {
+    fn connect(self: &Arc<Self>, from: Owner, to: &Endpoint) -> Option<io::Result<ByteStream>> {
         let connection_refused = || Some(Err(io::Error::from(io::ErrorKind::ConnectionRefused)));
         let Some(node) = self.peers.iter().position(|peer| peer.endpoint() == to) else {
             return connection_refused();
         };
-        if self.links.lock().is_cut(from.node, node) || self.links.lock().is_cut(node, from.node) {
+        if self.links.lock().is_cut(from.node(), node)
+            || self.links.lock().is_cut(node, from.node())
+        {
             return None;
         }
         let port = self.ports.lock()[node].clone();
-        if port.as_ref().is_some_and(|port| self.is_powered_off(port.pid)) {
+        if port.as_ref().is_some_and(|port| self.is_powered_off(Owner::Process(port.pid))) {
             return None;
         }
         let Some(port) = port.filter(|port| self.executor.is_alive(port.pid)) else {
@@ -117,7 +152,7 @@ impl ByteNet {
         let client_end = ConnectionEnd {
             net: Arc::clone(self),
             from,
-            to: port.pid,
+            to: Owner::Process(port.pid),
             outbound: Pipe::new(number * 2),
             inbound: Pipe::new(number * 2 + 1),
         };
@@ -232,8 +267,8 @@ impl Pipe {
 #[derive(Clone)]
 struct ConnectionEnd {
     net: Arc<ByteNet>,
-    from: ProcessId,
-    to: ProcessId,
+    from: Owner,
+    to: Owner,
     outbound: Arc<Pipe>,
     inbound: Arc<Pipe>,
 }
@@ -291,7 +326,7 @@ impl ConnectionEnd {
         executor.add_to_digest(key.number() ^ count as u64);
         let end = self.clone();
         let chunk = bytes[..count].to_vec();
-        let limiter = &self.net.bandwidth[self.from.node].uplink;
+        let limiter = &self.net.bandwidth[self.from.node()].uplink;
         let propagate = move || end.propagate(delay_nanos, chunk);
         limiter.transmit(self.outbound.number, count as u64, propagate);
         count
@@ -313,7 +348,7 @@ impl ConnectionEnd {
 
     fn deliver(self, chunk: &[u8]) {
         let mut links = self.net.links.lock();
-        if links.is_cut(self.from.node, self.to.node) {
+        if links.is_cut(self.from.node(), self.to.node()) {
             links.stats.cut += 1;
             drop(links);
             // The stream now has a gap. The first chunk that arrives after the link heals will
@@ -323,7 +358,7 @@ impl ConnectionEnd {
         }
         drop(links);
 
-        if !self.net.executor.is_alive(self.to) {
+        if !self.net.is_alive(self.to) {
             self.on_peer_dead();
         } else if self.outbound.has_gap() {
             self.outbound.reset();
@@ -350,7 +385,7 @@ impl ConnectionEnd {
     /// Retransmits to a host that was powered off. An empty chunk is enough: the receiving process
     /// is dead, so the chunk can only cause a reset or another retransmission.
     fn retransmit(self) {
-        if self.net.executor.is_alive(self.from) {
+        if self.net.is_alive(self.from) {
             self.outbound.clear_gap();
             self.deliver(&[]);
         }
@@ -367,7 +402,7 @@ impl ConnectionEnd {
         let last_arrival = self.outbound.state.lock().last_arrival;
         let delay = last_arrival.saturating_sub(executor.now()) + CLOSE_DELAY_NANOS;
         executor.schedule_after(delay, move || {
-            if !self.net.links.lock().is_cut(self.from.node, self.to.node) {
+            if !self.net.links.lock().is_cut(self.from.node(), self.to.node()) {
                 self.outbound.close();
                 self.inbound.reset();
             }
@@ -413,7 +448,7 @@ impl AsyncWrite for ByteStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.outbound.state.lock();
-        if !state.status.is_open() || !self.0.net.executor.is_alive(self.0.from) {
+        if !state.status.is_open() || !self.0.net.is_alive(self.0.from) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
         if state.in_flight >= PIPE_BYTES {
@@ -437,30 +472,34 @@ impl Drop for ByteStream {
     /// Sends the end of the stream after all chunks in flight, unless the link is cut.
     fn drop(&mut self) {
         // A host that has lost power cannot notify its peer.
-        if self.0.net.links.lock().powered_off.contains(&self.0.from) {
+        if let Some(pid) = self.0.from.pid()
+            && self.0.net.links.lock().powered_off.contains(&pid)
+        {
             return;
         }
         let end = self.0.clone();
-        let limiter = &self.0.net.bandwidth[end.from.node].uplink;
+        let limiter = &self.0.net.bandwidth[end.from.node()].uplink;
         let fin_bytes = 1;
         limiter.transmit(end.outbound.number, fin_bytes, move || end.propagate_close());
     }
 }
 
-struct ProcessNet {
+/// The network as one process or remote client sees it.
+struct Interface {
     net: Arc<ByteNet>,
-    pid: ProcessId,
+    owner: Owner,
 }
 
-impl Net for ProcessNet {
+impl Net for Interface {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let net = Arc::clone(&self.net);
-        let pid = self.pid;
+        let owner = self.owner;
         let to = to.clone();
         Box::pin(async move {
             let (_, max_delay) = net.links.lock().profile.delay;
-            net.executor.sleep(Some(pid.node), std::time::Duration::from_micros(max_delay)).await;
-            match net.connect(pid, &to) {
+            let clock_node = owner.pid().map(|pid| pid.node);
+            net.executor.sleep(clock_node, Duration::from_micros(max_delay)).await;
+            match net.connect(owner, &to) {
                 Some(stream) => stream.map(|stream| Box::new(stream) as Box<dyn Stream>),
                 None => std::future::pending().await,
             }
@@ -468,9 +507,9 @@ impl Net for ProcessNet {
     }
 
     fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+        let pid = self.owner.pid().expect("a remote client must not listen");
         let backlog = Arc::<Backlog>::default();
-        self.net.ports.lock()[self.pid.node] =
-            Some(Port { pid: self.pid, backlog: Arc::clone(&backlog) });
+        self.net.ports.lock()[pid.node] = Some(Port { pid, backlog: Arc::clone(&backlog) });
         let port = endpoint.port();
         Box::pin(async move { Ok(Box::new(Listener { backlog, port }) as Box<dyn Accept>) })
     }
@@ -490,7 +529,10 @@ impl Accept for Listener {
         Box::pin(std::future::poll_fn(|context| {
             let mut backlog = self.backlog.0.lock();
             if let Some(stream) = backlog.streams.pop_front() {
-                let from = "a simulated node".to_owned();
+                let from = match stream.0.to {
+                    Owner::Process(_) => "a simulated node".to_owned(),
+                    Owner::RemoteClient { .. } => "a remote client".to_owned(),
+                };
                 return Poll::Ready(Ok(Accepted { stream: Box::new(stream), from }));
             }
             backlog.acceptor = Some(context.waker().clone());

@@ -57,13 +57,13 @@ impl HeldMessage {
 
 /// The message-level network of a simulation.
 pub struct MessageNet {
-    executor: Arc<Executor>,
+    pub(super) executor: Arc<Executor>,
     /// The state of the links between the nodes, which determines whether and when each message
     /// arrives.
     pub links: Arc<Mutex<Links>>,
     /// The bandwidth limits, by node.
     pub bandwidth: Vec<Bandwidth>,
-    peers: Vec<PeerId>,
+    pub(super) peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
     /// The messages held by a script, in the order in which they were sent.
     pub held_messages: Mutex<VecDeque<HeldMessage>>,
@@ -134,11 +134,6 @@ impl MessageNet {
             ports,
             held_messages: Mutex::default(),
         })
-    }
-
-    /// Returns the addresses of all nodes, separated by commas.
-    pub fn addresses(&self) -> String {
-        self.peers.iter().map(|peer| peer.endpoint().to_string()).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the transport of process `pid`.

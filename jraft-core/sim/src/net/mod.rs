@@ -1,5 +1,6 @@
 //! The simulated network: lossy links, and two transports over them. [`message`] passes messages as
 //! Rust values without serializing them, and [`bytes`] carries the real wire format.
+//! `transport` selects one of them for a run.
 
 pub mod bandwidth;
 pub mod bytes;
@@ -8,3 +9,4 @@ pub mod message;
 pub(crate) mod observed;
 mod payload;
 pub mod sofajraft;
+pub(crate) mod transport;

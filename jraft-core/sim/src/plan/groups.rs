@@ -2,6 +2,7 @@
 //!
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
+use super::bolt_clients::add_bolt_clients;
 use super::member_faults::{generate_member_fault, lower_thresholds};
 use super::on_disk::enable_on_disk;
 use super::steps::{Steps, add_steps};
@@ -22,6 +23,7 @@ pub fn plan_with_groups(seed: u64) -> Plan {
     }
 
     let mut plan = generate_settings(seed, rng);
+    // `add_bolt_clients` adds the remote clients of the other plans.
     if plan.forwarding && !plan.real_transport {
         plan.remote_clients = rng.choose(&[0, 1, 1, if plan.groups == 2 { 10 } else { 1 }]);
     }
@@ -46,6 +48,7 @@ pub fn plan_with_groups(seed: u64) -> Plan {
     }
     plan.events.sort_by_key(|event| event.at);
     enable_on_disk(&mut plan);
+    add_bolt_clients(&mut plan);
     plan
 }
 

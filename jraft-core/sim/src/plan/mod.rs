@@ -6,6 +6,7 @@
 //! state machines of a plan to disk. [`shrink`] minimizes a failing plan.
 
 pub mod app;
+mod bolt_clients;
 mod corruption;
 pub mod groups;
 mod member_faults;
@@ -163,7 +164,9 @@ pub enum Action {
     /// Restarts the nodes in this bit mask without their databases, which return after this many
     /// microseconds. Requires [`Plan::on_disk`].
     UnmountDatabases(u64, u64),
-    /// Sends the node malformed requests, and calls with wrong types and a wrong group name.
+    /// Sends the node malformed requests, and calls with wrong types and a wrong group name. With
+    /// [`Plan::real_transport`], sends malformed frames instead. If such a plan has remote clients,
+    /// does both, and also opens many connections.
     HostileClient(usize),
 }
 
@@ -362,9 +365,10 @@ pub struct Plan {
     /// Whether a client proposes commands on one member without awaiting the earlier ones. Has an
     /// effect only with `forwarding`.
     pub pipelining: bool,
-    /// The number of remote clients. Requires `forwarding`, and excludes `real_transport`.
+    /// The number of remote clients. Requires `forwarding`.
     pub remote_clients: usize,
-    /// Whether messages pass through the real codec and transport.
+    /// Whether the messages of members and remote clients pass through the real bolt client and
+    /// server. The line in the text of a plan is `wire`.
     pub real_transport: bool,
     /// The task scheduling policy.
     pub policy: Policy,

@@ -6,6 +6,7 @@
 //! microseconds.
 
 use super::DATA_DIR_PARTS;
+use super::bolt_clients::add_bolt_clients;
 use super::corruption::{add_file_corruptions, prevents_corruption};
 use super::on_disk::enable_on_disk;
 use super::snapshots::add_snapshots;
@@ -41,6 +42,7 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     add_forwarding_clients(plan);
     enable_on_disk(plan);
     super::member_faults::add_member_faults(plan);
+    add_bolt_clients(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
@@ -412,6 +414,7 @@ fn add_forwarding_clients(plan: &mut Plan) {
         return;
     }
     plan.pipelining = rng.chance(600);
+    // `add_bolt_clients` adds those of the other plans.
     if rng.chance(600) && !plan.real_transport {
         plan.remote_clients = rng.choose(&[1, 2]);
     }

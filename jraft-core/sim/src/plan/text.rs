@@ -555,8 +555,8 @@ impl Plan {
         if self.forwarding && !self.sofajraft.is_empty() {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
         }
-        if self.remote_clients > 0 && (!self.forwarding || self.real_transport) {
-            return Err("remote clients need `forwarding`, and cannot use `wire`".to_owned());
+        if self.remote_clients > 0 && !self.forwarding {
+            return Err("remote clients need `forwarding`".to_owned());
         }
         // SOFAJRaft counts a member that has lost its data towards the quorum, so data loss in a
         // group with SOFAJRaft members would violate the invariants. `Backup` counts as data loss

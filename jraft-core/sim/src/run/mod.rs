@@ -182,7 +182,7 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
         if plan.pipelining {
             pipeline::start(group, plan);
         }
-        remote::start(group, &world.net, plan);
+        remote::start(group, &world.transport, plan);
     }
     world.run_until(plan.fault_ms * 1_000_000, |_| false);
 }

@@ -64,7 +64,12 @@ pub(super) fn run(world: &Arc<World>) {
             stall_all_snapshots(world);
             if world.plan().remote_clients > 0 {
                 let until = world.executor.now() + 5 * SECOND;
-                remote::start_full_disk_client(&world.groups[0], &world.net, world.plan(), until);
+                remote::start_full_disk_client(
+                    &world.groups[0],
+                    &world.transport,
+                    world.plan(),
+                    until,
+                );
             }
             world.run_for(5 * SECOND);
         }

@@ -9,13 +9,14 @@ use jraft_core::client::Api;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::UserMessage;
 use jraft_rpc::Net;
+use jraft_spi::message::RaftRequest;
 use tokio::io::AsyncWriteExt;
 
 use super::command::Call;
 use super::remote::{SimApi, connect};
 use crate::executor::env::client_env;
 use crate::group::SimGroup;
-use crate::net::message::MessageNet;
+use crate::net::transport::Transport;
 use crate::rng::SimRng;
 
 /// The number of malformed requests or connections in one attack.
@@ -35,21 +36,21 @@ impl Api for OtherApi {
 /// of another application, and under a wrong name.
 pub(crate) fn send_requests(
     group: &Arc<SimGroup>,
-    net: &Arc<MessageNet>,
+    transport: &Transport,
     to: &Endpoint,
     rng: &mut SimRng,
 ) {
     let env = client_env(&group.executor, group.seed, /* rate_percent */ 100, Duration::ZERO);
-    let transport = net.remote_client(rng.index(group.members.len()), &env);
+    let rpc_client = transport.for_remote_client(rng.index(group.members.len()), &env);
     let send = |_| {
         // A valid header lets some requests reach the decoder of the calls.
         let header: &[u8] = rng.choose(&[&[][..], &[1, 0, 0, 0, 0, 0, 0, 0, 0, 50]]);
         let body = [header, &random_bytes(rng)].concat();
         let request = UserMessage::new(format!("jraft.Client/{}", group.id), body);
-        transport.invoke(to, request, Duration::from_secs(1))
+        rpc_client.invoke(to, request, Duration::from_secs(1))
     };
     let malformed = join_all((0..ATTEMPTS).map(send));
-    let (client, _) = connect(group, net, rng);
+    let (client, _) = connect(group, transport, rng);
     let wrong_types = client.group::<OtherApi>(group.id.as_str()).expect("the name must be valid");
     let wrong_name = client.group::<SimApi>("other").expect("the name must be valid");
     let (executor, group) = (&group.executor, Arc::clone(group));
@@ -68,6 +69,31 @@ pub(crate) fn send_requests(
         }
     };
     executor.spawn(/* pid */ None, "client", Box::pin(task));
+}
+
+/// Opens connections to `to`, and sends a ping on each, so that they count towards the server's
+/// `max_connections`. The connections stay open for `duration`.
+pub(crate) fn occupy_connections(
+    group: &SimGroup,
+    transport: &Transport,
+    to: &Endpoint,
+    duration: Duration,
+    rng: &mut SimRng,
+) {
+    let env = client_env(&group.executor, group.seed, /* rate_percent */ 100, Duration::ZERO);
+    let host = rng.index(group.members.len());
+    let mut rpc_clients = Vec::new();
+    for _ in 0..ATTEMPTS {
+        let rpc_client = transport.for_remote_client(host, &env);
+        // The request is sent although nothing awaits its response.
+        drop(rpc_client.call(to, RaftRequest::Ping, duration));
+        rpc_clients.push(rpc_client);
+    }
+    let close = env.sleep(duration);
+    env.spawn_on_loop("client", async move {
+        close.await;
+        drop(rpc_clients);
+    });
 }
 
 /// Opens connections to `to`, and sends bytes that are not valid frames. The connections

@@ -5,7 +5,8 @@
 //! (`linearizability`).
 //!
 //! A client shares the network links of one node, but is not affected by the crashes of that node.
-//! Its clocks are wrong.
+//! Its clocks are wrong. In a plan with `wire`, it has its own bolt connections, and is subject to
+//! the limits of the server.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use super::requests::RequestTracker;
 use crate::checks::linear::Completion;
 use crate::executor::env::client_env;
 use crate::group::SimGroup;
-use crate::net::message::MessageNet;
+use crate::net::transport::Transport;
 use crate::plan::Plan;
 use crate::rng::SimRng;
 
@@ -74,11 +75,14 @@ pub(crate) fn serve(service: &RaftGroupService<RawHandle>, group: &Arc<SimGroup>
 }
 
 /// Starts the remote clients of a group.
-pub(crate) fn start(group: &Arc<SimGroup>, net: &Arc<MessageNet>, plan: &Plan) {
+pub(crate) fn start(group: &Arc<SimGroup>, transport: &Transport, plan: &Plan) {
     group.history.add_running_clients(plan.remote_clients as u64);
     for number in 0..plan.remote_clients as u64 {
         let mut rng = SimRng::new(group.seed, &format!("remote client {number}"));
-        let client = RemoteClient::new(group, net, plan, number, &mut rng);
+        let client = RemoteClient::new(group, transport, plan, number, &mut rng);
+        if matches!(transport, Transport::Bolt(_)) {
+            group.fault_counts.lock().increment("remote client on bolt");
+        }
         let flood_at = rng.chance(200).then(|| Duration::from_millis(rng.below(plan.fault_ms)));
         group.executor.spawn(/* pid */ None, "client", Box::pin(client.run(flood_at)));
     }
@@ -87,27 +91,27 @@ pub(crate) fn start(group: &Arc<SimGroup>, net: &Arc<MessageNet>, plan: &Plan) {
 /// Starts a remote client that checks what a leader with a full disk responds (`full_disk`).
 pub(crate) fn start_full_disk_client(
     group: &Arc<SimGroup>,
-    net: &Arc<MessageNet>,
+    transport: &Transport,
     plan: &Plan,
     until: u64,
 ) {
     let mut rng = SimRng::new(group.seed, "client of full disks");
-    let client = RemoteClient::new(group, net, plan, plan.remote_clients as u64, &mut rng);
+    let client = RemoteClient::new(group, transport, plan, plan.remote_clients as u64, &mut rng);
     group.history.add_running_clients(1);
     group.executor.spawn(/* pid */ None, "client", Box::pin(client.call_full_leader(until)));
 }
 
 /// Returns a client with wrong clocks, and its timeout in nanoseconds of simulated time.
-pub(super) fn connect(group: &SimGroup, net: &Arc<MessageNet>, rng: &mut SimRng) -> (Client, u64) {
+pub(super) fn connect(group: &SimGroup, transport: &Transport, rng: &mut SimRng) -> (Client, u64) {
     let seed = rng.below(u64::MAX);
     let rate_percent = rng.choose(&[50, 100, 100, 200]);
     // Any time between 1970 and 2100.
     let wall_start = Duration::from_secs(rng.below(4_100_000_000));
     let env = client_env(&group.executor, seed, rate_percent, wall_start);
-    let transport = net.remote_client(rng.index(group.members.len()), &env);
+    let rpc_client = transport.for_remote_client(rng.index(group.members.len()), &env);
     let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
     let timeout = Duration::from_millis(rng.choose(&[1_000, 1_000, 3_000]));
-    let client = Client::with_rpc_client(&runtime, transport, &net.addresses());
+    let client = Client::with_rpc_client(&runtime, rpc_client, &transport.addresses());
     let client = client.expect("the addresses must be valid").timeout(timeout);
     (client, timeout.as_nanos() as u64 * 100 / rate_percent)
 }
@@ -126,12 +130,12 @@ struct RemoteClient {
 impl RemoteClient {
     fn new(
         group: &Arc<SimGroup>,
-        net: &Arc<MessageNet>,
+        transport: &Transport,
         plan: &Plan,
         number: u64,
         rng: &mut SimRng,
     ) -> Self {
-        let (client, timeout_nanos) = connect(group, net, rng);
+        let (client, timeout_nanos) = connect(group, transport, rng);
         Self {
             group: Arc::clone(group),
             client: client.group(group.id.as_str()).expect("the name of a group must be valid"),

@@ -7,10 +7,7 @@ use futures_util::future::join_all;
 use jraft_core::env::Env;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{
-    Configuration, Node, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, StartError,
-};
-use jraft_rpc::internal::BoltRpcFactory;
+use jraft_core::{Configuration, Node, PeerId, RaftGroupBuilder, RaftGroupService, StartError};
 use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::WalOptions;
 use jraft_storage::sim_disk::Crash;
@@ -20,12 +17,12 @@ use super::{DeadProcess, World, initial_conf};
 use crate::checks::Observation;
 use crate::checks::record::DATA_DIR;
 use crate::executor::ProcessId;
-use crate::executor::env::process_env;
 use crate::file::SimFile;
 use crate::group::{Removal, SimGroup};
 use crate::net::observed::{ObservedProcess, ObservedTransport};
 use crate::plan::CrashMode;
 use crate::plan::options::{member_options, node_options};
+use crate::process::{Host, Wrappers};
 use crate::storage::log::{SimLogEngine, SimWal, StorageContext};
 use crate::storage::snapshots::SimSnapshots;
 use crate::timeline::columns::LineKind;
@@ -118,23 +115,30 @@ impl World {
 
     fn new_process(&self, pid: ProcessId) -> Process {
         let plan = &self.plan;
-        let env = process_env(&self.executor, pid, self.timeline.logger(&self.executor, pid.node));
         let options = node_options(plan, pid.node).expect("`World::new` has checked the options");
         if plan.node_overrides.iter().any(|(node, ..)| *node == pid.node) {
             self.fault_counts.lock().increment("per-node options");
         }
-        let context = self.storage_context(pid);
-        let runtime = Runtime::builder()
-            .rpc_factory(self.transport(pid, &env))
-            .env(env)
-            .options(options.runtime)
-            .disk(Arc::new(context.disk.clone()))
+        if plan.sofajraft.contains(&pid.node) {
+            self.fault_counts.lock().increment("SOFAJRaft member");
+        }
+
+        let host = Host {
+            executor: &self.executor,
+            timeline: &self.timeline,
+            transport: &self.transport,
+            disk: &self.nodes[pid.node].disk,
+        };
+        let runtime = host
+            .runtime_builder(pid, options.runtime, &GroupWrappers { world: self, pid })
             .log_memory_bytes(plan.threshold("log_memory_bytes", 512 << 20) as usize)
             .snapshot_transfers(plan.threshold("snapshot_transfers", 2) as usize)
-            .snapshot_bytes_per_sec(plan.threshold("snapshot_bytes_per_sec", 0));
+            .snapshot_bytes_per_sec(plan.threshold("snapshot_bytes_per_sec", 0))
+            .build()
+            .expect("a custom `Env` needs no threads");
+
         let wal_options = WalOptions { segment_bytes: plan.segment_bytes, ..WalOptions::default() };
-        let runtime = runtime.build().expect("a custom `Env` needs no threads");
-        let wal = SimWal::new(context, wal_options);
+        let wal = SimWal::new(self.storage_context(pid), wal_options);
         let engine = SimLogEngine { wal: Arc::clone(&wal), groups: self.groups.clone() };
         let services = self.groups.iter().map(|_| None).collect();
         Process { runtime, engine: SharedLogEngine::new(engine), wal, services, has_booted: false }
@@ -149,24 +153,6 @@ impl World {
             latency: Arc::clone(&sim_node.latency),
             armed_faults: Arc::clone(&sim_node.armed_faults),
         }
-    }
-
-    fn transport(&self, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
-        let inner = if self.plan.real_transport {
-            let options = self.options.runtime.clone();
-            Arc::new(BoltRpcFactory::new(env.clone(), self.byte_net.for_process(pid), options))
-        } else {
-            self.net.factory(pid, env)
-        };
-        let is_sofajraft = self.plan.sofajraft.contains(&pid.node);
-        if is_sofajraft {
-            self.fault_counts.lock().increment("SOFAJRaft member");
-        }
-        let groups = self.groups.clone();
-        let clock = Arc::clone(&env.clock);
-        let process = Arc::new(ObservedProcess { pid, groups, clock, is_sofajraft });
-        let server = Arc::clone(&self.nodes[pid.node].server);
-        Arc::new(ObservedTransport { inner, process, server })
     }
 
     /// Calls `access` with process `pid`, unless it has ended or is shutting down.
@@ -455,5 +441,25 @@ impl World {
     pub(crate) fn update_stalls(&self, node: usize) {
         let count = self.members(node).map(|member| member.stalls.lock().len()).sum();
         self.executor.set_stall_count(node, count);
+    }
+}
+
+/// Reports the messages of process `pid` to the checks of its groups.
+struct GroupWrappers<'a> {
+    world: &'a World,
+    pid: ProcessId,
+}
+
+impl Wrappers for GroupWrappers<'_> {
+    fn transport(&self, inner: Arc<dyn RaftRpcFactory>, env: &Env) -> Arc<dyn RaftRpcFactory> {
+        let Self { world, pid } = *self;
+        let process = Arc::new(ObservedProcess {
+            pid,
+            groups: world.groups.clone(),
+            clock: Arc::clone(&env.clock),
+            is_sofajraft: world.plan.sofajraft.contains(&pid.node),
+        });
+        let server = Arc::clone(&world.nodes[pid.node].server);
+        Arc::new(ObservedTransport { inner, process, server })
     }
 }

@@ -23,10 +23,10 @@ use super::executor::{Executor, ProcessId, StepOutcome, current_process, panics}
 use super::fault::armed::{ArmedFaults, FaultCounts, FaultListener, disk_hook};
 use super::group::{Member, SimGroup, disk_seed};
 use super::net::bandwidth::Bandwidth;
-use super::net::bytes::ByteNet;
 use super::net::links::{Links, NetProfile};
 use super::net::message::MessageNet;
 use super::net::observed::ServerRef;
+use super::net::transport::Transport;
 use super::plan::options::{options_for_checks, thresholds};
 use super::plan::{CrashMode, DiskLatency, Plan};
 use super::rng::KeyedRng;
@@ -92,8 +92,8 @@ pub struct World {
     pub timeline: Timeline,
     /// The network that delivers whole messages. It also holds the state of the links.
     pub net: Arc<MessageNet>,
-    /// The network that delivers byte streams. It uses the same links as `net`.
-    pub(crate) byte_net: Arc<ByteNet>,
+    /// The transport that the plan selects. It uses the links of `net`.
+    pub(crate) transport: Transport,
     /// The nodes.
     pub nodes: Vec<SimNode>,
     /// Injected faults by kind.
@@ -276,13 +276,13 @@ impl World {
 
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
         let net = MessageNet::new(&executor, peers.clone(), links);
-        let byte_net = ByteNet::new(&executor, peers.clone(), &net);
+        let transport = Transport::new(&net, plan.real_transport);
         let world = Arc::new(Self {
             executor,
             groups,
             timeline,
             net,
-            byte_net,
+            transport,
             nodes,
             fault_counts: Mutex::default(),
             crashed: Mutex::default(),

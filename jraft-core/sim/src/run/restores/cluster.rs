@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jraft_core::snapshot::{SnapshotFiles, SnapshotStorage};
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::{LogEngine, SyncCallback};
-use jraft_core::{AppHandle, Configuration, GroupId, Node, PeerId, RaftGroupService, Runtime};
+use jraft_core::{AppHandle, Configuration, GroupId, Node, PeerId, RaftGroupService};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
 use parking_lot::Mutex;
@@ -17,8 +17,9 @@ use super::ledger::{Ledger, Version, Versions};
 use crate::app::on_disk::AppService;
 use crate::checks::record::DATA_DIR;
 use crate::executor::ProcessId;
-use crate::executor::env::process_env;
 use crate::group::GROUP;
+use crate::net::transport::Transport;
+use crate::process::Host;
 use crate::storage::database::SimDatabase;
 use crate::world::World;
 
@@ -145,11 +146,11 @@ impl Cluster {
         volume: &Volume,
     ) -> Result<AppService<Ledger>, Error> {
         let World { executor, timeline, net, .. } = &*self.world;
-        let disk = volume.disk.current_handle();
-        let env = process_env(executor, pid, timeline.logger(executor, pid.node));
+        let transport = &Transport::Messages(Arc::clone(net));
+        let host = Host { executor, timeline, transport, disk: &volume.disk };
         let mut options = jraft_spi::RuntimeOptions::default();
         options.wal_segment_bytes = SEGMENT_BYTES;
-        let runtime = Runtime::builder().options(options).rpc_factory(net.factory(pid, &env));
+        let runtime = host.runtime_builder(pid, options, /* wrappers */ &()).build()?;
         let builder = RaftGroupService::builder(GROUP, self.peer(pid.node))
             .initial_conf(self.members.clone())
             .configure(|options| {
@@ -159,7 +160,7 @@ impl Cluster {
                 options.request_timeout_ms = 1000;
                 options.raft.log_retention_bytes = 0;
             })
-            .runtime(&runtime.env(env).disk(Arc::new(disk)).build()?)
+            .runtime(&runtime)
             .data_dir(DATA_DIR);
         let database = self.world.plan().on_disk.then(|| volume.database.connect(executor, pid));
         AppService::start(builder, Ledger::default(), database).await
