@@ -10,10 +10,25 @@ use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks election safety (`election_safety`). The map holds, for each term, the index of the node
-/// that led it.
+/// Checks election safety (`election_safety`).
 #[derive(Default)]
-pub struct ElectionSafety(BTreeMap<Term, usize>);
+pub struct ElectionSafety {
+    /// The node that led each term.
+    leaders: BTreeMap<Term, usize>,
+}
+
+impl ElectionSafety {
+    /// Records that `node` leads `term`, and checks that no other node has led it.
+    pub(crate) fn check_leader(&mut self, node: usize, term: Term) -> Verdict {
+        let first_leader = *self.leaders.entry(term).or_insert(node);
+        if first_leader != node {
+            return Err(format!(
+                "election_safety: nodes {first_leader} and {node} both lead term {term}"
+            ));
+        }
+        Ok(())
+    }
+}
 
 impl Check for ElectionSafety {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
@@ -22,17 +37,9 @@ impl Check for ElectionSafety {
         if !view.role().is_leader_like() {
             return Ok(());
         }
-        let term = view.term();
-        match self.0.get(&term) {
-            Some(other_leader) if other_leader == node => Ok(()),
-            Some(other_leader) => Err(format!(
-                "election_safety: nodes {other_leader} and {node} both lead term {term}"
-            )),
-            None => {
-                self.0.insert(term, *node);
-                check_vote_quorum(*node, *view, facts)
-            }
-        }
+        let is_first_leader = !self.leaders.contains_key(&view.term());
+        self.check_leader(*node, view.term())?;
+        if is_first_leader { check_vote_quorum(*node, *view, facts) } else { Ok(()) }
     }
 }
 

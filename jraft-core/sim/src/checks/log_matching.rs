@@ -1,76 +1,96 @@
 //! Invariant `log_matching`: entries with the same index and term are identical, and
 //! so are all entries before them.
 
-use jraft_core::Term;
+use jraft_core::sim::NodeView;
 use jraft_core::storage::LogEntry;
-use jraft_spi::message::RaftRequest;
+use jraft_core::{LogId, LogIndex, Term};
+use jraft_spi::message::{AppendEntriesRequest, RaftRequest};
 
 use super::disk_log::Fingerprint;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// An observed entry.
-struct KnownEntry {
-    fingerprint: Fingerprint,
-    /// The term of the preceding entry, once observed.
+/// Checks log matching (`log_matching`).
+#[derive(Default)]
+pub struct LogMatching {
+    /// Every entry ever observed, in one list per log index. A list has several entries only if
+    /// leaders of different terms used that index.
+    by_index: Vec<Vec<ObservedEntry>>,
+}
+
+/// What is known about an entry.
+struct ObservedEntry {
+    id: LogId,
+    /// The hash of its contents.
+    hash: Option<u64>,
+    /// The term of the preceding entry.
     prev_term: Option<Term>,
 }
 
-/// Checks log matching (`log_matching`). Holds every entry ever written or sent, in one list per
-/// log index. A list has several entries only if leaders of different terms used that index.
-#[derive(Default)]
-pub struct LogMatching(Vec<Vec<KnownEntry>>);
-
 impl LogMatching {
-    fn check_entries(
-        &mut self,
-        node: usize,
-        prev_term: Option<Term>,
-        entries: &[LogEntry],
-    ) -> Verdict {
-        let mut prev_term = prev_term;
-        for entry in entries {
-            self.check_entry(node, prev_term, Fingerprint::from_entry(entry))?;
-            prev_term = Some(entry.id.term);
+    /// Checks the entries that `node` sends.
+    pub(crate) fn check_request(&mut self, node: usize, request: &AppendEntriesRequest) -> Verdict {
+        self.check_entries(node, Some(request.prev.term), request.entries.entries())
+    }
+
+    /// Checks the terms in the whole log of `node`. A view does not show the contents of entries.
+    pub(crate) fn check_terms(&mut self, node: usize, view: &dyn NodeView) -> Verdict {
+        let mut prev_term = None;
+        for index in (view.first_log_index().0..=view.last_log().index.0).map(LogIndex) {
+            let term = view.term_at(index);
+            if let Some(term) = term {
+                let id = LogId::new(index, term);
+                self.check_entry(node, ObservedEntry { id, hash: None, prev_term })?;
+            }
+            prev_term = term;
         }
         Ok(())
     }
 
-    fn check_entry(
+    fn check_entries(
         &mut self,
         node: usize,
-        prev_term: Option<Term>,
-        fingerprint: Fingerprint,
+        mut prev_term: Option<Term>,
+        entries: &[LogEntry],
     ) -> Verdict {
-        let position = fingerprint.id.index.0 as usize;
-        if self.0.len() <= position {
-            self.0.resize_with(position + 1, Vec::new);
+        for entry in entries {
+            let Fingerprint { id, hash } = Fingerprint::from_entry(entry);
+            self.check_entry(node, ObservedEntry { id, hash: Some(hash), prev_term })?;
+            prev_term = Some(id.term);
         }
-        let at_index = &mut self.0[position];
-        let Some(known) = at_index.iter_mut().find(|known| known.fingerprint.id == fingerprint.id)
-        else {
-            at_index.push(KnownEntry { fingerprint, prev_term });
+        Ok(())
+    }
+
+    /// Compares `entry` with the earlier observations of its ID, and adds to them.
+    fn check_entry(&mut self, node: usize, entry: ObservedEntry) -> Verdict {
+        let id = entry.id;
+        let position = id.index.0 as usize;
+        if self.by_index.len() <= position {
+            self.by_index.resize_with(position + 1, Vec::new);
+        }
+        let at_index = &mut self.by_index[position];
+        let Some(known) = at_index.iter_mut().find(|known| known.id == id) else {
+            at_index.push(entry);
             return Ok(());
         };
-        if known.fingerprint != fingerprint {
+
+        if let (Some(known_hash), Some(hash)) = (known.hash, entry.hash)
+            && known_hash != hash
+        {
+            return Err(format!("log_matching: entry {id} differs between node {node} and others"));
+        }
+        if let (Some(known_term), Some(term)) = (known.prev_term, entry.prev_term)
+            && known_term != term
+        {
             return Err(format!(
-                "log_matching: entry {} differs between node {node} and others",
-                fingerprint.id
+                "log_matching: entry {id} follows term {term} on node {node}, but term \
+                 {known_term} on others"
             ));
         }
-        match (known.prev_term, prev_term) {
-            (Some(known_term), Some(term)) if known_term != term => {
-                let id = fingerprint.id;
-                Err(format!(
-                    "log_matching: entry {id} follows term {term} on node {node}, but term \
-                     {known_term} on others"
-                ))
-            }
-            _ => {
-                known.prev_term = known.prev_term.or(prev_term);
-                Ok(())
-            }
-        }
+
+        known.hash = known.hash.or(entry.hash);
+        known.prev_term = known.prev_term.or(entry.prev_term);
+        Ok(())
     }
 }
 
@@ -81,7 +101,7 @@ impl Check for LogMatching {
                 self.check_entries(*node, *prev_term, entries)
             }
             Observation::Sends { node, request: RaftRequest::AppendEntries(request) } => {
-                self.check_entries(*node, Some(request.prev.term), request.entries.entries())
+                self.check_request(*node, request)
             }
             _ => Ok(()),
         }

@@ -1,9 +1,10 @@
 //! Runs a sharded application on a whole cluster.
 //!
-//! `world` has the processes, `operator` the episodes that make up a run, and `observer` the checks
-//! that apply at all times.
+//! `world` has the processes, and `operator` and `disaster` the episodes that make up a run. The
+//! checks that apply at all times are in `histories`, for Raft, and in `observer`, for the cluster.
 
 mod disaster;
+mod histories;
 mod observer;
 mod operator;
 mod simulation;

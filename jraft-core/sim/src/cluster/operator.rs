@@ -180,7 +180,7 @@ impl<S: Sharded> World<S> {
         self.expect_drained(node)
     }
 
-    fn set_replace_after(&mut self, time: Option<Duration>) -> Check {
+    pub(super) fn set_replace_after(&mut self, time: Option<Duration>) -> Check {
         self.eventually("progress: set", 60, |world| {
             world.admin(async move |admin| admin.set_replace_after(time).await)
         })

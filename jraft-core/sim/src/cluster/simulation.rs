@@ -16,6 +16,13 @@ use crate::failure::{report_dir, test_name};
 /// crash or are cut off. An operator takes backups and recovers the cluster, and lost machines
 /// return. After each episode, the cluster must become healthy, and the invariants must hold.
 ///
+/// Throughout the run, each shard and the placement group must also satisfy two invariants of Raft:
+/// a term has at most one leader (`election_safety`), and logs that share an entry are identical up
+/// to that entry (`log_matching`). A recovery starts a new history, to which they apply separately.
+///
+/// With an even seed, the machines and clients use the real bolt transport on simulated TCP
+/// connections. With an odd seed, they exchange messages without encoding them, which is faster.
+///
 /// The guide of `jraft-cluster` has an example. Use [`Sim`](crate::Sim) as well: only it checks
 /// that the state machine is deterministic, and makes a database lose its unsynced transactions.
 #[must_use = "call `run`"]

@@ -11,6 +11,7 @@ use jraft_core::client::Api;
 use jraft_core::{
     App, AppHandle, ApplyContext, LogId, RaftGroupBuilder, RaftGroupService, Rejection, StartError,
 };
+use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
 use super::ClusterSim;
@@ -110,7 +111,121 @@ fn random_episodes() {
 #[test]
 fn seed_determines_run() {
     let create = |world: &mut World<Ledger>| world.create(2, 2);
-    assert_eq!(run(1, create), run(1, create));
+    for seed in [1, 2] {
+        assert_eq!(run(seed, create), run(seed, create));
+    }
+}
+
+#[test]
+fn even_seeds_run_over_bolt() {
+    // Both transports count what they send, but only the one without bolt sees Raft requests.
+    run(1, |world| {
+        world.create(3, 2)?;
+        assert_ne!(world.net.links.lock().stats.requests, [0; 7]);
+        Ok(())
+    });
+    run(2, |world| {
+        world.create(3, 2)?;
+        world.lose(&[0, 1]);
+        world.recover(&[0, 1])?;
+        world.converge()?;
+        let stats = world.net.links.lock().stats;
+        assert!(stats.sent > 1000 && stats.requests == [0; 7], "{stats:?}");
+        Ok(())
+    });
+}
+
+/// Runs `script`, and returns the violation that it must cause.
+fn violation(seed: u64, script: fn(&mut World<Ledger>) -> Check) -> String {
+    let panic = std::panic::catch_unwind(|| run(seed, script)).unwrap_err();
+    panic.downcast_ref::<String>().unwrap().lines().next().unwrap().to_owned()
+}
+
+/// Stops a cluster of three machines with one shard. Machine 1 lacks the latest entries of both
+/// groups, so it cannot win an election. Returns a copy of each disk.
+///
+/// Raft does not tolerate that a quorum returns to such copies, so the tests use them to cause real
+/// violations.
+fn stop_and_copy_disks(world: &mut World<Ledger>) -> Check<[SimDisk; 3]> {
+    world.create(3, 1)?;
+    world.crash(1);
+    world.sleep_ms(5000, 5000)?;
+    world.set_replace_after(Some(Duration::from_secs(3600)))?;
+    let _paused = world.block_on(Arc::clone(&world.clients).write_owned())?;
+    world.sleep_ms(1000, 1000)?;
+    world.crash(0);
+    world.crash(2);
+    Ok([0, 1, 2].map(|node| world.machines[node].disk.fork()))
+}
+
+/// Runs `machines` on their copies of `disks` for `millis`, and stops them.
+fn run_from(
+    world: &mut World<Ledger>,
+    disks: &[SimDisk],
+    machines: &[usize],
+    millis: u64,
+) -> Check {
+    for &node in machines {
+        world.machines[node].disk.restore(&disks[node]);
+        world.start(node);
+    }
+    world.sleep_ms(millis, millis)?;
+    for &node in machines {
+        world.crash(node);
+    }
+    Ok(())
+}
+
+#[test]
+fn reports_two_leaders_of_one_term() {
+    for seed in [1, 2] {
+        let violation = violation(seed, |world| {
+            let disks = stop_and_copy_disks(world)?;
+            run_from(world, &disks, &[0, 1], 8000)?;
+            // Machine 1 has forgotten its vote.
+            run_from(world, &disks, &[1, 2], 8000)
+        });
+        assert!(violation.starts_with("election_safety: nodes "), "{violation}");
+    }
+}
+
+#[test]
+fn reports_different_entries_with_one_id() {
+    for seed in [1, 2] {
+        let violation = violation(seed, |world| {
+            let disks = stop_and_copy_disks(world)?;
+            run_from(world, &disks, &[0, 1], 8000)?;
+            // Machine 0 leads the same term again, and the clients write other values.
+            run_from(world, &disks, &[0, 1], 8000)
+        });
+        assert!(violation.starts_with("log_matching: entry "), "{violation}");
+        assert!(violation.contains("differs"), "{violation}");
+    }
+}
+
+/// A group with one member sends no requests, so only the inspection of its log can find this.
+#[test]
+fn reports_different_terms_before_one_entry() {
+    let violation = violation(1, |world| {
+        world.members = vec![0];
+        world.start(0);
+        world.sleep_ms(2000, 2000)?;
+        let mut options = InitOptions::default();
+        options.min_machines = Some(1);
+        world.admin(async move |admin| admin.init(1, options).await)?.unwrap();
+        world.crash(0);
+        let disks = [world.machines[0].disk.fork()];
+        // The second term after the copy begins at a lower index in the second round.
+        for millis in [5000, 1000] {
+            run_from(world, &disks, &[0], millis)?;
+            world.start(0);
+            world.sleep_ms(10_000, 10_000)?;
+            world.crash(0);
+        }
+        Ok(())
+    });
+    assert!(violation.starts_with("log_matching: entry "), "{violation}");
+    assert!(violation.contains("follows term"), "{violation}");
 }
 
 #[test]

@@ -9,27 +9,32 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use jraft_cluster::placement::Settings;
 use jraft_cluster::{BoxError, Cluster, ClusterClient, Error, Sharded};
-use jraft_core::env::{BoxFuture, SpawnTarget, Spawner};
+use jraft_core::env::{BoxFuture, Env, SpawnTarget, Spawner};
 use jraft_core::members::Endpoint;
 use jraft_core::{LogId, NodeOptions, PeerId, Runtime};
+use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::RwLock;
 
+use super::histories::Histories;
 use super::observer::Observer;
-use crate::SimRng;
 use crate::checks::time_rate::START_WALL_NANOS;
-use crate::executor::env::process_env;
 use crate::executor::scheduler::Policy;
-use crate::executor::{Executor, panics};
+use crate::executor::{Executor, ProcessId, panics};
 use crate::net::links::{Links, NetProfile};
 use crate::net::message::MessageNet;
+use crate::net::transport::Transport;
+use crate::process::{Host, Wrappers};
+use crate::rng::{KeyedRng, SimRng};
 use crate::timeline::Timeline;
 
 /// The number of addresses for machines. It is also the index of the operator's host.
 pub(super) const MACHINES: usize = 10;
 const TICK: Duration = Duration::from_millis(100);
+/// Identifies the random stream that decides which crashes leave their connections open.
+const SILENT_CRASH_STREAM: u64 = 0xc7a5;
 
 /// The error is a violation.
 pub(super) type Check<T = ()> = Result<T, String>;
@@ -93,7 +98,9 @@ impl Machine {
 
 pub(super) struct World<S: Sharded> {
     pub(super) executor: Arc<Executor>,
-    net: Arc<MessageNet>,
+    /// Holds the state of the links, which `transport` uses.
+    pub(super) net: Arc<MessageNet>,
+    transport: Transport,
     timeline: Timeline,
     pub(super) rng: SimRng,
     pub(super) machines: Vec<Machine>,
@@ -107,6 +114,7 @@ pub(super) struct World<S: Sharded> {
     pub(super) clients: Arc<RwLock<()>>,
     pub(super) remote_client: Option<ClusterClient<S::Api>>,
     pub(super) observer: Observer,
+    histories: Arc<Histories>,
     pub(super) losses: Vec<Loss>,
     /// What the operator has done, for the report of a violation.
     pub(super) steps: Vec<String>,
@@ -142,9 +150,16 @@ impl<S: Sharded> World<S> {
             ..NetProfile::default()
         };
         let links = Arc::new(Mutex::new(Links::new(seed, peers.len(), profile)));
+        let timeline = Timeline::new(&peers);
+        let net = MessageNet::new(&executor, peers, links);
+        // Any two consecutive seeds cover both transports.
+        let uses_bolt = seed.is_multiple_of(2);
+
         let mut world = Self {
-            timeline: Timeline::new(&peers),
-            net: MessageNet::new(&executor, peers, links),
+            timeline,
+            transport: Transport::new(&net, uses_bolt),
+            net,
+            histories: Histories::new(&executor),
             executor,
             machines: (0..=MACHINES).map(|_| Machine::new(rng.below(u64::MAX))).collect(),
             rng,
@@ -185,12 +200,15 @@ impl<S: Sharded> World<S> {
 
     fn start_runtime(&mut self, node: usize) -> Runtime {
         let pid = self.executor.start(node);
-        let mut env = process_env(&self.executor, pid, self.timeline.logger(&self.executor, node));
-        env.spawn = Arc::new(ExemptSpawner(env.spawn));
-        let builder =
-            Runtime::builder().options(options().runtime).rpc_factory(self.net.factory(pid, &env));
-        let disk = Arc::new(self.machines[node].disk.current_handle());
-        let runtime = builder.env(env).disk(disk).build().expect("the options are valid");
+        let host = Host {
+            executor: &self.executor,
+            timeline: &self.timeline,
+            transport: &self.transport,
+            disk: &self.machines[node].disk,
+        };
+        let wrappers = MachineWrappers { machine: node, histories: &self.histories };
+        let builder = host.runtime_builder(pid, options().runtime, &wrappers);
+        let runtime = builder.build().expect("the options are valid");
         self.machines[node].runtime.insert(runtime).clone()
     }
 
@@ -252,15 +270,26 @@ impl<S: Sharded> World<S> {
         }
     }
 
-    /// Cuts the power of a machine.
+    /// Stops a machine, which loses its unsynced writes.
     pub(super) fn crash(&mut self, node: usize) {
-        if self.executor.stop(node) {
-            self.note(format_args!("stop m{node}"));
-            self.machines[node].disk.crash(Crash::LoseUnsynced);
-            let tasks = self.executor.take_tasks_of_dead_processes();
-            self.machines[node].runtime = None;
-            drop(tasks);
+        let Some(pid) = self.executor.pid(node) else { return };
+        self.executor.stop(node);
+        self.note(format_args!("stop m{node}"));
+        if self.is_crash_silent(pid) {
+            self.net.links.lock().powered_off.insert(pid);
         }
+        self.machines[node].disk.crash(Crash::LoseUnsynced);
+        let tasks = self.executor.take_tasks_of_dead_processes();
+        self.machines[node].runtime = None;
+        drop(tasks);
+    }
+
+    /// Returns whether the crash of `pid` leaves its connections open, as a power failure does, so
+    /// that its peers notice only timeouts. This applies to half of the crashes on bolt.
+    fn is_crash_silent(&self, pid: ProcessId) -> bool {
+        let key = KeyedRng::new(self.executor.seed, SILENT_CRASH_STREAM);
+        matches!(self.transport, Transport::Bolt(_))
+            && key.with(pid.node as u64).with(pid.epoch).chance(500)
     }
 
     /// Gives a machine an empty disk, and returns the old one.
@@ -320,9 +349,15 @@ impl<S: Sharded> World<S> {
         }
 
         self.handle_exits()?;
-        let runtimes = self.machines.iter().flat_map(|machine| &machine.runtime);
-        let statuses = runtimes.flat_map(Runtime::nodes).map(|node| node.status());
-        self.observer.check(statuses, Duration::from_nanos(end))?;
+        let mut statuses = Vec::new();
+        for (number, machine) in self.machines.iter().enumerate() {
+            for member in machine.runtime.iter().flat_map(Runtime::nodes) {
+                let status = member.status();
+                self.histories.check_member(number, &member, &status);
+                statuses.push(status);
+            }
+        }
+        self.observer.check(statuses.into_iter(), Duration::from_nanos(end))?;
         // This includes the panics that the library catches, such as those of a leader's task.
         self.executor.report_panic();
         self.executor.violation().map_or(Ok(()), Err)
@@ -401,6 +436,22 @@ fn options() -> NodeOptions {
     options.runtime.wal_segment_bytes = 256 << 10;
     options.runtime.min_free_disk_bytes = 0;
     options
+}
+
+/// Adapts the process of one machine to this world.
+struct MachineWrappers<'a> {
+    machine: usize,
+    histories: &'a Arc<Histories>,
+}
+
+impl Wrappers for MachineWrappers<'_> {
+    fn spawner(&self, inner: Arc<dyn Spawner>) -> Arc<dyn Spawner> {
+        Arc::new(ExemptSpawner(inner))
+    }
+
+    fn transport(&self, inner: Arc<dyn RaftRpcFactory>, _: &Env) -> Arc<dyn RaftRpcFactory> {
+        self.histories.observe_transport(self.machine, inner)
+    }
 }
 
 /// Lets tasks use a real database, which reads the clock.
