@@ -6,6 +6,7 @@
 //! state machines of a plan to disk. [`shrink`] minimizes a failing plan.
 
 pub mod app;
+mod bolt_clients;
 mod corruption;
 pub mod groups;
 mod member_faults;
@@ -163,7 +164,9 @@ pub enum Action {
     /// Restarts the nodes in this bit mask without their databases, which return after this many
     /// microseconds. Requires [`Plan::on_disk`].
     UnmountDatabases(u64, u64),
-    /// Sends the node malformed requests, and calls with wrong types and a wrong group name.
+    /// Sends the node malformed requests, and calls with wrong types and a wrong group name. With
+    /// [`Plan::real_transport`], sends malformed frames instead. If such a plan has remote clients,
+    /// does both, and also opens many connections.
     HostileClient(usize),
 }
 
@@ -189,24 +192,43 @@ pub enum Callback {
 }
 
 impl Callback {
-    /// All callbacks, each with its name in a plan, and the name under which a stall is counted.
-    const ALL: [(Self, &str, &str); 8] = [
-        (Self::Open, "open", "stall in open"),
-        (Self::Apply, "apply", "stall in apply"),
-        (Self::Capture, "capture", "stall in capture"),
-        (Self::Save, "save", "stall in save"),
-        (Self::Load, "load", "stall in load"),
-        (Self::Sync, "sync", "stall in sync"),
-        (Self::Completion, "completion", "stall in completion"),
-        (Self::Read, "read", "stall in read"),
+    const ALL: [Self; 8] = [
+        Self::Open,
+        Self::Apply,
+        Self::Capture,
+        Self::Save,
+        Self::Load,
+        Self::Sync,
+        Self::Completion,
+        Self::Read,
     ];
 
+    /// Returns the name in the text of a plan.
     const fn keyword(self) -> &'static str {
-        Self::ALL[self as usize].1
+        match self {
+            Self::Open => "open",
+            Self::Apply => "apply",
+            Self::Capture => "capture",
+            Self::Save => "save",
+            Self::Load => "load",
+            Self::Sync => "sync",
+            Self::Completion => "completion",
+            Self::Read => "read",
+        }
     }
 
+    /// Returns the name under which a stall is counted.
     pub(crate) const fn fault_name(self) -> &'static str {
-        Self::ALL[self as usize].2
+        match self {
+            Self::Open => "stall in open",
+            Self::Apply => "stall in apply",
+            Self::Capture => "stall in capture",
+            Self::Save => "stall in save",
+            Self::Load => "stall in load",
+            Self::Sync => "stall in sync",
+            Self::Completion => "stall in completion",
+            Self::Read => "stall in read",
+        }
     }
 }
 
@@ -343,9 +365,10 @@ pub struct Plan {
     /// Whether a client proposes commands on one member without awaiting the earlier ones. Has an
     /// effect only with `forwarding`.
     pub pipelining: bool,
-    /// The number of remote clients. Requires `forwarding`, and excludes `real_transport`.
+    /// The number of remote clients. Requires `forwarding`.
     pub remote_clients: usize,
-    /// Whether messages pass through the real codec and transport.
+    /// Whether the messages of members and remote clients pass through the real bolt client and
+    /// server. The line in the text of a plan is `wire`.
     pub real_transport: bool,
     /// The task scheduling policy.
     pub policy: Policy,
@@ -468,7 +491,8 @@ impl Plan {
 
     /// Returns the value of the threshold `name`, or `default` if the plan does not replace it.
     pub(crate) fn threshold(&self, name: &str, default: u64) -> u64 {
-        self.thresholds.iter().find(|(other, _)| other == name).map_or(default, |it| it.1)
+        let replaced = self.thresholds.iter().find(|(threshold, _)| threshold == name);
+        replaced.map_or(default, |(_, value)| *value)
     }
 
     /// Returns whether the groups may run short of memory for request IDs and replies.
