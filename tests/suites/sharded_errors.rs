@@ -13,7 +13,7 @@ use jraft_core::storage::StorageError;
 use jraft_core::{
     App, AppHandle, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError,
 };
-use jraft_tests::certificates::Authority;
+use jraft_test_support::certificates::Authority;
 use jraft_tests::world::World;
 use tempfile::TempDir;
 

@@ -38,7 +38,8 @@ impl Node {
 
     pub(super) fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
-        let members = self.inner().with_state(|state| state.list_members(only_alive, now));
+        let members =
+            self.inner().with_state(|state| state.list_members(only_alive, now).map_err(Box::new));
         members.map_err(|reason| self.rejection(&reason))
     }
 
