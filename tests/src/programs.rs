@@ -38,7 +38,8 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
     let (name, rest) = arguments.split_first().unwrap();
     // With `--locked`, Cargo needs the network only for packages that are not cached.
     command.args([name, "--locked", "--target-dir"]).arg(target);
-    if profile_dir(&std::env::current_exe().unwrap()).ends_with("release") {
+    let is_release_test = profile_dir(&std::env::current_exe().unwrap()).ends_with("release");
+    if is_release_test && !rest.contains(&"--profile") {
         command.arg("--release");
     }
     // Use one build directory for all workspaces, so that third-party packages are built only once.
@@ -51,18 +52,13 @@ pub fn target_dir() -> PathBuf {
     profile_dir(&std::env::current_exe().unwrap()).parent().unwrap().to_owned()
 }
 
-/// Builds the simulator in release mode, regardless of the test profile, and returns its path.
+/// Builds the simulator as `cargo sim` does, regardless of the test profile, and returns its path.
 pub fn simulator() -> PathBuf {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
-        let test = std::env::current_exe().unwrap();
-        let mut arguments = vec!["build", "-p", "jraft-sim-cli"];
-        if !profile_dir(&test).ends_with("release") {
-            arguments.push("--release");
-        }
-        let output = cargo(&arguments);
+        let output = cargo(&["build", "-p", "jraft-sim-cli", "--profile", "checked"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        profile_dir(&test).with_file_name("release").join("sim")
+        target_dir().join("checked").join("sim")
     });
     built.clone()
 }

@@ -11,7 +11,7 @@ use jraft_core::members::ParseError;
 use jraft_core::rpc::RpcError;
 use jraft_core::storage::StorageError;
 use jraft_core::{
-    App, AppHandle, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError,
+    App, AppHandle, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError, TlsFiles,
 };
 use jraft_test_support::certificates::Authority;
 use jraft_tests::world::World;
@@ -85,7 +85,7 @@ impl Site {
     /// `admin` that of an administrator.
     fn tls_runtime(&self, authority: &Authority, name: &str) -> Runtime {
         let dir = tempfile::tempdir_in(self.dir.path()).unwrap().keep();
-        let files = authority.issue_certificate(&dir, &[name, "127.0.0.1"]);
+        let files = authority.issue_certificate(&dir, &[name, "127.0.0.1"]).convert(TlsFiles::new);
         self.world.runtime().tls(files.members(["machine"]).admins(["admin"])).build().unwrap()
     }
 

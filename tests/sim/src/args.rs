@@ -39,7 +39,7 @@ After a violation:
   4. Move the plan to tests/sim/corpus/, where the tests replay it, and describe the bug in
      its first lines.
 
-Examples (`sim` is `cargo run --release -p jraft-sim-cli --`):
+Examples (`sim` is `cargo sim`):
   sim run                              seeds 1 to 100
   sim run --seed 17                    one seed
   sim run --seeds 1..5000 --json       a range; the last line is a JSON object

@@ -12,9 +12,9 @@ use jraft_sim::run::Report;
 use crate::batch::run_plan;
 
 /// The prefix of the suggested commands.
-pub(crate) const COMMAND: &str = "cargo run --release -p jraft-sim-cli --";
+pub(crate) const COMMAND: &str = "cargo sim";
 
-/// Returns the default directory for failing plans. If this executable is `target/release/sim`, the
+/// Returns the default directory for failing plans. If this executable is `target/checked/sim`, the
 /// directory is `target/sim`.
 pub(crate) fn default_dir() -> PathBuf {
     let program = std::env::current_exe().ok();
