@@ -150,7 +150,9 @@ async fn release(locks: LocksHandle, Path((name, owner)): Path<(String, String)>
 async fn wait_until_free(locks: LocksHandle, Path(name): Path<String>) -> Response {
     let is_free = move |locks: &Locks| (!locks.held.contains_key(&name)).then_some(());
     tokio::select! {
-        result = locks.wait_for(is_free) => result.map(|()| "free\n".to_owned()).map_err(http_error),
+        result = locks.wait_for(is_free) => {
+            result.map(|()| "free\n".to_owned()).map_err(http_error)
+        }
         // A waiting client would delay the shutdown. It can retry on another member.
         _ = SHUTDOWN.wait() => Err((StatusCode::SERVICE_UNAVAILABLE, "shutting down\n".to_owned())),
     }

@@ -107,7 +107,8 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
     let address_list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let address_list = address_list.join(", ");
     if let Some(tls_acceptor) = socket.acceptor() {
-        info!(log, "listening"; "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
+        info!(log, "listening";
+            "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
         return;
     }
     let Some(first_address) = addresses.first() else { return };
@@ -117,8 +118,9 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
         warn!(log, "listening on all interfaces without TLS; anyone who can reach the port can read \
          and modify the group"; "addresses" => address_list);
     } else if has_host_name && addresses.iter().all(|address| address.ip().is_loopback()) {
-        warn!(log, "listening on loopback only, so other hosts cannot connect; check the host name in \
-         /etc/hosts, or set `RaftGroupBuilder::listen`"; "name" => endpoint.host(), "addresses" => address_list);
+        warn!(log, "listening on loopback only, so other hosts cannot connect; check the host \
+            name in /etc/hosts, or set `RaftGroupBuilder::listen`";
+            "name" => endpoint.host(), "addresses" => address_list);
     } else {
         info!(log, "listening"; "addresses" => address_list);
     }

@@ -187,7 +187,7 @@ impl ClusterCommand {
 async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> {
     let groups = admin.status().await?.groups;
     let missing = groups.iter().filter(|status| status.replicas.is_empty());
-    let missing = Group::describe(&Vec::from_iter(missing.map(|status| status.group)));
+    let missing = Group::describe(&missing.map(|status| status.group).collect::<Vec<_>>());
     let prompt = format!("This starts {missing} EMPTY, and rules out a restore. Type yes:");
     confirm(is_confirmed || missing.is_empty(), &prompt)?;
 
@@ -333,5 +333,5 @@ fn recovery_output(plan: &Recovery) -> Output {
 }
 
 pub(crate) fn join(machines: &[Endpoint]) -> String {
-    Vec::from_iter(machines.iter().map(Endpoint::to_string)).join(", ")
+    machines.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -98,7 +98,7 @@ impl Admin {
         let groups = [groups, self.group.as_slice()].concat();
         let leaders = self.cli.rebalance(&groups, &self.peers).await?;
         let lines = leaders.iter().map(|(group, leader)| format!("{group}  {leader}"));
-        Ok(Output::new(Vec::from_iter(lines).join("\n"), json!({ "leaders": leaders })))
+        Ok(Output::new(lines.collect::<Vec<_>>().join("\n"), json!({ "leaders": leaders })))
     }
 
     async fn check_hash(&self) -> Result<Output, Failure> {

@@ -50,7 +50,7 @@ impl Admin {
             now.saturating_sub(period.as_millis().try_into().unwrap_or(u64::MAX))
         });
 
-        let mut output = match Vec::from_iter(evidence.groups.values())[..] {
+        let mut output = match evidence.groups.values().collect::<Vec<_>>()[..] {
             [records] if args.timeline => print_timeline(records, start_time),
             [records] => explain_group(records, args, start_time),
             _ if args.timeline => {

@@ -280,7 +280,7 @@ impl<P: Api> Router<P> {
 
     /// Lists all machines, separated by commas, in the order in which a client should try them.
     fn addresses(&self, placement: &Placement, assignment: &Assignment) -> String {
-        let mut machines = Vec::from_iter(placement.machines.keys());
+        let mut machines: Vec<_> = placement.machines.keys().collect();
         machines.sort_by_cached_key(|machine| {
             // The placement may be outdated, so the other machines follow as a last resort.
             let has_no_replica = !assignment.is_hosted_on(machine);
@@ -289,7 +289,7 @@ impl<P: Api> Router<P> {
             let is_remote = Some(*machine) != self.directory.me();
             (has_no_replica, is_down, is_moving, is_remote)
         });
-        Vec::from_iter(machines.into_iter().map(Endpoint::to_string)).join(",")
+        machines.into_iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
     }
 }
 

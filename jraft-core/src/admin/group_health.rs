@@ -209,7 +209,7 @@ impl GroupHealth {
 
     /// Returns the causes of all problems in one line.
     pub fn causes(&self) -> String {
-        Vec::from_iter(self.problems.iter().map(|problem| &*problem.cause)).join("; ")
+        self.problems.iter().map(|problem| &*problem.cause).collect::<Vec<_>>().join("; ")
     }
 
     /// Sets the load since the assessment `previous`, which was made `elapsed` ago.

@@ -80,7 +80,7 @@ impl Inventory {
     pub fn not_a_member(&self, process: &Endpoint) -> Status {
         let members = self.groups.values().flat_map(|group| group.view().status.members());
         let members: BTreeSet<String> = members.map(|peer| peer.endpoint().to_string()).collect();
-        let members = Vec::from_iter(members).join(", ");
+        let members = members.into_iter().collect::<Vec<_>>().join(", ");
         let members = if members.is_empty() { "none" } else { &members };
         let message = format!("{process} is not a member of any group; members found: {members}");
         Status::new(RaftError::EINVAL, message)
@@ -157,14 +157,14 @@ impl Group {
     /// Fails with `EINVAL` if two nodes belong to different groups with the same name. A request
     /// would then go to whichever leader responds first. Ignores removed members.
     pub fn check_same_group(&self) -> Result<(), Status> {
-        check_same_group(&Vec::from_iter(self.current_nodes()))
+        check_same_group(&self.current_nodes().collect::<Vec<_>>())
     }
 
     /// Like [`check_same_group`](Self::check_same_group), for the nodes that are `included`, even
     /// if they were removed.
     pub fn check_same_group_among(&self, included: impl Fn(&PeerId) -> bool) -> Result<(), Status> {
         let nodes = self.nodes.values().filter(|node| included(&node.status.id));
-        check_same_group(&Vec::from_iter(nodes))
+        check_same_group(&nodes.collect::<Vec<_>>())
     }
 
     /// Returns the leader of the group of `member`, if a quorum of voters that have their data

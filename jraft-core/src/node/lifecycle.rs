@@ -232,7 +232,8 @@ impl NodeImpl {
             && has_other_voters
             && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
         {
-            slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
+            slog::info!(self.env.log, "leadership transfer before shutdown failed";
+                "error" => %reason);
         }
 
         let subscriber = self.lifecycle.drain_subscriber.lock().take();

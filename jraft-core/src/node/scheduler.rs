@@ -223,7 +223,8 @@ impl Task {
         match catch_unwind(AssertUnwindSafe(|| advance(job, waker, buffers))) {
             Ok(job) => *slot = job,
             Err(panic) => {
-                slog::error!(self.env.log, "internal task panicked"; "panic" => panic_text(&*panic));
+                slog::error!(self.env.log, "internal task panicked";
+                    "panic" => panic_text(&*panic));
             }
         }
         if slot.is_none() {

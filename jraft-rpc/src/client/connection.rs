@@ -327,7 +327,8 @@ impl Connection {
         }
         state.phase = Phase::Up;
         drop(state);
-        slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class.name());
+        slog::info!(self.shared.env.log, "connected";
+            "to" => %self.to, "kind" => self.traffic_class.name());
     }
 
     /// Marks the pending calls as not delivered to the server, by changing the phase from `Up` to
@@ -359,10 +360,12 @@ impl Connection {
         let log = &self.shared.env.log;
         match previous_phase {
             Phase::Up if should_log => {
-                slog::info!(log, "connection lost"; "to" => %to, "kind" => self.traffic_class.name(), "reason" => %reason);
+                slog::info!(log, "connection lost";
+                    "to" => %to, "kind" => self.traffic_class.name(), "reason" => %reason);
             }
             Phase::Connecting if should_log => {
-                slog::info!(log, "cannot connect"; "to" => %to, "kind" => self.traffic_class.name(), "reason" => %reason);
+                slog::info!(log, "cannot connect";
+                    "to" => %to, "kind" => self.traffic_class.name(), "reason" => %reason);
             }
             _ => {}
         }

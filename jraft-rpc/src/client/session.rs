@@ -150,7 +150,9 @@ impl Connection {
         };
         tokio::select! {
             biased;
-            Ok(stream) = self.connect_to_addresses(&addresses) => return Ok((stream, addresses.into())),
+            Ok(stream) = self.connect_to_addresses(&addresses) => {
+                return Ok((stream, addresses.into()));
+            }
             Ok(connection) = attempt_by_name => return Ok(connection),
             else => {}
         }
@@ -172,7 +174,9 @@ impl Connection {
         tokio::select! {
             biased;
             result = attempt => result.map_err(Failure::from),
-            () = self.shared.env.sleep(timeout) => Err(format!("connect timed out after {timeout:?}").into()),
+            () = self.shared.env.sleep(timeout) => {
+                Err(format!("connect timed out after {timeout:?}").into())
+            }
         }
     }
 

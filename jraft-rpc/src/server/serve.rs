@@ -93,7 +93,8 @@ impl Connection {
     }
 
     fn log_close(&self, reason: &str) {
-        slog::debug!(self.context.env.log, "connection closed"; "from" => &self.client_addr, "reason" => reason);
+        slog::debug!(self.context.env.log, "connection closed";
+            "from" => &self.client_addr, "reason" => reason);
     }
 
     fn stop_reason(&self) -> &'static str {

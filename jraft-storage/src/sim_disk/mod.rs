@@ -176,7 +176,8 @@ impl SimDisk {
     /// A hook that captures a handle to this disk forms a reference cycle; clear it when done.
     pub fn set_hook(&self, hook: Option<Hook>) {
         let old_hook = std::mem::replace(&mut self.state.lock().faults.hook, hook);
-        drop(old_hook); // Drop it after unlocking, because the hook may own open files of this disk.
+        // Drop it after unlocking, because the hook may own open files of this disk.
+        drop(old_hook);
     }
 
     /// Sets the callback that runs before each read of the running process.

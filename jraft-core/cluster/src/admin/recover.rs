@@ -279,7 +279,7 @@ fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
             survey.replica(*group, machine).is_some_and(|replica| replica.lost_database);
         (lost_database || *state == ReplicaState::Failed) && survey.leader(*group).is_none()
     });
-    let groups = Group::describe(&Vec::from_iter(replicas.into_keys()));
+    let groups = Group::describe(&replicas.into_keys().collect::<Vec<_>>());
     (!groups.is_empty()).then(|| {
         format!("{machine} cannot read its copy of {groups}, which may be the newest: see its log")
     })
@@ -315,7 +315,7 @@ fn plan_shard(
     // All copies must vote, so the newest one wins even if it grows after the survey.
     let history = newest.status.cluster_id.latest();
     let voters = copies().filter(|copy| copy.status.cluster_id.latest() == history);
-    let voters = BTreeSet::from_iter(voters.map(machine_of));
+    let voters: BTreeSet<_> = voters.map(machine_of).collect();
     ShardPlan { voters: voters.clone(), origin: Some(Origin::Forced { voters, history }) }
 }
 

@@ -155,7 +155,8 @@ impl Admin {
             machines.next().ok_or_else(|| Error::InvalidInput("no machine remains".into()))?;
         call(runtime, first, &request).await.map_err(Error::into_incomplete)?;
         // One that misses this fetches the placement from another.
-        join_all(Vec::from_iter(machines.map(|machine| call(runtime, machine, &request)))).await;
+        join_all(machines.map(|machine| call(runtime, machine, &request)).collect::<Vec<_>>())
+            .await;
         self.directory.update(placement)
     }
 

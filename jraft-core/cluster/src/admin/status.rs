@@ -76,15 +76,18 @@ pub struct GroupStatus {
 impl ClusterStatus {
     pub(super) fn new(survey: &Survey) -> Self {
         let placement = &*survey.placement;
-        let groups = Vec::from_iter(
-            placement.groups().map(|(group, assignment)| group_status(survey, group, assignment)),
-        );
-        let machines = Vec::from_iter(
-            placement.machines.keys().map(|address| machine_status(survey, &groups, address)),
-        );
+        let groups: Vec<_> = placement
+            .groups()
+            .map(|(group, assignment)| group_status(survey, group, assignment))
+            .collect();
+        let machines: Vec<_> = placement
+            .machines
+            .keys()
+            .map(|address| machine_status(survey, &groups, address))
+            .collect();
 
-        let mut problems =
-            Vec::from_iter(machines.iter().filter_map(|machine| machine_problem(survey, machine)));
+        let mut problems: Vec<_> =
+            machines.iter().filter_map(|machine| machine_problem(survey, machine)).collect();
         problems.extend(by_cause(survey, group_problem));
         let mut warnings = by_cause(survey, group_warning);
         warnings.extend(missing_zones_warning(placement));
@@ -236,10 +239,13 @@ fn by_cause(
 impl Group {
     /// Formats sorted groups, as in `placement, shards 0-3, 7`.
     pub fn describe(groups: &[Self]) -> String {
-        let numbers = Vec::from_iter(groups.iter().filter_map(|group| match group {
-            Self::Placement => None,
-            Self::Shard(number) => Some(*number),
-        }));
+        let numbers: Vec<_> = groups
+            .iter()
+            .filter_map(|group| match group {
+                Self::Placement => None,
+                Self::Shard(number) => Some(*number),
+            })
+            .collect();
         if numbers.len() <= 1 {
             return list(groups);
         }

@@ -59,7 +59,7 @@ impl Survey {
         let cli = CliService::new(&directory.runtime);
         let requests =
             placement.machines.keys().map(|machine| list_replicas(directory, &cli, machine));
-        let listings = try_join_all(Vec::from_iter(requests)).await?;
+        let listings = try_join_all(requests.collect::<Vec<_>>()).await?;
 
         let groups = placement.groups_by_name();
         let mut machines = BTreeMap::new();

@@ -27,6 +27,7 @@ async fn publish(host: &Host, handle: &AppHandle<PlacementApp>) {
         if let Ok(Some(placement)) = handle.read_local(PlacementApp::placement).await
             && placement.version.supersedes(host.directory.version())
         {
+            // An invalid placement is not adopted, and the machine keeps the one that it has.
             drop(host.directory.update(placement));
         }
         host.env.sleep(INTERVAL / 2).await;
@@ -71,7 +72,7 @@ async fn move_leaders(host: &Host) {
         let Ok(placement) = host.placement() else { continue };
         let machines_up =
             placement.machines.keys().filter(|machine| host.directory.report(machine).is_ok());
-        let machines_up = Vec::from_iter(machines_up.cloned());
+        let machines_up: Vec<_> = machines_up.cloned().collect();
         if !are_leaders_balanced(&host.directory.leaders(), &machines_up) {
             // Groups whose members are changing reject a transfer, until a later round.
             drop(cli.rebalance_everywhere(&machines_up).await);
@@ -82,7 +83,7 @@ async fn move_leaders(host: &Host) {
 /// Returns whether none of `machines` leads at least two groups more than another.
 fn are_leaders_balanced(leaders: &BTreeMap<Group, Endpoint>, machines: &[Endpoint]) -> bool {
     let count_led = |machine| leaders.values().filter(|leader| *leader == machine).count();
-    let counts = Vec::from_iter(machines.iter().map(count_led));
+    let counts: Vec<_> = machines.iter().map(count_led).collect();
     let Some(fewest) = counts.iter().min() else { return true };
     counts.iter().all(|count| *count <= fewest + 1)
 }

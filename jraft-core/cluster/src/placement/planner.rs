@@ -171,7 +171,7 @@ impl<'a> Planner<'a> {
             return None;
         }
 
-        let mut machines = Vec::from_iter(self.placement.machines.keys());
+        let mut machines: Vec<_> = self.placement.machines.keys().collect();
         machines.sort_by_key(|machine| self.load(machine));
         for to in machines.iter().filter(|machine| self.is_target(machine)) {
             let min_shards = self.load(to).shards + 2;

@@ -61,7 +61,7 @@ impl<S: Sharded> World<S> {
         // The terms after a recovery are at least the wall clock time in microseconds.
         let end = LogId::new(LogIndex::ZERO, Term(self.operator().env().wall_ms() * 1000));
         self.eventually("progress: recover", 180, |world| {
-            let lost = Vec::from_iter(lost.iter().copied().map(address));
+            let lost: Vec<_> = lost.iter().copied().map(address).collect();
             let plan = match world.admin(async move |admin| admin.plan_recovery(&lost).await)? {
                 Ok(plan) => plan,
                 Err(error) => return Ok(Err(error)),
@@ -129,19 +129,19 @@ impl<S: Sharded> World<S> {
 
     /// Starts the lost machines, possibly behind a partition. They must stop, and keep their data.
     pub(super) fn bring_back(&mut self, lost: &[usize]) -> Check {
-        let with_log = Vec::from_iter(lost.iter().copied().filter(|node| self.has_log(*node)));
+        let with_log: Vec<_> = lost.iter().copied().filter(|node| self.has_log(*node)).collect();
         let is_cut = self.rng.chance(500);
         self.set_partition(lost, is_cut);
         for node in lost {
             self.start(*node);
         }
         self.sleep_ms(0, if is_cut { 10_000 } else { 0 })?;
-        self.set_partition(lost, false);
+        self.set_partition(lost, /* is_cut */ false);
         for node in lost.iter().copied() {
             self.wait_for_exit("lost_machine: it must stop", node, 10)?;
         }
 
-        self.set_partition(lost, true);
+        self.set_partition(lost, /* is_cut */ true);
         for node in lost.iter().copied() {
             self.start(node);
             self.wait_for_exit("lost_machine: it must not start again", node, 1)?;
@@ -152,7 +152,7 @@ impl<S: Sharded> World<S> {
             }
             self.wipe(node);
         }
-        self.set_partition(lost, false);
+        self.set_partition(lost, /* is_cut */ false);
         Ok(())
     }
 }

@@ -193,7 +193,7 @@ impl<S: Sharded> World<S> {
         let quorum = self.settings.replicas / 2 + 1;
         let hosts =
             self.members.iter().filter(|node| placement.replicas.contains(&address(**node)));
-        let down = Vec::from_iter(hosts.copied().take(quorum));
+        let down: Vec<_> = hosts.copied().take(quorum).collect();
         for node in &down {
             self.crash(*node);
         }

@@ -255,12 +255,12 @@ fn wiped_machines_create_no_second_cluster() {
         // The wiped machines have only each other as seeds.
         world.members.truncate(3);
         (0..3).for_each(|node| drop(world.wipe(node)));
-        world.set_partition(&added, true);
+        world.set_partition(&added, /* is_cut */ true);
         (0..3).for_each(|node| world.start(node));
         world.sleep_ms(10_000, 10_000)?;
         let error = world.admin(async |it| it.status().await)?.unwrap_err();
         assert!(error.to_string().contains("waits for `cluster init`"));
-        world.set_partition(&added, false);
+        world.set_partition(&added, /* is_cut */ false);
         world.sleep_ms(10_000, 10_000)?;
         let status = world.status()?;
         assert!(status.machines.len() == 6 && !status.is_healthy());
@@ -280,7 +280,7 @@ fn wiped_machines_create_no_second_cluster() {
 fn lost_machines_that_have_quorum_stop_when_partition_heals() {
     run(1, |world| {
         world.create(3, 2)?;
-        world.set_partition(&[1, 2], true);
+        world.set_partition(&[1, 2], /* is_cut */ true);
         (1..3).for_each(|node| world.dismiss(node, Error::Lost));
         let refused = world.admin(async |it| it.plan_recovery(&[address(1)]).await)?;
         assert!(refused.unwrap_err().to_string().contains("down: m2:1"));

@@ -130,14 +130,14 @@ pub(super) fn address(machine: usize) -> Endpoint {
 
 /// Returns the addresses of `machines`, separated by commas.
 pub(super) fn seeds(machines: &[usize]) -> String {
-    Vec::from_iter(machines.iter().map(|machine| address(*machine).to_string())).join(",")
+    machines.iter().map(|machine| address(*machine).to_string()).collect::<Vec<_>>().join(",")
 }
 
 impl<S: Sharded> World<S> {
     pub(super) fn new(seed: u64, workload: Workload<S::Api>) -> Self {
         panics::install_hook();
         let mut rng = SimRng::new(seed, "cluster");
-        let peers = Vec::from_iter((0..=MACHINES).map(address).map(PeerId::from));
+        let peers: Vec<_> = (0..=MACHINES).map(address).map(PeerId::from).collect();
         let executor = Executor::new(seed, peers.len(), Policy::Uniform);
         for node in 0..peers.len() {
             executor
@@ -316,14 +316,14 @@ impl<S: Sharded> World<S> {
         if let Some(node) = self.faulty.take() {
             self.executor.resume(node);
             if self.net.links.lock().is_cut(node, MACHINES) {
-                self.set_partition(&[node], false);
+                self.set_partition(&[node], /* is_cut */ false);
             }
             self.start(node);
         } else if self.now() < self.faults_until {
             let node = self.rng.choose(&self.members);
             self.faulty = Some(node);
             match self.rng.below(4) {
-                0 => self.set_partition(&[node], true),
+                0 => self.set_partition(&[node], /* is_cut */ true),
                 1 => {
                     self.note(format_args!("pause m{node}"));
                     self.executor.pause(node);

@@ -18,7 +18,7 @@ impl Owner {
     pub(crate) fn of(sender: Option<&Identity>) -> Self {
         let Some(identity) = sender else { return Self::NONE };
         // A renewed certificate may list the names in another order.
-        let mut names = Vec::from_iter(&identity.names);
+        let mut names: Vec<_> = identity.names.iter().collect();
         names.sort_unstable();
         let mut bytes = Vec::new();
         for name in names {

@@ -83,7 +83,7 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
 
 /// Renders a row for each process, with a column for each group.
 fn grid(cluster: &ClusterHealth) -> Markup {
-    let mut groups = Vec::from_iter(&cluster.groups);
+    let mut groups: Vec<_> = cluster.groups.iter().collect();
     groups.sort_by_key(|health| &health.group);
     html! {
         h2 { "Replicas" }

@@ -204,7 +204,8 @@ impl StatusPort {
 
 impl Drop for StatusPort {
     fn drop(&mut self) {
-        info!(self.log, "closing status port: `StatusPort` was dropped"; "address" => %self.address);
+        info!(self.log, "closing status port: `StatusPort` was dropped";
+            "address" => %self.address);
         self.server.closed.notify_one();
     }
 }

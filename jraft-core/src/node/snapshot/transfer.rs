@@ -55,7 +55,8 @@ impl NodeImpl {
         let result = self.env.timeout(timeout, self.snapshot(SnapshotPurpose::Shutdown)).await;
         let result = result.unwrap_or_else(|| Err(Status::new(RaftError::ETIMEDOUT, "timed out")));
         if let Err(reason) = result {
-            slog::warn!(self.env.log, "failed to save a checkpoint before shutdown"; "reason" => %reason);
+            slog::warn!(self.env.log, "failed to save a checkpoint before shutdown";
+                "reason" => %reason);
         }
     }
 }

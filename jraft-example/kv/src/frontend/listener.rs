@@ -37,7 +37,9 @@ pub async fn serve(server: Arc<Server>, listener: TcpListener, stop: impl Future
         server.metrics.connections.store(tasks.len(), Relaxed);
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((socket, _)) if tasks.len() >= server.config.max_clients => reject(&server, socket),
+                Ok((socket, _)) if tasks.len() >= server.config.max_clients => {
+                    reject(&server, socket);
+                }
                 Ok((socket, _)) => {
                     let server = Arc::clone(&server);
                     let account = Account::new(&server.budget, id);

@@ -186,7 +186,10 @@ impl Acceptor for TlsAcceptor {
             let result = tokio::select! {
                 biased;
                 result = self.detect_and_accept(stream, client_addr) => result,
-                () = self.shared.env.sleep(HANDSHAKE_TIMEOUT) => Err(io::Error::other(format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}"))),
+                () = self.shared.env.sleep(HANDSHAKE_TIMEOUT) => {
+                    let message = format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}");
+                    Err(io::Error::other(message))
+                }
             };
             // A client that disconnects without sending anything only checked whether the port is
             // open. Do not count that as a failed handshake.

@@ -165,7 +165,8 @@ impl Shared {
                 if !self.replace_if_unchanged(&current, &new_config) {
                     return false;
                 }
-                info!(log, "reloaded TLS certificates"; "file" => new_config.files.certificate.display());
+                info!(log, "reloaded TLS certificates";
+                    "file" => new_config.files.certificate.display());
                 self.reloads.add(1);
                 *self.last_error.lock() = None;
                 true
@@ -173,7 +174,8 @@ impl Shared {
             Err(error) => {
                 let mut last_error = self.last_error.lock();
                 if last_error.as_ref() != Some(&error) {
-                    warn!(log, "cannot reload TLS certificates, keeping the old ones"; "error" => %error);
+                    warn!(log, "cannot reload TLS certificates, keeping the old ones";
+                        "error" => %error);
                     self.failed_reloads.add(1);
                     *last_error = Some(error);
                 }
