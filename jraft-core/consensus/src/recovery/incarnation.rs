@@ -20,6 +20,9 @@
 //! - The election needs the votes of all voters, as after `reset_peers`. The most up-to-date log
 //!   wins such an election, whichever members have lost data.
 //!
+//! A stale copy of a directory is detected only by a leader, and may vote until then. That also
+//! holds for a copy that was taken while the node awaited its readmission.
+//!
 //! SOFAJRaft members have no incarnation, and are identified by their peer ID alone.
 
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
