@@ -56,6 +56,7 @@ impl Error {
     /// | status | meaning | should the client retry? |
     /// | ------ | ------- | ------------------------ |
     /// | 400, 413 | not applied: invalid, too large, or the request ID was reused | no |
+    /// | 403 | not applied: a member has denied access | no |
     /// | 409 | outcome unknown: the request ID is too old | no |
     /// | 500 | applied, but the reply is unavailable | no |
     /// | 503 | not applied | yes |

@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn http_status_is_retryable_unless_request_is_invalid() {
+    fn http_status_is_retryable_unless_request_is_invalid_or_denied() {
         let status = |error| {
             let node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
             from_local_status(Status::new(error, ""), &node).http_status()
         };
         assert_eq!(
-            [RaftError::EINVAL, RaftError::EBUSY, RaftError::EPERM].map(status),
-            [400, 503, 503]
+            [RaftError::EINVAL, RaftError::EBUSY, RaftError::EPERM, RaftError::EACCES].map(status),
+            [400, 503, 503, 403]
         );
     }
 }

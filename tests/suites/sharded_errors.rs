@@ -120,6 +120,14 @@ fn invalid_argument_is_invalid_input() {
 }
 
 #[test]
+fn call_to_shard_that_does_not_exist_is_invalid() {
+    let site = Site::new();
+    let cluster = site.start(site.machine("a", FIRST)).unwrap();
+    let error = site.world.block_on(cluster.client().shard(99).propose(())).unwrap_err();
+    assert!(matches!(error, jraft_core::Error::Rejected(Rejection::Invalid(_))), "{error}");
+}
+
+#[test]
 fn change_that_placement_group_rejects_is_invalid_input() {
     let site = Site::new();
     let _cluster = site.start(site.machine("a", FIRST)).unwrap();

@@ -188,7 +188,10 @@ impl<P: Api> Shard<P> {
 
         let placement = self.cluster.placement();
         let problem = match placement.assignment(group) {
-            None => "does not exist",
+            None => {
+                let message = format!("{group} does not exist");
+                return Err(Rejection::Invalid(Status::new(RaftError::EINVAL, message)));
+            }
             Some(assignment) if assignment.is_missing() => "has no data until it is restored",
             Some(assignment) if assignment.is_new() => "is being created",
             Some(assignment) if self.is_down() => {

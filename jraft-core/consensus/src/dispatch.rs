@@ -7,6 +7,18 @@
 //! 2. [`on_proposals`](NodeState::on_proposals), if there are queued proposals.
 //! 3. [`after_events`](NodeState::after_events), which persists and sends the leader's new entries.
 //!    Doing that once per step lets all its proposals share writes and requests.
+//!
+//! A handler is in the module of its topic:
+//!
+//! | events | module |
+//! | --- | --- |
+//! | startup, shutdown and failure | [`role`](crate::role) |
+//! | votes, election timers and leadership transfers | [`election`](crate::election) |
+//! | AppendEntries, heartbeats, and disk writes and reads | [`replication`](crate::replication) |
+//! | membership changes | [`membership`](crate::membership) |
+//! | snapshots | [`snapshot`](crate::snapshot) |
+//! | linearizable reads | [`read`](crate::read) |
+//! | full disks and low space | [`health`](crate::health) |
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;

@@ -53,7 +53,8 @@
 //! 4. [`leadership`] has the state that only a leader keeps.
 //! 5. [`replication`] copies entries to the followers and commits them (3.5, 3.6), and persists
 //!    the term, the vote and the log before the node responds (3.8). Follow one entry through
-//!    `propose.rs`, `sender.rs`, `append.rs` and `responses.rs`.
+//!    `propose.rs`, `sender.rs`, `append.rs` and `responses.rs` to the commit rule in
+//!    `ballot_box.rs`.
 //! 6. [`membership`] changes the set of voters, by joint consensus (4.3).
 //! 7. [`snapshot`] compacts the log, and sends snapshots to followers that lag (5.1). It also
 //!    supports state machines on disk (5.2).

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jraft_spi::{Configuration, LogIndex, PeerId, Status};
+use jraft_spi::{Configuration, LogIndex, PeerId, RaftError, Status};
 
 /// The reason why a request was rejected.
 ///
@@ -53,8 +53,8 @@ pub enum Rejection {
     ShuttingDown(Status),
     /// The request timed out.
     Timeout(Status),
-    /// Any other failure: for example, a node has failed or is unreachable, or its state machine
-    /// has halted.
+    /// Any other failure: for example, a node has failed or is unreachable, its state machine has
+    /// halted, or it has denied access to this caller (`EACCES`).
     Failed(Status),
 }
 
@@ -75,11 +75,12 @@ impl Rejection {
         }
     }
 
-    /// Returns a suitable HTTP status code: 400 for `Invalid` and `RequestIdReused`, 413 for
-    /// `TooLarge`, and otherwise 503, which the client may retry.
-    pub const fn http_status(&self) -> u16 {
+    /// Returns a suitable HTTP status code: 400 for `Invalid` and `RequestIdReused`, 403 if
+    /// access was denied, 413 for `TooLarge`, and otherwise 503, which the client may retry.
+    pub fn http_status(&self) -> u16 {
         match self {
             Self::Invalid(_) | Self::RequestIdReused { .. } => 400,
+            Self::Failed(status) if status.is(RaftError::EACCES) => 403,
             Self::TooLarge(_) => 413,
             _ => 503,
         }

@@ -37,7 +37,7 @@
 //! A deferred message is validated again before it is sent, and becomes a rejection if the term has
 //! changed. A node's own vote and its own copy of an entry also count toward a quorum only once
 //! they are durable. The invariants `durable_vote`, `durable_ack` and `commit_rule` in
-//! `tests/invariants.rs` check all of this.
+//! `src/tests/invariants.rs` check all of this.
 //!
 //! These rules were checked with a model of three nodes that can crash at any point. In that model,
 //! each of the following shortcuts lost entries or elected two leaders: deferring only the first

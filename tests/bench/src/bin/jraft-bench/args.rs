@@ -65,8 +65,9 @@ pub(crate) struct BenchArgs {
     /// Duration of the measurement, in seconds; 0 disables the load
     #[arg(long, default_value_t = 10)]
     pub(crate) seconds: u64,
-    /// End the measurement after this many commits, instead of after --seconds. With
-    /// --snapshot-secs, it also lasts until a proposal has committed during a snapshot
+    /// End the measurement once it has at least this many commits, instead of after --seconds.
+    /// Commits during the warm-up do not count. If you pass a --snapshot-secs other than 0, the
+    /// measurement also lasts until a proposal has committed during a snapshot
     #[arg(long, value_name = "N", conflicts_with = "seconds", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) commits: Option<u64>,
     /// Maximum number of proposals in flight

@@ -28,8 +28,7 @@ use distribution::Distribution;
 struct Arguments {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Fault to inject: SIGKILL, SIGKILL with the loss of the disk, SIGSTOP, graceful shutdown,
-    /// leadership transfer, or random membership changes mixed with SIGKILL
+    /// Fault to inject
     #[arg(long, value_enum, default_value = "kill")]
     mode: Mode,
     /// Number of rounds
@@ -44,7 +43,7 @@ struct Arguments {
     /// Target a random node; transfers always target the leader
     #[arg(long)]
     random: bool,
-    /// Seed for the choice of nodes and pauses
+    /// Seed for the choice of nodes and delays
     #[arg(long)]
     seed: Option<u64>,
     /// Number of groups in each process. A failover ends when all groups acknowledge writes again.
@@ -69,11 +68,17 @@ struct Arguments {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Mode {
+    /// SIGKILL
     Kill,
+    /// SIGKILL, and the loss of the disk
     Wipe,
+    /// SIGSTOP
     Pause,
+    /// Graceful shutdown
     Stop,
+    /// Leadership transfer
     Transfer,
+    /// Random membership changes, mixed with SIGKILL
     Members,
 }
 
@@ -88,11 +93,11 @@ Examples:
   kill-loop --rounds 50 --leader           measure failover times
   kill-loop --rounds 50 --random --seed 7  kill random nodes, reproducibly
   kill-loop --groups 100 --random          kill processes that run 100 groups each
-  kill-loop --mode wipe --random            nodes lose their disks, and are repaired
-  kill-loop --mode pause                    the leader hangs until it is replaced
-  kill-loop --mode stop                     rolling restart; clients see no errors
-  kill-loop --mode transfer                 measure leadership transfers
-  kill-loop --mode members --minutes 10     membership changes with concurrent crashes
+  kill-loop --mode wipe --random           nodes lose their disks, and are repaired
+  kill-loop --mode pause                   the leader hangs until it is replaced
+  kill-loop --mode stop                    rolling restart; clients see no errors
+  kill-loop --mode transfer                measure leadership transfers
+  kill-loop --mode members --minutes 10    membership changes with concurrent crashes
 
 Exit status:
   0    every acknowledged write was applied exactly once
@@ -164,6 +169,7 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let non_monotonic_responses = workload_stats.non_monotonic_responses();
     let [p50_ms, p99_ms, max_ms] =
         [0.5, 0.99, 1.0].map(|quantile| times.quantile(quantile).as_millis() as u64);
+    let is_within_limits = check_limits(&args, p50_ms, p99_ms, max_ms)?;
     let summary = Summary {
         rounds,
         mode: args.mode,
@@ -180,13 +186,28 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
         non_monotonic_responses,
         verdict,
         consistent: verdict.is_consistent() && non_monotonic_responses == 0,
-        within_limits: p50_ms <= args.p50_ms && p99_ms <= args.p99_ms && max_ms <= args.max_ms,
+        within_limits: is_within_limits,
         changes,
     };
     let mut out = io::stdout();
     times.write(&mut out)?;
     writeln!(out, "{}", serde_json::to_string(&summary)?)?;
     Ok(summary.consistent && summary.within_limits)
+}
+
+/// Prints each limit that the failover times exceed. Returns whether they are within all limits.
+fn check_limits(args: &Arguments, p50_ms: u64, p99_ms: u64, max_ms: u64) -> io::Result<bool> {
+    let limits =
+        [("p50", p50_ms, args.p50_ms), ("p99", p99_ms, args.p99_ms), ("max", max_ms, args.max_ms)];
+    let mut is_within_limits = true;
+    for (name, actual_ms, limit_ms) in limits {
+        if actual_ms > limit_ms {
+            let problem = format!("the {name} failover time of {actual_ms} ms is too long");
+            writeln!(io::stderr(), "{problem}: --{name}-ms is {limit_ms}")?;
+            is_within_limits = false;
+        }
+    }
+    Ok(is_within_limits)
 }
 
 /// Returns the number of rounds, the failover times, and the membership changes, if any.
