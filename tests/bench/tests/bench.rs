@@ -41,11 +41,12 @@ struct Process {
 impl Process {
     fn start(dir: &Path, me: &str, peers: &str, extra_args: &[&str]) -> Self {
         let data = dir.join(format!("{}.data", me.replace(':', "-")));
-        // A new group elects its first leader at once. With this timeout, no other follows, even
-        // if the processes are starved of CPU time.
+        // The first leader must stay, even if the processes are starved of CPU time. But if the
+        // campaigns at startup collide, it is elected only after this timeout, so that must also be
+        // far below the limit of `wait_until`.
         let mut command = Command::new(PROGRAM);
         command
-            .args(["--self", me, "--peers", peers, "--set", "election_timeout_ms=60000"])
+            .args(["--self", me, "--peers", peers, "--set", "election_timeout_ms=10000"])
             .args(["--set", "max_election_delay_ms=200", "--set", "wal_segment_bytes=1048576"])
             .args(["--warmup", "0", "--progress-ms", "100"])
             .arg("--data")
