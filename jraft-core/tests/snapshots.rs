@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::support::cluster::{ALL, Cluster, Members, Typed};
 use crate::support::disk::Disk;
 use crate::support::transport::TestTransport;
-use crate::support::{in_virtual_time, runtime, runtime_options, sleep_ms};
+use crate::support::{in_virtual_time, runtime, sleep_ms};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, TABLE_NAME};
 use jraft_core::status::Role;
@@ -14,9 +14,8 @@ use jraft_core::storage::{LogEngine, SharedLogEngine};
 use jraft_core::{
     App, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, StateMachine,
 };
-use jraft_rpc::internal::BoltRpcFactory;
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
+use jraft_spi::rpc::RaftClientService;
 use parking_lot::Mutex;
 
 /// The sum of all amounts, and the list of these amounts, which makes the snapshot grow.
@@ -142,9 +141,8 @@ fn installs_snapshot_with_throttle() {
 fn installs_large_snapshot_in_small_chunks() {
     in_virtual_time(async {
         let group = Group::new();
-        let pipes = Arc::new(group.pipes.clone());
-        let bolt = Arc::new(BoltRpcFactory::new(group.runtime.env(), pipes, runtime_options()));
-        let group = group.with_faults(Arc::clone(&bolt) as _);
+        let bolt = group.bolt();
+        let group = group.with_faults(Arc::clone(&bolt));
         let chunk_lengths = record_chunks(&group.transport, bolt.client());
         group.assert_installs_snapshot(|options| options.raft.max_byte_count_per_rpc = 16).await;
 

@@ -6,7 +6,6 @@ use jraft_core::RuntimeBuilder;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::option::RuntimeOptions;
 use jraft_core::{App, AppHandle, Error, RaftGroupBuilder};
-use jraft_rpc::internal::BoltRpcFactory;
 use serde::{Deserialize, Serialize};
 
 use crate::support::cluster::{Cluster, Machine, Started};
@@ -106,9 +105,7 @@ impl Group {
     /// Starts all members of `conf`, which may be empty, and waits until they are ready.
     pub(super) async fn with_members(conf: &str) -> Self {
         let mut group = Self::with_directories(runtime_options());
-        let pipes = Arc::new(group.pipes.clone());
-        let bolt = BoltRpcFactory::new(group.runtime.env(), pipes, runtime_options());
-        group.transport = Arc::new(TestTransport::wrap(Arc::new(bolt)));
+        group.transport = Arc::new(TestTransport::wrap(group.bolt()));
         let raft = &mut group.options.raft;
         (raft.sync, raft.log_retention_bytes, raft.log_retention_for_peer_bytes) = (false, 0, 0);
         group.start_with_conf(conf, conf).await;

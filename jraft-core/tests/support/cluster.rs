@@ -175,6 +175,14 @@ impl<M: Machine> Cluster<M> {
         Self { new_runtime: Some(Box::new(new_runtime)), directories, ..cluster }
     }
 
+    /// Returns a bolt transport over [`Self::pipes`].
+    #[cfg(feature = "bolt")]
+    pub(crate) fn bolt(&self) -> Arc<dyn RaftRpcFactory> {
+        let pipes = Arc::new(self.pipes.clone());
+        let options = super::runtime_options();
+        Arc::new(jraft_rpc::internal::BoltRpcFactory::new(self.runtime.env(), pipes, options))
+    }
+
     /// Returns the parent of the data directories.
     pub(crate) fn root(&self) -> &std::path::Path {
         self.directories.as_ref().expect("the cluster must have data directories").path()

@@ -128,7 +128,7 @@ fn clients_that_use_most_memory_are_disconnected_and_fail_no_other() {
     }
     assert_eq!(metric(&status, "kv_command_seconds_count{command=\"set\"}"), 1);
     wait_until("gauges", || {
-        ["kv_keys{}", "kv_connections{}"].map(|it| metric(&status, it)) == [1; 2]
+        metric(&status, "kv_keys{}") == 1 && metric(&status, "kv_connections{}") == 1
     });
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+pub(crate) use jraft_test_support::polling::wait_until;
 use jraft_test_support::process::Process;
 
 pub(crate) const SERVER: &str = env!("CARGO_BIN_EXE_counter-server");
@@ -29,17 +30,6 @@ pub(crate) fn count_processes(path: &Path) -> usize {
         .filter_map(|process| fs::read(process.path().join("cmdline")).ok())
         .filter(|line| String::from_utf8_lossy(line).contains(path))
         .count()
-}
-
-/// Waits until `condition` holds.
-pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..3000 {
-        if condition() {
-            return;
-        }
-        sleep_ms(20);
-    }
-    panic!("timed out waiting for: {description}");
 }
 
 #[expect(clippy::disallowed_methods, reason = "child processes run in real time")]

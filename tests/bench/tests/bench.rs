@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use jraft_example::cluster::reserve_ports;
+use jraft_test_support::polling::wait_until;
 use jraft_test_support::process::{self, Signal};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -19,17 +19,6 @@ const COMMITS: u64 = 500;
 fn free_addresses<const N: usize>() -> [String; N] {
     let ports: [u16; N] = reserve_ports(N).unwrap().try_into().unwrap();
     ports.map(|port| format!("127.0.0.1:{port}"))
-}
-
-#[expect(clippy::disallowed_methods, reason = "child processes run in real time")]
-fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..3000 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    panic!("timed out waiting until {description}");
 }
 
 /// A `jraft-bench` member. It prints JSON lines to stdout, and its log to stderr.
@@ -97,6 +86,7 @@ fn measure<const N: usize>(extra_args: &[&str]) -> ([Process; N], TempDir) {
     wait_until("the leader prints its report", || report().is_some());
     let report = report().unwrap();
     assert!(report["commits"].as_u64() >= Some(COMMITS), "{report}");
+    assert!(report["ops_per_s"].as_u64() > Some(0), "{report}");
     assert_eq!(processes.iter().map(Process::leadership_changes).sum::<usize>(), 1);
     (processes, dir)
 }

@@ -11,6 +11,7 @@ pub mod certificates;
 #[path = "../../../jraft-core/sim/src/checks/linear/mod.rs"]
 pub mod linearizability;
 mod paced_clock;
+pub mod polling;
 pub mod ports;
 pub mod process;
 pub mod recordings;
