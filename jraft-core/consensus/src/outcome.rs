@@ -1,4 +1,4 @@
-//! [`Outcome`], which tells the caller whether its task was committed.
+//! [`Outcome`], the result of a task: committed, rejected or unknown.
 
 use std::any::Any;
 use std::fmt;

@@ -229,7 +229,7 @@ impl Groups {
 
     /// Returns the records of the first batch of the segment that follows `previous_segment`.
     pub(super) fn checkpoint(&self, previous_segment: u64) -> Vec<(Header, Vec<u8>)> {
-        // The `Start` record tells recovery which segments it needs.
+        // The `Start` record lists the segments with live entries, so their sizes must be exact.
         debug_assert!(
             self.live.is_sum_of(self.by_number.values().flat_map(|group| group.index.stretches())),
             "the live bytes of each segment must equal the size of its stretches"
