@@ -26,6 +26,11 @@ pub enum Error {
     /// check the state of the group.
     #[error("outcome unknown: {0}")]
     Unknown(Status),
+    /// The command of a [`StoredApp`](crate::StoredApp) has failed, and changed nothing.
+    ///
+    /// The error is committed like a reply, so a retry with the same request ID returns it again.
+    #[error("the command failed: {0}")]
+    Command(CommandError),
     /// The command was applied, but its reply is not available. Do not retry it.
     #[error("applied at index {index}, but {}", reason.message())]
     ReplyUnavailable {
@@ -37,8 +42,33 @@ pub enum Error {
     },
 }
 
+/// Why the command of a [`StoredApp`](crate::StoredApp) has failed: `apply` has returned an error,
+/// panicked, or exceeded a limit. `Display` prints the [message](Self::message).
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[error("{}", status.message())]
+pub struct CommandError {
+    index: LogIndex,
+    status: Status,
+}
+
+impl CommandError {
+    pub(crate) fn new(index: LogIndex, message: String) -> Self {
+        Self { index, status: Status::new(RaftError::EINVAL, message) }
+    }
+
+    /// Returns the message of the application's error, with its causes. It is cut off at 4 KiB.
+    pub fn message(&self) -> &str {
+        self.status.message()
+    }
+
+    /// Returns the index of the log entry that records the failure.
+    pub const fn index(&self) -> LogIndex {
+        self.index
+    }
+}
+
 impl Error {
-    /// Returns `true` if the request has certainly had no effect.
+    /// Returns `true` for [`Error::Rejected`]: the request was not executed, and never will be.
     pub const fn is_rejected(&self) -> bool {
         matches!(self, Self::Rejected(_))
     }
@@ -47,6 +77,7 @@ impl Error {
     pub const fn status(&self) -> &Status {
         match self {
             Self::Rejected(rejection) => rejection.status(),
+            Self::Command(error) => &error.status,
             Self::Unknown(status) | Self::ReplyUnavailable { reason: status, .. } => status,
         }
     }
@@ -58,6 +89,7 @@ impl Error {
     /// | 400, 413 | not applied: invalid, too large, or the request ID was reused | no |
     /// | 403 | not applied: a member has denied access | no |
     /// | 409 | outcome unknown: the request ID is too old | no |
+    /// | 422 | the command has failed, and changed nothing | not unchanged |
     /// | 500 | applied, but the reply is unavailable | no |
     /// | 503 | not applied | yes |
     /// | 504 | outcome unknown | with the same request ID |
@@ -66,6 +98,7 @@ impl Error {
             Self::Rejected(rejection) => rejection.http_status(),
             Self::Unknown(status) if status.is(RaftError::ESTALE) => 409,
             Self::Unknown(_) => 504,
+            Self::Command(_) => 422,
             Self::ReplyUnavailable { .. } => 500,
         }
     }
@@ -125,7 +158,7 @@ impl From<Error> for Status {
     fn from(error: Error) -> Self {
         match error {
             Error::Rejected(rejection) => rejection.into(),
-            Error::Unknown(status) => status,
+            Error::Unknown(status) | Error::Command(CommandError { status, .. }) => status,
             Error::ReplyUnavailable { .. } => Self::new(RaftError::EINTERNAL, error.to_string()),
         }
     }

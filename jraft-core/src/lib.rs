@@ -133,7 +133,7 @@ pub use app::{StoredApp, StoredHandle};
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use client::fuzz::fuzz_client;
-pub use error::Error;
+pub use error::{CommandError, Error};
 #[doc(inline)]
 pub use jraft_consensus::Rejection;
 #[doc(inline)]
@@ -236,7 +236,9 @@ pub mod storage {
 /// The interface between a [`StoredApp`] and its database.
 #[cfg(feature = "wal")]
 pub mod store {
-    pub use crate::app::{MetadataChange, Store, Stored, TransactionOf, ViewOf};
+    pub use crate::app::{
+        Call, CallKind, Interrupt, Recording, Store, Stored, TestApp, TransactionOf, ViewOf,
+    };
     pub use crate::service::{DiskSpace, Location};
 }
 
@@ -256,9 +258,13 @@ pub mod sim {
     pub use crate::app::{StandaloneApp, decode_replicated, encode_command, required_version};
     pub use crate::command::{
         ClientInterceptor, ProposalCallback, RawHandle, RawProposal, apply_standalone, state_hash,
+        writes_in,
     };
     pub use crate::node::{Inspector, NodeView, PeerProgress};
-    pub use crate::state_machine::ForwardingStateMachine;
+    pub use crate::state_machine::{
+        EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine,
+        RoundEvaluator,
+    };
     #[doc(inline)]
     pub use jraft_spi::sim::*;
 }

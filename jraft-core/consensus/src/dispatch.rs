@@ -51,6 +51,7 @@ impl NodeState {
             // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}
             Event::Batch(batch) => self.on_batch(*batch, step),
+            Event::Evaluated(round) => self.on_evaluated(round, step),
             Event::BatchConfirmed(last) => self.last_confirmed_batch = last,
 
             Event::Request { request, reply, arrived_at } => {
@@ -79,13 +80,12 @@ impl NodeState {
             }
             Event::Snapshot(job_id, event) => self.on_snapshot_event(job_id, event, step),
             Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
-            Event::CheckpointNeeded(index) => self.snapshots.min_checkpoint_index = index,
             Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
 
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::StuckCall(method, elapsed) => {
-                if self.on_long_state_machine_call(elapsed, step) {
+                if self.on_long_state_machine_call(method, elapsed, step) {
                     step.record(LogEvent::StuckCall(method, elapsed));
                 }
             }
@@ -186,7 +186,7 @@ impl NodeState {
     }
 
     /// Ends a step: persists and sends new entries, and advances membership changes, reads,
-    /// transfers and compaction. `applied` is the state machine's applied index.
+    /// transfers, compaction and rounds. `applied` is the state machine's applied index.
     pub fn after_events(&mut self, applied: LogIndex, step: &mut Step) {
         // These two may append entries, so they precede the write.
         self.append_entry_after_corrupt_snapshot(step);
@@ -200,6 +200,7 @@ impl NodeState {
         self.advance_transfer(step);
         self.check_compaction(applied, step);
         self.release_memory(applied);
+        self.advance_rounds(step);
         self.update_progress(applied, step.now);
     }
 

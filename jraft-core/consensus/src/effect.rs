@@ -24,6 +24,7 @@ use super::log::{EntrySlice, EntrySlices};
 use super::log_event::LogEvent;
 use super::reason::Reason;
 use super::replication::batch::{AppendedBatch, BatchResponder};
+use super::replication::rounds::Round;
 use super::snapshot::checkpoint::SnapshotKind;
 use crate::completion::{AcceptedTask, ProposedTask, Reader};
 
@@ -139,6 +140,9 @@ pub enum Effect {
     },
     /// Invokes a state machine callback, after the entries of all earlier `Commit` effects.
     Fsm(FsmNotice),
+    /// Makes the state machine evaluate proposals, after the entries of all earlier `Commit`
+    /// effects. Completes with `Event::Evaluated`.
+    Evaluate(Round),
 
     // Snapshots.
     /// Makes the state machine save a snapshot, once the runtime has a slot for it. Slots limit how
@@ -187,6 +191,10 @@ pub enum Effect {
         /// Why this node did not accept it.
         reason: Reason,
     },
+    /// Holds a task while its payload waits for its [round](crate::replication::rounds).
+    TaskQueued(ProposedTask),
+    /// Releases the oldest of those tasks, with the ID of its entry or the reason for its rejection.
+    TaskDequeued(Result<LogId, Reason>),
     /// Registers a batch that was appended to the log. It gets its response when it commits.
     BatchAppended(AppendedBatch),
     /// Rejects a batch of which no entry was appended.
@@ -194,6 +202,13 @@ pub enum Effect {
         /// Passes the rejection to the member that sent the batch.
         responder: BatchResponder,
         /// Why this node did not accept it.
+        reason: Reason,
+    },
+    /// Reports an unknown outcome for a batch of which only the first entries were appended.
+    BatchInterrupted {
+        /// Passes the outcome to the member that sent the batch.
+        responder: BatchResponder,
+        /// Why this node does not append the rest.
         reason: Reason,
     },
     /// Reports that this node has stepped down. The pending tasks that are not known to be
@@ -271,9 +286,11 @@ impl Effect {
             Self::Compact { .. } => ("before compact", "after compact"),
             Self::Reply { .. } | Self::ReplyHeartbeat { .. } => ("before reply", "after reply"),
             Self::Commit { .. } => ("before commit", "after commit"),
+            Self::Evaluate(_) => ("before evaluate", "after evaluate"),
+            Self::TaskQueued(_) | Self::TaskDequeued(_) => ("before queue", "after queue"),
             Self::Fsm(_) => ("before fsm notice", "after fsm notice"),
             Self::Accepted(_) | Self::BatchAppended(_) => ("before accepted", "after accepted"),
-            Self::Rejected { .. } | Self::BatchRejected { .. } => {
+            Self::Rejected { .. } | Self::BatchRejected { .. } | Self::BatchInterrupted { .. } => {
                 ("before rejected", "after rejected")
             }
             Self::OrphanPendingTasks { .. } => ("before orphan pending", "after orphan pending"),

@@ -22,6 +22,7 @@ use super::effect::{
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
 use super::replication::batch::CommandBatch;
+use super::replication::rounds::EvaluatedRound;
 use super::snapshot::SnapshotPurpose;
 use crate::node_status::Halted;
 
@@ -45,6 +46,8 @@ pub enum Event {
     Tasks,
     /// A batch of commands from a member of a forwarding group, which may be this node.
     Batch(Box<CommandBatch>),
+    /// The result of `Effect::Evaluate`.
+    Evaluated(EvaluatedRound),
     /// The leader has committed a batch of this node, which ends with this entry.
     BatchConfirmed(LogId),
 
@@ -105,9 +108,6 @@ pub enum Event {
     /// A peer could not download the snapshot that ends at this index, because a local file is
     /// corrupt or unreadable. The text names the file and the problem.
     SnapshotCorrupt(LogIndex, String),
-    /// Requests a checkpoint that covers this index, after which the database can delete the
-    /// replies that it stores up to there.
-    CheckpointNeeded(LogIndex),
     /// Keeps the snapshot that serves as the backup for this long from now, and then releases it.
     KeepBackupFor(Duration),
 

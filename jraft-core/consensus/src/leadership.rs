@@ -25,6 +25,7 @@ use super::recovery::incarnation::Incarnations;
 use super::replication::ballot_box::BallotBox;
 use super::replication::batch::BatchOrder;
 use super::replication::replicator::Replicator;
+use super::replication::rounds::RoundQueue;
 use super::replication::sender::Sender;
 use super::setup::Setup;
 
@@ -46,6 +47,8 @@ pub(crate) struct Leadership {
     pub(crate) ballot_box: BallotBox,
     /// Keeps each member's batches of commands in order.
     pub(crate) batch_order: BatchOrder,
+    /// The proposals that wait to be evaluated. Empty unless the leader evaluates commands.
+    pub(crate) rounds: RoundQueue,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
     uncommitted_first_own_index: Option<LogIndex>,
@@ -116,6 +119,7 @@ impl Leadership {
             ballot_box: BallotBox::new(last_index.next()),
             uncommitted_first_own_index: Some(last_index.next()),
             batch_order: BatchOrder::default(),
+            rounds: RoundQueue::default(),
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,

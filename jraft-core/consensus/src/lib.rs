@@ -67,7 +67,8 @@
 //! - [`election`] also has SOFAJRaft's election priorities, and an early campaign after the
 //!   leader's process has exited.
 //! - [`replication`] also accepts batches of commands that other members forward to the leader. A
-//!   group that works this way is a *forwarding group*.
+//!   group that works this way is a *forwarding group*. In some of these, the leader evaluates the
+//!   commands and appends their writes ([`replication::rounds`]).
 //! - [`health`] handles full and stalled disks, and state machines that have *halted* because they
 //!   cannot apply an entry. It also decides whether a member is ready.
 //! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and

@@ -220,11 +220,11 @@ impl NodeState {
         self.role = Role::Error;
 
         let mut readers = self.read.pending.take_responders();
-        if let Some(leadership) = &mut self.leadership {
+        let mut leadership = self.leadership.take();
+        if let Some(leadership) = &mut leadership {
             readers.append(&mut leadership.take_responders());
         }
         self.leader = None;
-        self.leadership = None;
         self.election.candidacy = None;
         self.election.pre_vote = None;
         self.cancel_deferred_messages(step);
@@ -234,6 +234,9 @@ impl NodeState {
         let abandoned_effects = std::mem::take(&mut step.effects);
         step.push(Effect::DropUnexecutedEffects(abandoned_effects));
         step.push(Effect::RespondReads { responders: readers, result: Err(reason.clone()) });
+        if let Some(leadership) = leadership {
+            leadership.rounds.reject(&reason, step);
+        }
 
         let status = reason.status();
         let to = (self.role, self.term);

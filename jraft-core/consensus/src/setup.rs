@@ -55,6 +55,12 @@ impl Setup {
         !matches!(self.start_method, StartMethod::Start)
     }
 
+    /// Returns whether the leader evaluates commands in [rounds](crate::replication::rounds), and
+    /// appends their writes.
+    pub(crate) const fn evaluates_on_leader(&self) -> bool {
+        matches!(self.start_method, StartMethod::Stored)
+    }
+
     pub(crate) const fn me(&self) -> &PeerId {
         &self.id.peer
     }

@@ -41,10 +41,10 @@ impl StateMachine for BuggyTotal {
         Ok(self.file.write(SECOND_SECTOR, &entries.position().to_bytes())?)
     }
 
-    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         match self.bug {
             Bug::NoSync => SyncState::new(|| Ok(())),
-            _ => self.total.on_sync(checkpoint),
+            _ => self.total.on_sync(),
         }
     }
 

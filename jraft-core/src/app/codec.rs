@@ -7,18 +7,23 @@
 use std::any::type_name;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{LogIndex, RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::shape::{ShapeError, check_depth_and_length};
 use super::strict;
+use crate::error::{CommandError, Error};
 
 /// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
-/// The first byte of a reply that could not be encoded; the error message follows. No MessagePack
+/// The first byte of an error in place of a reply. Its kind and its message follow. No MessagePack
 /// value starts with this byte.
-const UNENCODABLE_REPLY: u8 = 0xc1;
+const ERROR: u8 = 0xc1;
+/// The command was applied, but its reply could not be encoded.
+const UNENCODABLE_REPLY: u8 = 0;
+/// The command has failed, and changed nothing.
+const FAILED_COMMAND: u8 = 1;
 /// The size of the buffer that consecutive replies share, and the free space at which it is
 /// replaced.
 const REPLY_BUFFER: usize = 1024;
@@ -93,16 +98,27 @@ pub(crate) fn encode_reply(buffer: &mut BytesMut, reply: &impl Serialize) -> Byt
     }
     if let Err(error) = rmp_serde::encode::write_named(&mut buffer.writer(), reply) {
         buffer.clear();
-        buffer.put_u8(UNENCODABLE_REPLY);
+        buffer.put_slice(&[ERROR, UNENCODABLE_REPLY]);
         buffer.put_slice(error.to_string().as_bytes());
     }
     buffer.split().freeze()
 }
 
-/// Decodes a reply. Fails with `EINTERNAL` if it could not be encoded or cannot be decoded.
-pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
-    let message = match bytes.split_first() {
-        Some((&UNENCODABLE_REPLY, error)) => {
+/// Encodes the error of a command that has changed nothing. It is replicated and stored for retries
+/// like a reply.
+#[cfg(feature = "wal")]
+pub(super) fn encode_failure(message: &str) -> Bytes {
+    [&[ERROR, FAILED_COMMAND], message.as_bytes()].concat().into()
+}
+
+/// Decodes the reply to the command at `index`, or the error in its place.
+pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8], index: LogIndex) -> Result<O, Error> {
+    let message = match bytes {
+        [ERROR, FAILED_COMMAND, message @ ..] => {
+            let message = String::from_utf8_lossy(message).into_owned();
+            return Err(Error::Command(CommandError::new(index, message)));
+        }
+        [ERROR, UNENCODABLE_REPLY, error @ ..] => {
             format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
         }
         _ => match decode_leniently(bytes) {
@@ -110,7 +126,7 @@ pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Statu
             Err(error) => format!("cannot decode the reply as `{}`: {error}", type_name::<O>()),
         },
     };
-    Err(Status::new(RaftError::EINTERNAL, message))
+    Err(Error::ReplyUnavailable { index, reason: Status::new(RaftError::EINTERNAL, message) })
 }
 
 /// Encodes the state for a snapshot.
@@ -161,7 +177,7 @@ mod tests {
         }
         let add = Add { amount: 5, note: "new".to_owned() };
         let reply = encode_reply(&mut BytesMut::new(), &add);
-        assert_eq!(decode_reply::<OldAdd>(&reply).unwrap().amount, 5);
+        assert_eq!(decode_reply::<OldAdd>(&reply, LogIndex(1)).unwrap().amount, 5);
         assert!(decode::<OldAdd>(&reply).is_err());
         assert!(decode_state::<OldAdd>(&encode_state(&add).unwrap()).is_err());
     }
@@ -172,7 +188,7 @@ mod tests {
         // followed by an extra byte.
         for bytes in [&[][..], &[0xc1], &[0x93, 1], &[0x90, 1]] {
             assert!(decode::<Add>(bytes).is_err(), "{bytes:?}");
-            assert!(decode_reply::<Add>(bytes).is_err(), "{bytes:?}");
+            assert!(decode_reply::<Add>(bytes, LogIndex(1)).is_err(), "{bytes:?}");
             assert!(decode_state::<Add>(bytes).is_err(), "{bytes:?}");
         }
     }

@@ -97,6 +97,7 @@ impl<A: Application> AppHandle<A> {
     /// - [`Error::Unknown`]: the command may have been applied. This node stopped, its state
     ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may
     ///   include the command, or it could not reach a quorum before the timeout.
+    /// - [`Error::Command`]: the `apply` of a `StoredApp` has failed, and changed nothing.
     /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable): the command was applied, but its
     ///   reply could not be encoded or decoded.
     ///
@@ -165,7 +166,8 @@ impl<A: Application> AppHandle<A> {
     /// Returns the highest `VERSION` that all members support, as recorded in the entries
     /// that this member has applied.
     ///
-    /// Commands that require a higher version are rejected. The value never decreases.
+    /// Commands that require a higher version are rejected. The value never decreases. For a
+    /// `StoredApp`, it is the version of the schema, and 0 until a new group has been migrated.
     pub fn common_version(&self) -> u32 {
         self.raw.common_version()
     }
@@ -222,7 +224,7 @@ impl<A: Application> AppProposal<A> {
     /// Returns the [`Error`] described at [`AppHandle::propose`].
     pub async fn with_index(self) -> Result<(A::Reply, LogIndex), Error> {
         let AppliedReply { index, reply } = self.reply_future.await?;
-        Ok((decode_reply_at::<A>(&reply, index)?, index))
+        Ok((decode_reply(&reply, index)?, index))
     }
 }
 
@@ -231,10 +233,6 @@ impl<A: Application> Future for AppProposal<A> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let AppliedReply { index, reply } = ready!(Pin::new(&mut self.reply_future).poll(context))?;
-        Poll::Ready(decode_reply_at::<A>(&reply, index))
+        Poll::Ready(decode_reply(&reply, index))
     }
-}
-
-fn decode_reply_at<A: Application>(reply: &[u8], index: LogIndex) -> Result<A::Reply, Error> {
-    decode_reply(reply).map_err(|status| Error::ReplyUnavailable { index, reason: status })
 }

@@ -28,7 +28,8 @@ pub use self::handle::{AppHandle, AppProposal};
 pub use self::standalone::{StandaloneApp, decode_replicated, encode_command, required_version};
 #[cfg(feature = "wal")]
 pub use self::stored::{
-    MetadataChange, Store, Stored, StoredApp, StoredHandle, TransactionOf, ViewOf,
+    Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
+    TransactionOf, ViewOf,
 };
 use crate::command::Requirements;
 use crate::state_machine::{ApplyContext, GroupTime};
@@ -77,6 +78,11 @@ use crate::state_machine::{ApplyContext, GroupTime};
 /// The state, commands and replies are encoded as MessagePack with field names. A command or
 /// snapshot with an unknown field is an error. Read the [upgrade guide](crate::guide::upgrades)
 /// before you change these types or the behavior of `apply`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` does not implement `App`",
+    note = "`start_app` replicates an `App`, whose state is in memory",
+    note = "for a `StoredApp`, call `start_stored::<{Self}>()`; for a `StateMachine`, call `start`"
+)]
 pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// The command type. Lists and maps can be nested up to 128 levels deep.
     type Command: Serialize + DeserializeOwned + Send + 'static;
@@ -173,6 +179,11 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
 /// An application that has an [`AppHandle`]: any [`App`], or `Stored<A>` for a `StoredApp`.
 ///
 /// Use it as a bound in code that works with both. It cannot be implemented outside this crate.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` does not implement `App`",
+    note = "the handle of a `StoredApp` is `StoredHandle<{Self}>`, and its `Application` is \
+            `Stored<{Self}>`"
+)]
 pub trait Application: 'static {
     /// The command type.
     type Command: Serialize + DeserializeOwned + Send + 'static;

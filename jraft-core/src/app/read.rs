@@ -12,13 +12,63 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::state::{State, TryReadError};
 use super::{AppHandle, Application};
 use crate::rejection;
+use crate::sync::Mutex;
 
 /// The number of reads of one database that can run at a time. Each takes a thread and a view.
 const MAX_DATABASE_READS: usize = 32;
 
 /// Opens a view of a database. Only the FSM worker may call it, so that it never sees a snapshot
 /// that is half loaded.
-type OpenView<V> = Arc<dyn Fn() -> Result<V, Status> + Send + Sync>;
+type OpenView<V> = Arc<dyn Fn() -> Result<(V, Interrupt), Status> + Send + Sync>;
+
+/// Makes the current and all later operations of one view fail. It is called from another thread,
+/// possibly after the view has been dropped, and must then have no effect. It must not block.
+#[cfg_attr(not(feature = "wal"), allow(unreachable_pub, reason = "a store needs a directory"))]
+pub type Interrupt = Box<dyn FnOnce() + Send>;
+
+/// Interrupts a read of a database when its caller stops waiting for it.
+#[derive(Default)]
+struct Cancellation(Mutex<CancellationState>);
+
+#[derive(Default)]
+enum CancellationState {
+    #[default]
+    NotStarted,
+    Running(Interrupt),
+    Ended,
+}
+
+impl Cancellation {
+    /// Records that the read starts. Returns `false` if its caller has already left.
+    fn start(&self, interrupt: Interrupt) -> bool {
+        let mut state = self.0.lock();
+        let has_caller = matches!(*state, CancellationState::NotStarted);
+        if has_caller {
+            *state = CancellationState::Running(interrupt);
+        }
+        has_caller
+    }
+
+    /// Ends the read. Returns its interrupt if it was running.
+    fn end(&self) -> Option<Interrupt> {
+        let previous = std::mem::replace(&mut *self.0.lock(), CancellationState::Ended);
+        match previous {
+            CancellationState::Running(interrupt) => Some(interrupt),
+            CancellationState::NotStarted | CancellationState::Ended => None,
+        }
+    }
+}
+
+/// Held by the future of a read.
+struct InterruptOnDrop(Arc<Cancellation>);
+
+impl Drop for InterruptOnDrop {
+    fn drop(&mut self) {
+        if let Some(interrupt) = self.0.end() {
+            interrupt();
+        }
+    }
+}
 
 /// The access of a handle to the state.
 pub(super) enum Reader<V> {
@@ -39,7 +89,9 @@ impl<V> Clone for Reader<V> {
 
 impl<V> Reader<V> {
     #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
-    pub(super) fn database(open: impl Fn() -> Result<V, Status> + Send + Sync + 'static) -> Self {
+    pub(super) fn database(
+        open: impl Fn() -> Result<(V, Interrupt), Status> + Send + Sync + 'static,
+    ) -> Self {
         let permits = Arc::new(Semaphore::new(MAX_DATABASE_READS));
         Self::Database { open_view: Arc::new(open), permits }
     }
@@ -48,7 +100,10 @@ impl<V> Reader<V> {
     pub(super) fn read_blocking<T>(&self, f: impl FnOnce(&V) -> T) -> Result<T, Status> {
         match self {
             Self::Memory(state) => state.lock().read(f),
-            Self::Database { open_view, .. } => Ok(f(&open_view()?)),
+            Self::Database { open_view, .. } => {
+                let (view, _) = open_view()?;
+                Ok(f(&view))
+            }
         }
     }
 
@@ -86,7 +141,8 @@ impl<A: Application> AppHandle<A> {
     /// another read.
     ///
     /// # Cancel safety
-    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it. If
+    /// `f` is already reading a database, its queries fail from then on.
     pub async fn read<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
@@ -124,7 +180,8 @@ impl<A: Application> AppHandle<A> {
     /// an error of [`Self::read_local`].
     ///
     /// # Cancel safety
-    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it. If
+    /// `f` is already reading a database, its queries fail from then on.
     pub async fn read_after<T: Send + 'static>(
         &self,
         index: LogIndex,
@@ -157,7 +214,8 @@ impl<A: Application> AppHandle<A> {
     /// read.
     ///
     /// # Cancel safety
-    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it. If
+    /// `f` is already reading a database, its queries fail from then on.
     pub async fn read_local<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
@@ -207,15 +265,22 @@ impl<A: Application> AppHandle<A> {
         if self.node().applied() < index {
             shared.read_at(index, || ()).await?;
         }
+        self.raw.wait_for_schema().await?;
         let permit = self.read_permit(permits).await?;
 
         let open_view = Arc::clone(open_view);
         let spawner = Arc::clone(&shared.env.spawn);
         let (sender, receiver) = oneshot::channel();
+        let cancellation = Arc::new(Cancellation::default());
+        let _interrupt_on_drop = InterruptOnDrop(Arc::clone(&cancellation));
         let start = move || {
-            let view = open_view()?;
+            let (view, interrupt) = open_view()?;
+            if !cancellation.start(interrupt) {
+                return Ok(());
+            }
             let task = async move {
                 let result = catch_unwind(AssertUnwindSafe(move || f(&view)));
+                drop(cancellation.end());
                 // The caller may have dropped its future.
                 drop(sender.send(result));
                 drop(permit);

@@ -1,11 +1,15 @@
 //! Starts a group that replicates an `App`.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
 use super::codec::decode;
 use super::machine::AppMachine;
 use super::read::Reader;
 use super::{App, AppHandle, Application};
 use crate::command::{AppInfo, Requirements};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
+use crate::sync::panic_text;
 
 impl RaftGroupBuilder {
     /// Starts a node that replicates `app`. The returned service provides an [`AppHandle`], which
@@ -38,11 +42,16 @@ impl RaftGroupBuilder {
 }
 
 pub(super) fn app_info<A: Application>() -> AppInfo {
-    AppInfo { requirements: Box::new(requirements::<A>), version: A::version(), has_store: false }
+    let requirements = Box::new(requirements::<A>);
+    AppInfo { requirements, version: A::version(), has_store: false, status: Arc::default() }
 }
 
 /// Decodes a command and returns what it requires.
 pub(super) fn requirements<A: Application>(command: &[u8]) -> Result<Requirements, String> {
-    let command: A::Command = decode(command).map_err(|error| error.to_string())?;
-    Ok(A::requirements(&command))
+    // This runs on an event loop, and the command may come from a remote client.
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        let command: A::Command = decode(command).map_err(|error| error.to_string())?;
+        Ok(A::requirements(&command))
+    }));
+    result.unwrap_or_else(|panic| Err(format!("the application panicked: {}", panic_text(&*panic))))
 }

@@ -287,7 +287,7 @@ impl Shared {
 
 fn decode<T: DeserializeOwned>(applied: AppliedReply) -> Result<T, Error> {
     let AppliedReply { index, reply } = applied;
-    decode_reply(&reply).map_err(|status| Error::ReplyUnavailable { index, reason: status })
+    decode_reply(&reply, index)
 }
 
 /// Converts the error of a call that has no effect, and therefore no unknown outcome.

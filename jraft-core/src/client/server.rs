@@ -565,6 +565,7 @@ fn rejection_status(rejection: &Rejection) -> Status {
 
 fn to_result(error: Error) -> CommandResult {
     match error {
+        Error::Command(_) => unreachable!("the error of a command is sent as its encoded reply"),
         Error::Rejected(Rejection::RequestIdReused { index, .. }) => CommandResult::IdReused(index),
         Error::Rejected(rejection) => CommandResult::Rejected(rejection_status(&rejection)),
         Error::Unknown(status) => CommandResult::Unknown(status),

@@ -286,6 +286,13 @@ pub(super) fn put_with_leader_fields(
     bytes.extend_from_slice(&envelope[2..]);
 }
 
+/// Replaces the timestamp in a valid envelope, if it has one.
+pub(super) fn replace_time(envelope: &mut [u8], time: GroupTime) {
+    if envelope[1] & TIME != 0 {
+        envelope[2..10].copy_from_slice(&time.0.to_be_bytes());
+    }
+}
+
 /// Returns a control entry that only carries the time.
 pub(super) fn tick(time: GroupTime) -> Vec<u8> {
     control_entry(TICK, &[], time)

@@ -15,6 +15,7 @@ use super::interceptor::ClientInterceptor;
 use super::member::Member;
 use super::proposal::ReplyFuture;
 use super::requirements::Requirements;
+use super::versions;
 use crate::node::Node;
 
 /// The part of an `AppHandle` that does not depend on the application's types.
@@ -56,6 +57,15 @@ impl RawHandle {
     /// Returns the highest application version that all members support, according to the log.
     pub(crate) fn common_version(&self) -> u32 {
         self.member.forwarding.recorded_app_version()
+    }
+
+    /// Waits until this member's database has a schema, which a new group gets from its log.
+    pub(crate) async fn wait_for_schema(&self) -> Result<(), Rejection> {
+        if self.common_version() > 0 {
+            return Ok(());
+        }
+        let member = self.member.clone();
+        self.node().inner().run_on_event_loop(versions::wait_for_schema(member)).await
     }
 
     /// Submits a command that already starts with an envelope header. `id` is the request ID in

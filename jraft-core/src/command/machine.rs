@@ -8,12 +8,22 @@
 //! the log), the recorded versions, the dedup table and the session table.
 //! The simulator checks that this state is the same on all members, and that the group time never
 //! decreases (the invariants `state_machine_safety`, `snapshot_content` and `monotonic_time`).
+//!
+//! This file applies the commands of an `App`. If only the leader runs the application, as with a
+//! `StoredApp`, [`evaluate`] turns proposals into entries on the leader, and [`replay`] applies
+//! those entries on every member.
 
+mod evaluate;
+mod replay;
+
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jraft_consensus::LeaderChange;
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
+use jraft_consensus::replication::rounds::Round;
 use jraft_spi::message::{StartMethod, SupportedVersions};
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
@@ -28,6 +38,7 @@ use super::metadata::{self, Metadata};
 use super::result::{CommandResult, take_reply};
 use super::versions::spawn_version_recorder;
 use crate::command::hash_check::checker::StateHash;
+use crate::node::AppPart;
 use crate::state_machine::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, GroupTime,
     HostedMachine, LIBRARY_STATE_FILE, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine,
@@ -39,7 +50,7 @@ pub(super) struct EnvelopeMachine {
     inner: Box<dyn ForwardingStateMachine>,
     forwarding: Arc<ForwardingState>,
     time: GroupTime,
-    /// The application version that all members run. A new group starts at version 1.
+    /// The application version that all members run.
     version: u32,
     dedup: DedupTable,
     sessions: SessionTable,
@@ -53,7 +64,11 @@ pub(super) struct EnvelopeMachine {
     infos: Vec<CommandInfo>,
     /// Whether the current entries are already in the application's database, so that they update
     /// only the library's state.
-    is_replaying: bool,
+    is_in_database: bool,
+    /// The term of the leader whose migration has failed, while the status shows that failure.
+    failed_migration_term: Option<Term>,
+    /// Generates the seeds of evaluations. `None` until the first round.
+    seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
 }
 
 impl EnvelopeMachine {
@@ -63,16 +78,18 @@ impl EnvelopeMachine {
     ) -> Self {
         Self {
             inner,
+            version: forwarding.recorded_app_version(),
             forwarding,
             time: GroupTime(0),
-            version: 1,
             dedup: DedupTable::default(),
             sessions: SessionTable::default(),
             charges: None,
             applied: Applied::default(),
             envelopes: Vec::new(),
             infos: Vec::new(),
-            is_replaying: false,
+            is_in_database: false,
+            failed_migration_term: None,
+            seeds: None,
         }
     }
 
@@ -109,7 +126,7 @@ impl EnvelopeMachine {
             self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
         };
         // These reasons appear in the hash check report, where "it" is this member.
-        if self.is_replaying || !self.forwarding.is_recent(self.time) {
+        if self.is_in_database || !self.forwarding.is_recent(self.time) {
             mark_unavailable("it applied the entry too late");
             return;
         }
@@ -173,7 +190,6 @@ impl EnvelopeMachine {
         let first = &remaining[0];
         let envelope = Envelope::decode(&first.data)
             .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
-        let mut has_changes = envelope.time > Some(self.time) && !self.is_replaying;
         if let Some(time) = envelope.time {
             catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
@@ -181,43 +197,19 @@ impl EnvelopeMachine {
         if matches!(envelope.content, Content::Command(_)) {
             match self.gather_batch(remaining) {
                 Some(result) => self.deliver_result(&envelope, result),
-                None if self.is_replaying => return self.replay_batch(remaining, entries),
                 None => return self.apply_batch(remaining, entries),
             }
         }
         if let Content::RaiseVersion(versions) = envelope.content {
             self.check_supported(versions)?;
-            if versions.app_version > self.version && !self.is_replaying {
+            if versions.app_version > self.version {
                 let context = ApplyContext::new(first.id, self.time, versions.app_version);
                 self.inner.on_version(&context);
-                has_changes = true;
             }
-        }
-        if has_changes && entries.is_on_disk() {
-            // A database stores the changes of `on_time` and `on_version` with the next batch.
-            apply_all(&mut *self.inner, &mut entries.empty_batch())?;
         }
 
         self.apply_internal(first.id.index, envelope.content)?;
         entries.skip_applied(1);
-        Ok(())
-    }
-
-    /// Restores the replies of the gathered batch, which the database already holds.
-    fn replay_batch(
-        &mut self,
-        remaining: &[LogEntry],
-        entries: &mut Entries<'_>,
-    ) -> Result<(), ApplyError> {
-        for (position, entry) in remaining.iter().enumerate().take(self.envelopes.len()) {
-            if let Some(key) = self.envelopes[position].key
-                && let Some(reply) =
-                    catch_panic("stored_reply", || self.inner.stored_reply(entry.id.index))?
-            {
-                self.store_reply(key, &reply);
-            }
-            entries.skip_applied(1);
-        }
         Ok(())
     }
 
@@ -242,7 +234,6 @@ impl EnvelopeMachine {
 
         let consumed = self.infos.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, |error| unwrapped.rolled_back(error));
-        let result = result.map_err(|error| ApplyError::new(unwrapped.describe(&error)));
         let applied = consumed.saturating_sub(rolled_back);
         self.complete_commands(&remaining[..applied], entries.slots());
         entries.skip_applied(applied);
@@ -301,7 +292,7 @@ impl EnvelopeMachine {
         if time > self.time {
             self.time = time;
             self.dedup.advance_time(time);
-            if !self.is_replaying {
+            if !self.forwarding.app_info.has_store {
                 self.inner.on_time(&ApplyContext::new(id, time, self.version));
             }
         }
@@ -330,7 +321,10 @@ impl EnvelopeMachine {
 
     /// Records that all members run `versions`.
     fn raise_version(&mut self, versions: SupportedVersions) {
-        self.version = self.version.max(versions.app_version);
+        if versions.app_version > self.version {
+            self.version = versions.app_version;
+            self.forwarding.app_info.status.set_failure(AppPart::Migration, None);
+        }
         self.forwarding.set_recorded_app_version(self.version);
         self.forwarding.raise_recorded_protocol_version(versions.protocol_version);
     }
@@ -378,17 +372,17 @@ impl EnvelopeMachine {
 
 impl HostedMachine for EnvelopeMachine {
     fn start_method(&self) -> StartMethod {
-        StartMethod::Typed
+        if self.forwarding.app_info.has_store { StartMethod::Stored } else { StartMethod::App }
     }
 
-    fn converts_snapshots(&self) -> bool {
-        self.forwarding.app_info.has_store
+    fn evaluate(&mut self, round: &Round) -> io::Result<Vec<(Bytes, Option<u64>)>> {
+        self.evaluate_round(round)
     }
 
-    fn replay(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.is_replaying = true;
+    fn update_library_state(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        self.is_in_database = true;
         let result = self.on_apply(entries);
-        self.is_replaying = false;
+        self.is_in_database = false;
         result
     }
 
@@ -412,15 +406,20 @@ impl StateMachine for EnvelopeMachine {
         self.inner.on_open()
     }
 
-    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
-        self.inner.on_sync(checkpoint)
+    fn on_sync(&mut self) -> SyncState {
+        self.inner.on_sync()
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         while let remaining @ [_, ..] = entries.remaining() {
-            if let Err(error) = self.apply_next(remaining, entries) {
+            let result = if self.forwarding.app_info.has_store {
+                self.replay_next(remaining, entries)
+            } else {
+                self.apply_next(remaining, entries)
+            };
+            if let Err(error) = result {
                 self.complete_local_commands(entries);
-                // `apply_next` advances only past applied entries, so there is nothing to roll
+                // `entries` has advanced only past applied entries, so there is nothing to roll
                 // back.
                 return Err(error.roll_back(0));
             }
@@ -464,6 +463,10 @@ impl StateMachine for EnvelopeMachine {
     /// starts with a configuration entry.
     fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
         self.forwarding.tracker.on_applied(id.term, self.applied.fence_epoch);
+        // Each leader tries the migration again, possibly with a fixed binary.
+        if self.failed_migration_term.take_if(|term| *term < id.term).is_some() {
+            self.forwarding.app_info.status.set_failure(AppPart::Migration, None);
+        }
         self.inner.on_configuration_committed(conf, id);
     }
 

@@ -19,7 +19,8 @@ use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::requirements::Requirements;
 use super::time::LeaderClock;
 use crate::command::hash_check::checker::StateHash;
-use crate::node::Node;
+use crate::node::{AppStatus, Node};
+use crate::service::VersionLimit;
 use crate::state_machine::{GroupTime, SaveSnapshot};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -32,8 +33,10 @@ pub(crate) struct AppInfo {
     pub(crate) requirements: RequirementsFn,
     /// The application version of this binary.
     pub(crate) version: u32,
-    /// Whether it is a `StoredApp`.
+    /// Whether it is a `StoredApp`, whose commands only the leader evaluates.
     pub(crate) has_store: bool,
+    /// Its failures, for the node's report.
+    pub(crate) status: Arc<AppStatus>,
 }
 
 /// State shared between the FSM worker, the handles and the request processors.
@@ -42,7 +45,10 @@ pub(crate) struct ForwardingState {
     pub(super) tracker: Tracker,
     pub(super) clock: Arc<LeaderClock>,
     pub(super) app_info: AppInfo,
-    /// The application version that all members run, according to the applied log.
+    /// See `RaftGroupBuilder::version_limit`.
+    version_limit: Option<VersionLimit>,
+    /// The application version that all members run, according to the applied log. An `App` starts
+    /// at 1. A `StoredApp` starts at 0, because its first schema is in the log too.
     recorded_app_version: AtomicU32,
     /// The highest protocol version that a version entry in the applied log records, or 0.
     recorded_protocol_version: AtomicU32,
@@ -57,13 +63,15 @@ pub(crate) struct ForwardingState {
 }
 
 impl ForwardingState {
-    pub(super) fn new(app_info: AppInfo) -> Arc<Self> {
+    pub(super) fn new(app_info: AppInfo, version_limit: Option<VersionLimit>) -> Arc<Self> {
+        let initial_version = if app_info.has_store { 0 } else { 1 };
         Arc::new(Self {
             queue: CommandQueue::default(),
             tracker: Tracker::default(),
             clock: Arc::new(LeaderClock::new()),
             app_info,
-            recorded_app_version: AtomicU32::new(1),
+            version_limit,
+            recorded_app_version: AtomicU32::new(initial_version),
             recorded_protocol_version: AtomicU32::new(0),
             hashes: Arc::default(),
             node: Mutex::new(None),
@@ -78,7 +86,13 @@ impl ForwardingState {
         let env = &node.inner().env;
         let purpose = format!("origin of {} at {}", node.inner().id, env.clock.now().as_nanos());
         self.tracker.set_origin(env.rng.stream(&purpose)());
+        node.inner().app_status.get_or_init(|| Arc::clone(&self.app_info.status));
         *self.node.lock() = Some(node.clone());
+    }
+
+    /// Returns the highest application version that this member may record as the leader.
+    pub(super) fn version_limit(&self) -> u32 {
+        self.version_limit.as_ref().map_or(u32::MAX, |limit| limit())
     }
 
     /// Returns the application version that all members run, according to the applied log.

@@ -17,6 +17,9 @@
 //! 4. The sender's own state machine applies the command and produces the reply ([`machine`],
 //!    [`forward::tracker`]).
 //!
+//! With a `StoredApp`, the leader first evaluates the commands of step 3, and appends their writes
+//! and replies instead ([`evaluated`]). It may then append a batch in several parts.
+//!
 //! # Order and exactly-once forwarding
 //!
 //! A batch names the leader's term, the sender's *epoch*, and its position in that epoch. The
@@ -42,6 +45,7 @@
 mod backoff;
 mod dedup;
 mod envelope;
+mod evaluated;
 mod forward;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
@@ -73,9 +77,9 @@ pub(crate) use self::backoff::Backoff;
 pub(crate) use self::dedup::owner::Owner;
 pub(crate) use self::dedup::request_id::RandomIds;
 pub use self::dedup::request_id::RequestId;
-#[cfg(feature = "wal")]
-pub(crate) use self::dedup::request_table::MAX_REPLY_LEN;
 pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
+#[cfg(feature = "sim")]
+pub use self::evaluated::writes_in;
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};

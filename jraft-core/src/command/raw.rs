@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -33,13 +34,14 @@ impl RaftGroupBuilder {
     /// that a command needs, or an error if the command cannot be decoded.
     pub async fn start_with_version(
         self,
-        machine: impl ForwardingStateMachine,
+        mut machine: impl ForwardingStateMachine,
         version: u32,
         required_version: fn(&[u8]) -> Result<u32, String>,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         let requirements =
             Box::new(move |command: &[u8]| required_version(command).map(Requirements::version));
-        let app_info = AppInfo { requirements, version, has_store: false };
+        let has_store = machine.evaluator().is_some();
+        let app_info = AppInfo { requirements, version, has_store, status: Arc::default() };
         self.start_forwarding_node(Box::new(machine), app_info).await
     }
 }
@@ -70,7 +72,9 @@ impl RawHandle {
         &self,
         f: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Rejection> {
-        self.node().inner().read_at(self.read_index().await?, f).await
+        let index = self.read_index().await?;
+        self.wait_for_schema().await?;
+        self.node().inner().read_at(index, f).await
     }
 
     pub async fn read_local<R: Send + 'static>(

@@ -12,7 +12,7 @@ use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
 use super::machine::EnvelopeMachine;
 use super::member::{AppInfo, ForwardingState, Member};
-use crate::node::Node;
+use crate::node::{ExtractCommand, Node};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 use crate::state_machine::ForwardingStateMachine;
 
@@ -21,12 +21,18 @@ impl RaftGroupBuilder {
     /// header that forwarding adds).
     #[inline(never)]
     pub(crate) fn start_forwarding_node(
-        self,
+        mut self,
         machine: Box<dyn ForwardingStateMachine>,
         app_info: AppInfo,
     ) -> BoxFuture<'static, Result<RaftGroupService<RawHandle>, StartError>> {
         Box::pin(async move {
-            let forwarding = ForwardingState::new(app_info);
+            let forwarding = ForwardingState::new(app_info, self.version_limit.take());
+            let extract_command: ExtractCommand = if forwarding.app_info.has_store {
+                // The log has only the writes of commands.
+                |_| Ok(None)
+            } else {
+                extract_command
+            };
             let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
             let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
             // Register the handlers for forwarded commands and for requests that compare the

@@ -7,12 +7,16 @@
 
 use std::time::Duration;
 
+use jraft_consensus::Rejection;
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
+use jraft_spi::env::MonoTime;
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{RaftError, Status, Term};
 
+use super::backoff::Backoff;
 use super::envelope::{self, RequestKey};
 use super::member::Member;
+use crate::node::AppPart;
 use crate::state_machine::GroupTime;
 
 /// The maximum time by which the timestamp in a request ID may be ahead of the group time.
@@ -61,17 +65,31 @@ pub(super) fn check_key(key: RequestKey, now: GroupTime) -> Result<(), Status> {
 /// Checks that the log records the application version that a command requires.
 ///
 /// # Errors
-/// - `EINVAL`: a member runs a lower version. The message names that member.
+/// - `EINVAL`: a member runs a lower version, which the message names, or a migration has failed.
 /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
 pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Refusal> {
     if required <= leader.forwarding.recorded_app_version() {
         return Ok(());
     }
+    if let Some(failure) = leader.forwarding.app_info.status.failure(AppPart::Migration) {
+        return Err(Refusal::Final(Status::new(RaftError::EINVAL, failure)));
+    }
+    if leader.forwarding.recorded_app_version() == 0 {
+        return Err(Refusal::Temporary(Status::new(RaftError::EBUSY, NO_SCHEMA)));
+    }
+
     // The cluster version is the lowest version that any member runs, and `limiting_member` is the
     // member that runs it.
     let cluster_version = leader.node.inner().cluster_version();
     let running = cluster_version.app_version;
-    let status = if required <= running {
+    let limit = leader.forwarding.version_limit();
+    let status = if required <= running && required > limit {
+        let message = format!(
+            "the command needs version {required}, but the group is held at version {limit}, as it \
+             is until all machines of a cluster are upgraded"
+        );
+        return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
+    } else if required <= running {
         let message = "all members run the version that the command needs, but that version \
                        cannot be recorded in the log until every member responds";
         Status::new(RaftError::EBUSY, message)
@@ -96,25 +114,42 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
     Err(Refusal::Final(status))
 }
 
+const NO_SCHEMA: &str = "the group is new, and its first migration has not been applied yet";
+
+/// Waits for up to `request_timeout_ms` until `member` has applied the group's first migration.
+pub(super) async fn wait_for_schema(member: Member) -> Result<(), Rejection> {
+    let node = member.node.inner();
+    let deadline = node.env.clock.now() + Duration::from_millis(node.options.request_timeout_ms);
+    let mut backoff = Backoff::default();
+    while member.forwarding.recorded_app_version() == 0 {
+        // Without a leader, the failure may be from before a restart with a fixed binary.
+        if let Some(failure) = member.forwarding.app_info.status.failure(AppPart::Migration)
+            && member.node.leader().is_some()
+        {
+            return Err(Rejection::Failed(Status::new(RaftError::ESTATEMACHINE, failure)));
+        }
+        let timeout = Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, NO_SCHEMA));
+        if node.view.role().has_stopped() || node.view.halt_reason().is_some() {
+            return Err(super::read::final_error(&member.node, &timeout)
+                .unwrap_or_else(crate::rejection::shutting_down));
+        }
+        if node.env.clock.now() >= deadline {
+            return Err(timeout);
+        }
+        node.env.sleep(backoff.next_delay()).await;
+    }
+    Ok(())
+}
+
 fn all_members_respond(leader: &Member) -> bool {
     let timeout_ms = leader.node.options().election_timeout_ms;
     leader.node.report().peers.values().all(|peer| peer.last_contact_ms <= timeout_ms)
 }
 
-/// Returns the versions to record in the log now. They exceed the versions already recorded only if
-/// all members are responding, because a member that is down may be in the middle of a rollback to
-/// the old binary.
-fn versions_to_record(leader: &Member, recorded: SupportedVersions) -> SupportedVersions {
-    let node = &leader.node;
-    let supported = SupportedVersions {
-        protocol_version: recorded.protocol_version.max(node.inner().cluster_protocol_version()),
-        app_version: recorded.app_version.max(node.inner().cluster_app_version()),
-    };
-    if supported != recorded && all_members_respond(leader) { supported } else { recorded }
-}
-
 /// How often the leader checks whether all members are upgraded.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for a new group, which serves nothing until it has a version.
+const NEW_GROUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Spawns a task that records the protocol and application versions in the log once all members
 /// support them.
@@ -125,29 +160,84 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// in `term` and has a version to record.
 pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
+    let max_app_version = leader.forwarding.app_info.version;
+    let mut recorder = VersionRecorder { leader, started_at: env.clock.now(), max_app_version };
     env.clone().spawn_on_loop("version recorder", async move {
-        let forwarding = &leader.forwarding;
-        while forwarding.recorded_versions().protocol_version < PROTOCOL_VERSION
-            || forwarding.recorded_app_version() < forwarding.app_info.version
-        {
-            let status = leader.node.status();
+        while recorder.has_work() {
+            let status = recorder.leader.node.status();
             if !status.role.is_leader_like() || status.term != term {
                 return;
             }
-            let recorded = forwarding.recorded_versions();
-            let versions = versions_to_record(&leader, recorded);
-            if let Some(time) = leader.node.inner().group_time()
-                && versions != recorded
-            {
-                // If the entry is rejected or lost, the next iteration retries.
-                let result =
-                    leader.node.submit(envelope::raise_version(versions, time).into()).await;
-                if result.is_committed() && versions.app_version > recorded.app_version.max(1) {
-                    slog::info!(env.log, "raised the application version of the group";
-                        "version" => versions.app_version);
-                }
-            }
-            env.sleep(POLL_INTERVAL).await;
+            // If the entry is rejected or lost, the next iteration retries.
+            recorder.record().await;
+            let is_new = recorder.leader.forwarding.recorded_app_version() == 0;
+            env.sleep(if is_new { NEW_GROUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     });
+}
+
+struct VersionRecorder {
+    leader: Member,
+    started_at: MonoTime,
+    /// The version of this binary, or the recorded one after a migration has failed. A migration
+    /// pauses all commands, so it is not repeated before the next leader starts.
+    max_app_version: u32,
+}
+
+impl VersionRecorder {
+    fn has_work(&self) -> bool {
+        let recorded = self.leader.forwarding.recorded_versions();
+        recorded.protocol_version < PROTOCOL_VERSION || recorded.app_version < self.max_app_version
+    }
+
+    /// Appends an entry with higher versions if there are any, and waits until it is applied.
+    async fn record(&mut self) {
+        let Member { node, forwarding } = &self.leader;
+        let recorded = forwarding.recorded_versions();
+        let versions = self.versions_to_record(recorded);
+        let Some(time) = node.inner().group_time() else { return };
+        if versions == recorded {
+            return;
+        }
+        if !node.submit(envelope::raise_version(versions, time).into()).await.is_committed() {
+            return;
+        }
+
+        if forwarding.recorded_app_version() < versions.app_version {
+            self.max_app_version = recorded.app_version;
+        } else if versions.app_version > recorded.app_version.max(1) {
+            slog::info!(node.inner().env.log, "raised the application version of the group";
+                "version" => versions.app_version);
+        }
+    }
+
+    /// Returns the versions to record now. They exceed `recorded` only if all members are
+    /// responding, because a member that is down may be in the middle of a rollback to the old
+    /// binary. A new group has nothing to roll back to.
+    fn versions_to_record(&self, recorded: SupportedVersions) -> SupportedVersions {
+        let node = self.leader.node.inner();
+        let is_new = recorded.app_version == 0;
+        let common = if is_new { self.first_app_version() } else { node.cluster_app_version() };
+        let allowed = common.min(self.max_app_version).min(self.leader.forwarding.version_limit());
+        let supported = SupportedVersions {
+            protocol_version: recorded.protocol_version.max(node.cluster_protocol_version()),
+            app_version: recorded.app_version.max(allowed),
+        };
+        let can_record = supported != recorded && (is_new || all_members_respond(&self.leader));
+        if can_record { supported } else { recorded }
+    }
+
+    /// Returns the version with which a new group starts, or 0 if it must wait.
+    ///
+    /// The group must not depend on a member that has never been started, nor serve a schema that
+    /// is older than all its binaries. After one election timeout, it therefore takes the lowest
+    /// version that was reported. If the missing member turns out to be older, that member halts.
+    fn first_app_version(&self) -> u32 {
+        let node = self.leader.node.inner();
+        let cluster_version = node.cluster_version();
+        let timeout = Duration::from_millis(node.options.election_timeout_ms);
+        let is_final = cluster_version.reported_app_version == cluster_version.app_version
+            || node.env.clock.now() >= self.started_at + timeout;
+        if is_final { cluster_version.reported_app_version } else { 0 }
+    }
 }

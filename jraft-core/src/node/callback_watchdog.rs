@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_consensus::Role;
 use jraft_consensus::event::Event;
-use jraft_consensus::health::LONG_CALL_THRESHOLD;
+use jraft_consensus::health::{LONG_CALL_THRESHOLD, MIGRATION_METHOD};
 use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
@@ -69,6 +69,13 @@ impl NodeImpl {
         let now = self.env.clock.now();
         let call = *self.lifecycle.running_fsm_call.lock();
         call.map(|call| (call.method, now.since(call.started_at)))
+    }
+
+    /// Reports the current state machine call as a migration, which may take any time.
+    pub(crate) fn mark_call_as_migration(&self) {
+        if let Some(call) = &mut *self.lifecycle.running_fsm_call.lock() {
+            call.method = MIGRATION_METHOD;
+        }
     }
 
     /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at

@@ -32,11 +32,12 @@ use jraft_consensus::ids::JobId;
 use jraft_consensus::log::EntrySlices;
 use jraft_consensus::log_event::{Field, Level, LogEvent};
 use jraft_consensus::node_state::NodeState;
+use jraft_consensus::reason::Reason;
 use jraft_consensus::replication::batch::{AppendedBatch, BatchOutcome};
 use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
-use jraft_spi::{Endpoint, LogIndex, PeerId, RaftError, Status, sim_point};
+use jraft_spi::{Endpoint, LogId, LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::limits::Charge;
 use super::metrics::node_metrics::{ProposalTracker, ProposedBatch};
@@ -56,6 +57,8 @@ pub(super) struct NodeDriver {
     /// The proposals of the current step (a `Task` is one proposal, as in SOFAJRaft). Empty between
     /// steps, and kept only to reuse the allocation.
     tasks: Vec<ProposedTask>,
+    /// Tasks that wait to be evaluated, in the order of the leader's queue.
+    queued: VecDeque<ProposedTask>,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
     /// Batches of a forwarding group that are appended but not yet committed, in log order.
@@ -111,6 +114,7 @@ impl NodeDriver {
         let driver = Self {
             node: Arc::clone(node),
             tasks: Vec::new(),
+            queued: VecDeque::new(),
             pending: VecDeque::new(),
             pending_batches: VecDeque::new(),
             is_first_step: true,
@@ -170,7 +174,7 @@ impl NodeDriver {
 
         change(&mut state, &mut step);
 
-        self.log_charge.set(state.bytes_in_memory());
+        self.log_charge.set(state.bytes_in_memory() + state.queued_bytes());
         let ended_job = self.snapshot_job.take_if(|_| state.snapshot_progress().is_none());
         *effects = step.effects;
         #[cfg(feature = "sim")]
@@ -288,15 +292,17 @@ impl NodeDriver {
             }
             Effect::Commit { from_disk, slices, upto } => self.commit(from_disk, slices, upto),
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
+            Effect::Evaluate(round) => self.send_to_fsm(FsmCommand::Evaluate(round)),
             Effect::Accepted(tasks) => self.accept(tasks),
-            Effect::Rejected { task, reason } => {
-                self.node.metrics.iteration.record_rejection(&reason);
-                let rejection = self.node.rejection_for(&reason);
-                self.complete(task.done, task.context, Outcome::Rejected(rejection));
-            }
+            Effect::Rejected { task, reason } => self.reject(task, &reason),
+            Effect::TaskQueued(task) => self.queued.push_back(task),
+            Effect::TaskDequeued(result) => self.dequeue(result),
             Effect::BatchAppended(batch) => self.accept_batch(batch),
             Effect::BatchRejected { responder, reason } => {
                 responder.send(BatchOutcome::Rejected(reason.status()));
+            }
+            Effect::BatchInterrupted { responder, reason } => {
+                responder.send(BatchOutcome::Unknown(reason.status()));
             }
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
             Effect::DropUnexecutedEffects(effects) => drop(effects),
@@ -369,6 +375,23 @@ impl NodeDriver {
         self.pending.extend(tasks);
     }
 
+    fn dequeue(&mut self, result: Result<LogId, Reason>) {
+        // An invariant violation may have dropped the effect that held the task.
+        let Some(task) = self.queued.pop_front() else { return };
+        match result {
+            Ok(id) => {
+                self.accept(vec![AcceptedTask { id, done: task.done, context: task.context }])
+            }
+            Err(reason) => self.reject(task, &reason),
+        }
+    }
+
+    fn reject(&self, task: ProposedTask, reason: &Reason) {
+        self.node.metrics.iteration.record_rejection(reason);
+        let rejection = self.node.rejection_for(reason);
+        self.complete(task.done, task.context, Outcome::Rejected(rejection));
+    }
+
     fn accept_batch(&mut self, batch: AppendedBatch) {
         let proposed = ProposedBatch {
             last: batch.last.index,
@@ -407,6 +430,8 @@ impl NodeDriver {
     /// completes the remaining tasks with an unknown outcome.
     fn orphan_pending_tasks(&mut self, reason: Status) {
         self.proposal_tracker.clear();
+        // Tasks remain only after an invariant violation. Dropping them runs their callbacks.
+        self.queued.clear();
         for batch in self.pending_batches.drain(..) {
             batch.responder.send(BatchOutcome::Unknown(reason.clone()));
         }

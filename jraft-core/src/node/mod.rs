@@ -6,6 +6,7 @@
 //! `view` publishes the node's status to other threads.
 
 pub(crate) mod api;
+mod app_status;
 mod applied;
 mod callback_watchdog;
 mod driver;
@@ -34,6 +35,7 @@ pub(crate) use self::api::manager::NodeManager;
 pub use self::api::proposal::Proposal;
 pub use self::api::reads::ReadIndex;
 pub use self::api::user_log::UserLog;
+pub(crate) use self::app_status::{AppPart, AppStatus};
 pub(crate) use self::event_loop::EventLoop;
 pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};

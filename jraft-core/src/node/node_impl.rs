@@ -102,6 +102,8 @@ pub(crate) struct NodeImpl {
     pub(crate) inbox: Arc<Inbox>,
     /// Serves the typed clients, for as long as it is registered on the node's port.
     pub(crate) client_server: Mutex<Option<Weak<dyn UserProcessor>>>,
+    /// Set if the group was started with `start_app` or `start_stored`.
+    pub(crate) app_status: std::sync::OnceLock<Arc<super::AppStatus>>,
     pub(super) metrics: NodeCounters,
     /// The number of linearizable reads that have not completed yet.
     pub(super) pending_reads: Arc<std::sync::atomic::AtomicUsize>,
@@ -178,6 +180,7 @@ impl NodeImpl {
             storage,
             fsm,
             client_server: Mutex::new(None),
+            app_status: std::sync::OnceLock::new(),
             pending_reads: Arc::default(),
             entry_read_permits: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
             recorder: Recorder::default(),
@@ -232,9 +235,14 @@ impl NodeImpl {
         Err(Rejection::Invalid(Status::new(RaftError::EINVAL, text)))
     }
 
+    /// Returns the size of the largest payload that is sure to fit into a replication frame.
+    pub(crate) fn max_payload_bytes(&self) -> usize {
+        self.options.runtime.max_frame_bytes as usize / 2
+    }
+
     /// Rejects a payload that may not fit into a replication frame.
     pub(crate) fn check_size(&self, payload: &[u8]) -> Result<(), Rejection> {
-        let limit = self.options.runtime.max_frame_bytes as usize / 2;
+        let limit = self.max_payload_bytes();
         if payload.len() <= limit {
             return Ok(());
         }

@@ -21,6 +21,8 @@ use crate::node::{ExtractCommand, Node};
 use crate::state_machine::{HostedMachine, StateMachine, hosted};
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
+/// See [`RaftGroupBuilder::version_limit`].
+pub(crate) type VersionLimit = Box<dyn Fn() -> u32 + Send + Sync>;
 
 impl RaftGroupService {
     /// Returns a builder for the node `me` in `group`.
@@ -81,6 +83,7 @@ pub struct RaftGroupBuilder {
     listen: Option<Result<Endpoint, ParseError>>,
     options: NodeOptions,
     app_version: u32,
+    pub(crate) version_limit: Option<VersionLimit>,
     extract_command: Option<ExtractCommand>,
     option_changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
@@ -106,6 +109,7 @@ impl RaftGroupBuilder {
             listen: None,
             options: NodeOptions::default(),
             app_version: 1,
+            version_limit: None,
             extract_command: None,
             option_changes: Vec::new(),
             runtime: None,
@@ -242,6 +246,20 @@ impl RaftGroupBuilder {
     /// Sets the application version that this member announces to the others.
     pub(crate) fn app_version(mut self, version: u32) -> Self {
         self.app_version = version;
+        self
+    }
+
+    /// Keeps the group from raising its application version above the result of `limit`. Default:
+    /// no limit, so the version rises as soon as all members run it.
+    ///
+    /// Use this to upgrade several groups together, or to keep a rollback possible after all members
+    /// have been upgraded. The leader calls `limit` about ten times a second while an upgrade is
+    /// pending, so it must not block, and should return the same value on all members. The version
+    /// of a group never decreases. A new group of a `StoredApp` serves nothing while the limit is 0.
+    ///
+    /// Has no effect with [`start`](Self::start).
+    pub fn version_limit(mut self, limit: impl Fn() -> u32 + Send + Sync + 'static) -> Self {
+        self.version_limit = Some(Box::new(limit));
         self
     }
 

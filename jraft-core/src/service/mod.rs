@@ -18,6 +18,7 @@ mod storages;
 pub use self::runtime::databases::{DiskSpace, Location};
 pub use block_on::block_on;
 pub use builder::RaftGroupBuilder;
+pub(crate) use builder::VersionLimit;
 pub use engine::SharedLogEngine;
 pub use error::StartError;
 pub use group_service::RaftGroupService;

@@ -178,9 +178,7 @@ impl<'a> Entries<'a> {
     /// `self`.
     pub(crate) fn without_envelopes<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
         let count = commands.infos.len();
-        // After `on_time`, a database has no valid position to store until it has taken a command.
-        let is_past_deadline: &dyn Fn() -> bool =
-            if self.is_on_disk() { &|| false } else { self.is_past_shutdown_deadline };
+        let is_past_deadline = self.is_past_shutdown_deadline;
         let entries = &self.entries[..count];
         let slots = &mut self.slots[..count];
         let batch =
@@ -188,7 +186,18 @@ impl<'a> Entries<'a> {
         Entries { commands: Some(commands), ..batch }
     }
 
+    /// Returns the position of the entry `id` of this batch.
+    pub(crate) const fn position_of(&self, id: LogId) -> Position {
+        self.positions.of_entry(id)
+    }
+
+    /// Records that the database has stored `position`, without the entries being yielded.
+    pub(crate) fn mark_stored(&self, position: Position) {
+        self.positions.stored.set(position);
+    }
+
     /// Returns an empty batch with the position of the next entry. Does not advance `self`.
+    #[cfg(feature = "sim")]
     pub(crate) fn empty_batch(&mut self) -> Entries<'_> {
         let position_id = self.entries.first().map(|entry| entry.id);
         let batch = Entries::new(&[], &mut [], self.positions, &mut *self.on_commit, &|| false);
@@ -285,11 +294,7 @@ impl Entry<'_> {
     pub(crate) fn needs_reply(&self) -> bool {
         let has_caller =
             self.slot.task.as_ref().map_or(self.info.is_local, |task| task.done.is_some());
-        has_caller || self.can_be_retried()
-    }
-
-    pub(crate) const fn can_be_retried(&self) -> bool {
-        self.info.can_be_retried
+        has_caller || self.info.can_be_retried
     }
 
     /// Sets the reply of a command in a forwarding group, without an allocation.

@@ -1,5 +1,9 @@
 //! The state machine as the FSM worker sees it.
 
+use std::io;
+
+use bytes::Bytes;
+use jraft_consensus::replication::rounds::Round;
 use jraft_spi::message::StartMethod;
 
 use super::entries::Entries;
@@ -20,13 +24,14 @@ pub(crate) trait HostedMachine: StateMachine {
         StartMethod::Start
     }
 
-    /// Returns whether it may be able to load a backup of a group that was started with `start`.
-    fn converts_snapshots(&self) -> bool {
-        false
+    /// Returns the payloads and checksums of the entries for a prefix of `round`. Called only if
+    /// the start method is [`StartMethod::Stored`]. An error is a fault of the database.
+    fn evaluate(&mut self, _round: &Round) -> io::Result<Vec<(Bytes, Option<u64>)>> {
+        unreachable!("only a group that evaluates commands on the leader has rounds")
     }
 
     /// Updates the library state from entries that the database already holds.
-    fn replay(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+    fn update_library_state(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.skip_applied(entries.len());
         Ok(())
     }

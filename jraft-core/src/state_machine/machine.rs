@@ -1,11 +1,11 @@
 //! The traits that an application implements so that its state can be replicated.
 
-use bytes::Bytes;
 use jraft_consensus::LeaderChange;
-use jraft_spi::{Configuration, LogId, LogIndex, Status, Term};
+use jraft_spi::{Configuration, LogId, Status, Term};
 
 use super::entries::Entries;
 use super::error::ApplyError;
+use super::evaluator::Evaluator;
 use super::position::{Position, SyncState};
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
@@ -79,10 +79,8 @@ pub trait StateMachine: Send + 'static {
     /// once at startup, and before each checkpoint. The log is compacted only after the closure has
     /// succeeded. If the closure fails, the node stops.
     ///
-    /// `checkpoint` is the last index of the previous checkpoint.
-    ///
     /// The closure runs on another thread, concurrently with [`Self::on_apply`].
-    fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         let text = "`on_open` returns a position, so `on_sync` must be implemented too";
         SyncState::new(move || Err(ApplyError::new(text)))
     }
@@ -95,7 +93,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// A state machine [on disk](crate::guide::on_disk) is not passed the entries that its database
     /// holds. It must store its changes and [`Entries::position`] in one transaction, even if the
-    /// batch is empty or changes nothing. The transaction need not be fsynced.
+    /// batch changes nothing. The transaction need not be fsynced.
     ///
     /// # Examples
     /// If a command fails for an ordinary reason, which is the same on all replicas, report the
@@ -223,8 +221,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
         (**self).on_open()
     }
 
-    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
-        (**self).on_sync(checkpoint)
+    fn on_sync(&mut self) -> SyncState {
+        (**self).on_sync()
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
@@ -269,7 +267,7 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 }
 
 /// The state machine of a forwarding group, with hooks for the [group time](GroupTime) and the
-/// application version. It must [reply](crate::Entry::reply) with [`Bytes`], or not at all.
+/// application version. It must [reply](crate::Entry::reply) with `Bytes`, or not at all.
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub trait ForwardingStateMachine: StateMachine {
     /// Called for each log entry that advances the group time, before the entry's command is
@@ -277,14 +275,9 @@ pub trait ForwardingStateMachine: StateMachine {
     ///
     /// Every member calls this method at the same log position, so it may change the replicated
     /// state. A panic halts the state machine.
-    ///
-    /// A state machine [on disk](crate::guide::on_disk) must store these changes in the transaction
-    /// of the next [`on_apply`](StateMachine::on_apply), which follows immediately. That batch is
-    /// empty if the entry has no command to apply.
     fn on_time(&mut self, _now: &ApplyContext) {}
 
     /// Called before a snapshot is loaded, and for each entry that raises the application version.
-    /// If the state is on disk, an empty batch follows that entry.
     fn on_version(&mut self, _context: &ApplyContext) {}
 
     /// Returns the next time at which the state changes without a command, such as a lock expiry.
@@ -296,14 +289,12 @@ pub trait ForwardingStateMachine: StateMachine {
         None
     }
 
-    /// Returns the reply to the command at `index`, if the database has stored it.
+    /// Returns the state machine's evaluator, if only the leader runs the application. The entries
+    /// of such a group go to the evaluator, and [`on_apply`](StateMachine::on_apply) and
+    /// [`on_time`](Self::on_time) are never called.
     ///
-    /// Called only for a state machine [on disk](crate::guide::on_disk), after a restart, for the
-    /// commands with a request ID that it applied since the last checkpoint. The default returns
-    /// `None`. A retry of such a command is still not applied again, but on this member it fails
-    /// with [`ReplyUnavailable`](crate::Error::ReplyUnavailable) with `ENOENT`. Return `None` after
-    /// a read error.
-    fn stored_reply(&mut self, _index: LogIndex) -> Option<Bytes> {
+    /// A state machine has an evaluator exactly if its state is on disk. The default is `None`.
+    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
         None
     }
 }

@@ -4,6 +4,7 @@
 
 mod entries;
 mod error;
+mod evaluator;
 mod hosted;
 mod machine;
 mod position;
@@ -13,6 +14,11 @@ mod time;
 pub(crate) use self::entries::{CommandInfo, Commands, Slot};
 pub use self::entries::{Entries, Entry};
 pub use self::error::ApplyError;
+#[cfg_attr(
+    not(feature = "sim"),
+    allow(unreachable_pub, reason = "the simulator exports these")
+)]
+pub use self::evaluator::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
 pub(crate) use self::hosted::{HostedMachine, LIBRARY_STATE_FILE, hosted};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub use self::machine::ForwardingStateMachine;

@@ -113,7 +113,7 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         let database = self.database.clone();
         SyncState::new(move || {
             database.block_if_stalled("sync");

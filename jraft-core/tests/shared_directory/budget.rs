@@ -114,7 +114,7 @@ impl StateMachine for Blocking {
         Ok(())
     }
 
-    fn on_sync(&mut self, _: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         let block = self.blocker(&[Blocked::Sync]);
         SyncState::new(move || {
             block();

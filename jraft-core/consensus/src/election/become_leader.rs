@@ -70,7 +70,8 @@ impl NodeState {
             self.send_timeout_now(successor, reason.cause(), step);
         }
 
-        self.leadership = None;
+        let leadership = self.leadership.take().expect("the node must be the leader");
+        leadership.rounds.reject(&Reason::NotLeader, step);
         // Keep the cluster version that this leader computed until the next leader announces one.
         self.retain_cluster_version();
         // Tasks that are still uncommitted become orphans: their outcome depends on the next

@@ -9,6 +9,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, PeerId};
 
 use crate::effect::Step;
+use crate::health::MIGRATION_METHOD;
 use crate::health::halt::Halt;
 use crate::leadership::LeaderOnly;
 use crate::log_event::LogEvent;
@@ -99,13 +100,17 @@ impl NodeState {
     /// target's state machine is stuck on the same entry, the target has detected its own stall by
     /// then, and rejects the transfer. In that case this node remains the leader, and retries at
     /// the next warning.
+    ///
+    /// A migration causes no transfer. The next leader would start it again, so a long one would
+    /// never commit.
     pub(crate) fn on_long_state_machine_call(
         &mut self,
+        method: &str,
         elapsed: Duration,
         step: &mut Step,
     ) -> bool {
         let Some(warning_number) = self.health.fsm.observe(elapsed) else { return false };
-        if warning_number > 1 {
+        if warning_number > 1 && method != MIGRATION_METHOD {
             self.transfer_to_best_successor(Cause::StateMachineFailed, step);
         }
         true

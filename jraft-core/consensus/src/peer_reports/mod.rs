@@ -133,6 +133,10 @@ impl PeerReports {
         let min_versions = all_versions().fold(own_versions, SupportedVersions::min);
         let mut cluster_version =
             ClusterVersion::new(min_versions, /* limiting_member */ None);
+        let reported = member_versions.iter().filter(|member| member.has_responded);
+        cluster_version.reported_app_version = reported
+            .map(|member| member.versions.app_version)
+            .fold(own_versions.app_version, u32::min);
 
         let lowest = member_versions.iter().min_by_key(|member| {
             (member.versions.app_version, member.versions.protocol_version, !member.has_responded)

@@ -39,6 +39,8 @@ pub struct ClusterVersion {
     pub protocol_version: u32,
     /// The lowest application version of any member.
     pub app_version: u32,
+    /// Like `app_version`, but on the leader without the members that have not responded to it.
+    pub reported_app_version: u32,
     /// The member with the lowest version, or `None` if all members have the same version. Set only
     /// on the leader, and only once the limiting member has reported its versions.
     pub limiting_member: Option<PeerId>,
@@ -52,6 +54,7 @@ impl ClusterVersion {
         Self {
             protocol_version: versions.protocol_version,
             app_version: versions.app_version,
+            reported_app_version: versions.app_version,
             limiting_member,
             unreported_member: None,
         }

@@ -38,7 +38,8 @@ pub struct BatchHeader {
     pub sequence: u64,
 }
 
-/// Entries that the leader appends together or not at all.
+/// Entries that the leader appends in order, and without a gap. It appends them together or not at
+/// all, unless it evaluates them in [rounds](super::rounds).
 #[derive(Debug)]
 pub struct CommandBatch {
     /// Determines whether the batch directly follows the sender's previous one.
@@ -74,6 +75,12 @@ pub enum BatchError {
     /// The sender lags so far that it would not apply the new entries soon.
     #[error("{0} is catching up with the leader's log; retry later or on another member")]
     CatchingUp(PeerId),
+    /// Too many commands wait for their [round](super::rounds).
+    #[error("the leader has too many commands to evaluate")]
+    QueueFull,
+    /// The state machine could not evaluate a round, for the given reason.
+    #[error("the leader cannot evaluate commands: {0}")]
+    CannotEvaluate(String),
 }
 
 /// Receives a [`BatchOutcome`] on the event loop. It runs transport code, so handlers must move it
@@ -114,7 +121,8 @@ pub(crate) struct BatchOrder(BTreeMap<u64, LastBatch>);
 #[derive(Debug)]
 struct LastBatch {
     epoch: u64,
-    sequence: u64,
+    /// The position of the next batch in that epoch, or `None` if the epoch has ended.
+    next_sequence: Option<u64>,
     accepted_at: MonoTime,
 }
 
@@ -124,14 +132,22 @@ impl BatchOrder {
         let BatchHeader { origin, epoch, sequence, .. } = *header;
         let is_next = match self.0.get(&origin) {
             Some(last) if epoch < last.epoch => false,
-            Some(last) if epoch == last.epoch => sequence == last.sequence + 1,
+            Some(last) if epoch == last.epoch => Some(sequence) == last.next_sequence,
             _ => sequence == 0,
         };
         if is_next {
-            self.0.insert(origin, LastBatch { epoch, sequence, accepted_at: now });
+            let next_sequence = Some(sequence + 1);
+            self.0.insert(origin, LastBatch { epoch, next_sequence, accepted_at: now });
             self.evict_least_recent();
         }
         is_next
+    }
+
+    /// Accepts no further batch of the current epochs, so each sender must start a new one.
+    pub(super) fn end_epochs(&mut self) {
+        for last in self.0.values_mut() {
+            last.next_sequence = None;
+        }
     }
 
     /// Forgetting an origin is unsafe only if one of its requests is still in transit after
@@ -146,15 +162,26 @@ impl BatchOrder {
 }
 
 impl NodeState {
-    /// Appends all entries of a batch, or none.
+    /// Appends all entries of a batch, or none. A leader that evaluates commands queues the batch.
     pub(crate) fn on_batch(&mut self, batch: CommandBatch, step: &mut Step) {
-        let CommandBatch { header, payloads, queued_at, responder } = batch;
-        let len = payloads.len() as u64;
-        if let Err(reason) = self.admit_batch(&header, step) {
-            step.push(Effect::BatchRejected { responder, reason });
+        if let Err(reason) = self.admit_batch(&batch.header, step) {
+            step.push(Effect::BatchRejected { responder: batch.responder, reason });
+            return;
+        }
+        if self.setup.evaluates_on_leader() {
+            self.leadership.required_mut().rounds.push_batch(batch);
             return;
         }
 
+        let CommandBatch { payloads, queued_at, responder, .. } = batch;
+        let len = payloads.len() as u64;
+        self.append_payloads(payloads, step);
+        let last = self.log.last();
+        step.push(Effect::BatchAppended(AppendedBatch { last, len, queued_at, responder }));
+    }
+
+    /// Appends one entry for each payload and its checksum.
+    pub(super) fn append_payloads(&mut self, payloads: Vec<(Bytes, Option<u64>)>, step: &mut Step) {
         let limit = self.leadership.required().batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
@@ -171,7 +198,6 @@ impl NodeState {
             entries.push(entry);
         }
         self.append_as_leader(entries, step);
-        step.push(Effect::BatchAppended(AppendedBatch { last: id, len, queued_at, responder }));
     }
 
     /// Checks that this node can append the batch. If so, records it as the last one of its origin.
@@ -185,6 +211,7 @@ impl NodeState {
         if header.sender != *self.setup.me() {
             self.check_batch_sender(header).map_err(Reason::Batch)?;
         }
+        self.check_room_in_queue()?;
 
         let leadership = self.leadership.required_mut();
         let is_in_order = leadership.batch_order.try_accept(header, step.now);

@@ -52,6 +52,7 @@
 //! - Proposals and entries are rejected while the in-memory log exceeds `max_logs_in_memory_bytes`,
 //!   or the disk is full (`is_log_full`). If a peer rejects entries, the leader retries with
 //!   exponential backoff.
+//! - A leader that evaluates commands queues at most 16 MiB of them (`rounds.rs`).
 //! - Each peer has a window of requests and bytes in flight (`flow_control.rs`).
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 
@@ -66,6 +67,7 @@ pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;
 pub(crate) mod responses;
+pub mod rounds;
 pub(crate) mod sender;
 
 use jraft_spi::LogIndex;

@@ -21,6 +21,10 @@ impl NodeState {
             }
             return;
         }
+        if self.setup.evaluates_on_leader() {
+            self.queue_tasks(tasks, step);
+            return;
+        }
 
         // Split the entries into batches that each fit into one AppendEntries request, so that the
         // same batch can be written to disk and sent to every peer without copying.

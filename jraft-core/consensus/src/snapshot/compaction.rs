@@ -55,7 +55,6 @@ impl NodeState {
 
         let uncovered = snapshots.last.index.next()..=applied;
         snapshots.is_corrupt
-            || snapshots.last.index < snapshots.min_checkpoint_index
             || (!self.is_state_on_disk() && self.peer_awaits_snapshot(applied, step))
             || snapshots.corrupt_entry.is_some_and(|index| uncovered.contains(&index))
             // The node rejects entries, so it cannot wait for `snapshot_log_index_margin`.

@@ -143,8 +143,6 @@ pub(crate) struct Snapshots {
     /// The save for a peer that `job` has suspended.
     pub(crate) suspended: Option<SuspendedSave>,
     job_count: u64,
-    /// A checkpoint is due until one covers this index, so that stored replies can be deleted.
-    pub(crate) min_checkpoint_index: LogIndex,
     /// Callers that requested a snapshot and are waiting for the result.
     pub(crate) requests: Vec<SnapshotRequest>,
     /// No automatic snapshot is saved before this time.
@@ -261,7 +259,6 @@ impl Snapshots {
             job: None,
             suspended: None,
             job_count: 0,
-            min_checkpoint_index: LogIndex::ZERO,
             requests: Vec::new(),
             no_save_before: now,
             last_completed_at: now,

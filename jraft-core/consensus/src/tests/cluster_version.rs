@@ -27,7 +27,7 @@ impl Group {
     /// The test nodes do not report the progress of their state machines.
     fn forwarding_with_versions(versions: [u32; 4]) -> Self {
         let mut group = Self::with_initial_members(4, &[0, 1, 2]);
-        group.start_method = StartMethod::Typed;
+        group.start_method = StartMethod::App;
         (0..4).for_each(|i| group.restart_with_version(i, versions[i]));
         group.elect(0);
         group.exchange_reports(0, &[]);

@@ -16,7 +16,7 @@ impl Group {
     /// Creates a group of three whose leader, node 0, has sent the group time to all members.
     fn with_group_time() -> Self {
         let mut group = Self::bootstrapped(3, NodeOptions::default());
-        group.start_method = StartMethod::Typed;
+        group.start_method = StartMethod::App;
         (0..3).for_each(|i| group.restart(i));
         group.elect(0);
         group.report_log_time(0, 0);

@@ -77,7 +77,7 @@ impl<A: App> StateMachine for OnDiskApp<A> {
         Ok(Some(self.opened_at))
     }
 
-    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         self.database.sync(checkpoint)
     }
 

@@ -43,7 +43,7 @@ impl StateMachine for Total {
         self.store(entries.position())
     }
 
-    fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         let file = self.file.clone();
         SyncState::new(move || Ok(file.sync_data()?))
     }

@@ -259,7 +259,7 @@ impl StateMachine for SimStateMachine {
         self.open_database()
     }
 
-    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         self.sync_database(checkpoint)
     }
 

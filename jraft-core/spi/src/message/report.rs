@@ -43,14 +43,16 @@ pub enum StartMethod {
     /// `start`, or a SOFAJRaft node.
     #[default]
     Start = 0,
-    /// `start_app` or `start_stored`.
-    Typed = 2,
+    /// `start_app`. The log holds commands.
+    App = 2,
+    /// `start_stored`. The log holds the writes and replies of commands.
+    Stored = 3,
 }
 
 impl StartMethod {
     /// Returns the method whose discriminant is `number`, if there is one.
     pub fn from_number(number: u64) -> Option<Self> {
-        let methods = [Self::Start, Self::Typed];
+        let methods = [Self::Start, Self::App, Self::Stored];
         methods.into_iter().find(|method| *method as u64 == number)
     }
 }
@@ -59,7 +61,8 @@ impl std::fmt::Display for StartMethod {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Start => "`start`",
-            Self::Typed => "`start_app` or `start_stored`",
+            Self::App => "`start_app`",
+            Self::Stored => "`start_stored`",
         })
     }
 }

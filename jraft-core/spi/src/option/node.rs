@@ -77,6 +77,10 @@ options! {
         /// How long a member retries a command or a read while there is no leader, and waits for
         /// its outcome or for a busy state machine (milliseconds; not in SOFAJRaft).
         request_timeout_ms: u64 = 5000, 1..=JAVA_INT_MAX;
+        /// How long the SQL of one command of a `StoredApp` may run on the leader. A command that
+        /// takes longer fails, and changes nothing. Other commands wait meanwhile. Migrations have
+        /// no limit (milliseconds; not in SOFAJRaft).
+        evaluation_timeout_ms: u64 = 2000, 1..=JAVA_INT_MAX;
         /// How long a node keeps applying accepted tasks (proposals) during shutdown. The remaining
         /// tasks get an unknown outcome, and are applied after the next start if they commit. A
         /// leader first transfers leadership, which may take up to 2 more seconds (milliseconds;

@@ -183,7 +183,7 @@ mod tests {
             }),
             incarnation: 7,
             lost_data: true,
-            start_method: Some(StartMethod::Typed),
+            start_method: Some(StartMethod::App),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }

@@ -1,18 +1,24 @@
 //! Typed state in a database: an application whose commands run in the transactions of a `Store`.
 
+mod evaluation;
 pub(super) mod machine;
 mod space;
 mod start;
 mod store;
+mod test_app;
 
+use std::io;
 use std::marker::PhantomData;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::store::{MetadataChange, Store};
+pub use self::store::{Call, CallKind, Recording, Store};
+pub use self::test_app::TestApp;
+pub use super::read::Interrupt;
 use super::{AppHandle, Application};
 use crate::command::Requirements;
+use crate::service::Location;
 use crate::state_machine::{ApplyContext, ApplyError, GroupTime, SnapshotReader};
 
 /// The transaction type of the application `A`.
@@ -26,8 +32,19 @@ pub type ViewOf<A> = <<A as StoredApp>::Store as Store>::View;
 /// with [`start_stored`](crate::RaftGroupBuilder::start_stored). [The guide](crate::guide::on_disk)
 /// has a complete program.
 ///
-/// The functions must be deterministic, and all state must be in the database. Several commands can
-/// share a transaction, and one that was not persisted runs again after a crash or a full disk.
+/// Only the leader runs these functions. The log carries their writes and the reply, and every
+/// member replays those writes. A bug therefore fails one call, instead of stopping the members or
+/// making them differ, and the code may use clocks, random numbers and hash maps.
+///
+/// A function may run more than once for one command, and on several leaders, of which at most one
+/// run takes effect. It must therefore change only the database, and keep no state elsewhere. No
+/// other command runs meanwhile, so it should not wait for the network. An endless loop in Rust,
+/// unlike one in SQL, cannot be interrupted.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` does not implement `StoredApp`",
+    note = "`start_stored` replicates a `StoredApp`, whose state is in a database",
+    note = "for an `App`, call `start_app`; for a `StateMachine`, call `start`"
+)]
 pub trait StoredApp: 'static {
     /// The database, such as `Sqlite` or `Rows` from the crate `jraft-db`.
     type Store: Store;
@@ -36,29 +53,47 @@ pub trait StoredApp: 'static {
     /// The reply type. See [`App::Reply`](crate::App::Reply).
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// The application version of this binary, at least 1. Default: 1. Increase it to change the
-    /// schema, and for the same reasons as [`App::VERSION`](crate::App::VERSION).
+    /// The application version of this binary, at least 1. Default: 1.
+    ///
+    /// Increase it to change the schema, or the encoding of rows, commands or replies. A change of
+    /// behaviour, such as a fix to `apply`, needs no new version.
     const VERSION: u32 = 1;
+
+    /// Opens the store. Override this to configure it, for example to add SQL functions.
+    ///
+    /// # Errors
+    /// An error fails the start of the node.
+    fn open(location: &Location) -> io::Result<Self::Store> {
+        Self::Store::open(location)
+    }
 
     /// Changes the database from `version - 1` to `version`. The default does nothing.
     ///
-    /// Version 1 runs on an empty database. Each later one runs at the same log index on all
-    /// members, once all of them have been upgraded. Until then, also for a moment in a new group,
-    /// commands and reads see the old schema: check [`ApplyContext::version`] and
-    /// [`AppHandle::common_version`]. Never change a migration that has been released.
+    /// A new group runs all migrations, from version 1, before it serves anything. A running group
+    /// migrates once all members have been upgraded. Until then, commands and reads see the old
+    /// schema: check [`ApplyContext::version`] and [`AppHandle::common_version`]. Afterwards, an
+    /// older binary refuses to start.
+    ///
+    /// A migration has no time limit, but commands wait for it. Its writes must fit into one log
+    /// entry (32 MiB by default), so fill a large table with one SQL statement, or with commands.
     ///
     /// # Errors
-    /// An error halts the state machine, or fails the start if `version` is 1.
+    /// After an error or a panic, the group keeps its version and its data, and the status of each
+    /// member shows the error. The old binary can still return. The next leader tries again.
     fn migrate(_db: &TransactionOf<Self>, _version: u32) -> Result<(), ApplyError> {
         Ok(())
     }
 
-    /// Applies a committed command and returns its reply.
+    /// Executes a command on the leader, and returns its reply.
     ///
     /// # Errors
-    /// Return an error only if the database has failed. It rolls the transaction back, and
-    /// [halts](crate::status::NodeStatus::halted) the state machine. Report an invalid command or a
-    /// violated constraint in the reply, because it would otherwise halt every member.
+    /// An error or a panic undoes the writes of this command alone, and its caller gets
+    /// [`Error::Command`](crate::Error::Command) with the message. So does SQL that runs for longer
+    /// than the option `evaluation_timeout_ms`. For a refusal that callers need to match, return a
+    /// `Result` as the reply.
+    ///
+    /// If the database itself fails, this member halts and another one leads, whatever this
+    /// function returns.
     fn apply(
         db: &TransactionOf<Self>,
         context: &ApplyContext,
@@ -80,27 +115,31 @@ pub trait StoredApp: 'static {
     /// command, and when the time returned by [`Self::wake_at`] is reached.
     ///
     /// # Errors
-    /// An error halts the state machine.
+    /// An error or a panic undoes the writes of this call, fails the command, and shows in the
+    /// leader's status. If only the command fails, the writes of this call stay.
     fn on_time(_db: &TransactionOf<Self>, _context: &ApplyContext) -> Result<(), ApplyError> {
         Ok(())
     }
 
     /// Returns the next time at which the state must change without a command. Default: `None`.
     ///
-    /// Called at the end of each transaction, so use an index. It must not write, because members
-    /// divide the log into different transactions. `version` is that of the schema.
+    /// The leader calls this after each transaction, so use an index. Its writes are discarded.
+    /// `version` is that of the schema.
     ///
     /// # Errors
-    /// An error halts the state machine.
+    /// An error or a panic shows in the leader's status. No wake-up happens until a call succeeds.
     fn wake_at(_db: &TransactionOf<Self>, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         Ok(None)
     }
 
-    /// Writes the state of the [`App`](crate::App) that this application replaces into a new
-    /// database, which has been migrated to the snapshot's `version`.
+    /// Writes the state in the restored backup of an [`App`](crate::App) into a new database, which
+    /// has been migrated to the backup's `version`.
     ///
     /// [`SnapshotReader::app`] decodes that state. This is also called to restore a backup of a
     /// [`StateMachine`](crate::StateMachine) or of SOFAJRaft.
+    ///
+    /// Unlike the other functions, this one and the migrations before it run on every member that
+    /// loads the backup, so they **must be deterministic**.
     ///
     /// # Errors
     /// An error stops the member, and leaves the snapshot intact. The default always fails.

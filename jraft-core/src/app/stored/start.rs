@@ -25,13 +25,7 @@ impl RaftGroupBuilder {
         mut self,
     ) -> Result<RaftGroupService<StoredHandle<A>>, StartError> {
         let location = self.database_location()?;
-        let machine = StoredMachine::<A>::new(
-            location.clone(),
-            Box::new(|location| {
-                location.prepare()?;
-                Ok(Arc::new(A::Store::open(location)?))
-            }),
-        );
+        let machine = StoredMachine::<A>::at(location.clone());
         let node = Arc::clone(&machine.node);
         let reader = machine.reader();
         let maintain = machine.maintenance();
@@ -45,7 +39,11 @@ impl RaftGroupBuilder {
             location.destroy().and_then(|()| A::Store::on_destroyed(&location))
         });
 
-        let app_info = AppInfo { has_store: true, ..app_info::<Stored<A>>() };
+        let app_info = AppInfo {
+            has_store: true,
+            status: Arc::clone(&machine.status),
+            ..app_info::<Stored<A>>()
+        };
         let service = builder.start_forwarding_node(Box::new(machine), app_info).await?;
         Ok(service.map(|raw| AppHandle::new(raw, reader)))
     }

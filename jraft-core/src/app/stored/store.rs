@@ -1,10 +1,11 @@
 //! The interface between a `StoredApp` and its database.
 
 use std::io::{self, BufRead, Write};
-use std::ops::Range;
+use std::time::Duration;
 
+use crate::app::read::Interrupt;
 use crate::service::Location;
-use crate::state_machine::ApplyError;
+use crate::state_machine::{ApplyError, GroupTime};
 
 /// The database of one group, in which a [`StoredApp`](crate::StoredApp) keeps its state.
 ///
@@ -12,8 +13,14 @@ use crate::state_machine::ApplyError;
 /// another database, and test it with `jraft_db::contract`. `jraft-core/db/tests/redb_store.rs` is
 /// a short example.
 ///
-/// A store holds the application's *data*, and the library's *metadata*: a map from integers below
-/// 2⁶³ to byte strings, which the application cannot change. A value can have megabytes.
+/// A store holds the application's *data*, and the library's *header*: a byte string of less than
+/// 100 bytes, which the application cannot change.
+///
+/// # Recording and replaying
+/// The leader runs the application in a transaction, [records](Self::record) its writes, and rolls
+/// the transaction back. Every member then [replays](Self::replay) those writes from the log, on the
+/// same data, and commits. The store chooses their encoding. It must stay readable in later
+/// releases, because an upgraded member replays its old log.
 ///
 /// # Durability
 /// A commit need not be durable, nor `import` or `clear`, because the Raft log is. After a crash or
@@ -30,7 +37,8 @@ use crate::state_machine::ApplyError;
 /// # Full disks
 /// Return [`io::ErrorKind::StorageFull`] if the call has had no effect and can be repeated. The
 /// library then waits for space, and repeats the call or the whole transaction. Any other error
-/// stops the member from applying commands until it restarts.
+/// stops the member from applying commands until it restarts, so do not return an error that passes
+/// by itself, such as a lack of file descriptors.
 pub trait Store: Send + Sync + 'static {
     /// What the application writes through. It sees its own writes. Dropping it rolls it back.
     type Transaction;
@@ -41,7 +49,8 @@ pub trait Store: Send + Sync + 'static {
     /// Opens the store, or creates an empty one. Its files belong in [`Location::dir`].
     ///
     /// # Errors
-    /// Fails if the database is corrupt, or another process uses it.
+    /// Fails if the database is corrupt, or another process uses it. Must also fail if the store did
+    /// not create the files that it finds, because the library clears a store without a header.
     fn open(location: &Location) -> io::Result<Self>
     where
         Self: Sized;
@@ -52,17 +61,41 @@ pub trait Store: Send + Sync + 'static {
     /// Fails on an I/O error.
     fn begin(&self) -> io::Result<Self::Transaction>;
 
-    /// Commits `transaction` and the changes in `metadata` atomically.
+    /// Calls `run` once, in which the application uses `transaction`, and returns its writes. If
+    /// `run` fails or exceeds a limit of `call`, undoes its writes and returns why.
+    ///
+    /// Later calls in the same transaction see the writes. `run` does not panic, but it catches the
+    /// application's panics, which may have unwound through any method of the transaction.
+    ///
+    /// # Errors
+    /// Fails if the database itself has failed during the call, as with an I/O error or corruption,
+    /// even if the application has ignored that. The library then drops the transaction.
+    fn record(
+        &self,
+        transaction: &Self::Transaction,
+        call: &Call,
+        run: &mut dyn FnMut() -> Result<(), ApplyError>,
+    ) -> io::Result<Recording>;
+
+    /// Repeats the writes of one [`record`](Self::record), on the data on which they were recorded.
+    /// The result must be the same, however the recordings are divided into transactions.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, or if `writes` is malformed or has another effect than on the leader.
+    /// The library then drops the transaction.
+    fn replay(&self, transaction: &Self::Transaction, writes: &[u8]) -> io::Result<()>;
+
+    /// Commits `transaction`, and atomically replaces the header.
     ///
     /// # Errors
     /// Fails on an I/O error, or if the database rejects the transaction.
-    fn commit(&self, transaction: Self::Transaction, metadata: &MetadataChange) -> io::Result<()>;
+    fn commit(&self, transaction: Self::Transaction, header: &[u8]) -> io::Result<()>;
 
-    /// Returns the entry of the metadata with the lowest key that is at least `min_key`.
+    /// Returns the header of the last commit, or `None` if the store is new or has been cleared.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>>;
+    fn header(&self) -> io::Result<Option<Vec<u8>>>;
 
     /// Returns a view of exactly the commits so far.
     ///
@@ -78,7 +111,7 @@ pub trait Store: Send + Sync + 'static {
     /// succeed although data was lost.
     fn sync(&self) -> io::Result<()>;
 
-    /// Writes all data of `view`, without the metadata, for a snapshot or a hash check.
+    /// Writes all data of `view`, without the header, for a snapshot or a hash check.
     ///
     /// The same writes must give the same bytes, however they were divided into transactions, and
     /// also after an import. Write the rows in key order, not a copy of a file. Start with the name
@@ -94,15 +127,15 @@ pub trait Store: Send + Sync + 'static {
     /// Stores the result of an [`export`](Self::export), which may be larger than memory.
     ///
     /// The store is empty. `input` ends with the export, and the library detects its corruption.
-    /// The import may use several commits: the library discards data that has no metadata, also
+    /// The import may use several commits: the library discards data that has no header, also
     /// after an error.
     ///
     /// # Errors
     /// Fails on an I/O error, or if `input` is not an export of this type of store.
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()>;
 
-    /// Deletes all data and metadata. If that takes several commits, the first must delete the
-    /// metadata.
+    /// Deletes the data and the header. If that takes several commits, the first must delete the
+    /// header.
     ///
     /// # Errors
     /// Fails on an I/O error.
@@ -117,35 +150,25 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Called before the application processes a log entry. Members divide the log into different
-    /// transactions, so reset whatever it could observe besides the data. The default does nothing.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    fn before_entry(&self, _transaction: &Self::Transaction) -> io::Result<()> {
-        Ok(())
+    /// Called before the application reads `view`, but not before an export. Returns the function
+    /// with which the library interrupts that read if its caller leaves. The store may also
+    /// interrupt it, if it holds too much space. By default, a read cannot be interrupted.
+    fn start_read(_view: &Self::View) -> Interrupt
+    where
+        Self: Sized,
+    {
+        Box::new(|| {})
     }
 
-    /// Calls `migration`, which runs one [`StoredApp::migrate`](crate::StoredApp::migrate) in
-    /// `transaction`. Override this if a change of the schema needs other settings than a command.
+    /// Checks what an [`export`](Self::export) does not read, such as indexes. Called in the
+    /// background for each hash check. The default checks nothing.
     ///
     /// # Errors
-    /// Fails with the error of `migration`, or if its result is invalid.
-    fn run_migration(
-        &self,
-        _transaction: &Self::Transaction,
-        migration: &dyn Fn() -> Result<(), ApplyError>,
-    ) -> Result<(), ApplyError> {
-        migration()
-    }
-
-    /// Checks the result of [`StoredApp::convert`](crate::StoredApp::convert). The default accepts
-    /// any.
-    ///
-    /// # Errors
-    /// Fails if the data depends on the order in which its rows were inserted. Members convert at
-    /// different log indexes, so they would differ.
-    fn check_conversion(&self, _transaction: &Self::Transaction) -> io::Result<()> {
+    /// Fails like `export`.
+    fn verify(_view: &Self::View) -> io::Result<()>
+    where
+        Self: Sized,
+    {
         Ok(())
     }
 
@@ -162,11 +185,51 @@ pub trait Store: Send + Sync + 'static {
     }
 }
 
-/// What a [commit](Store::commit) changes in the library's metadata.
-#[derive(Clone, Debug, Default)]
-pub struct MetadataChange {
-    /// The keys to delete first. The range may be empty, but is never reversed.
-    pub delete: Range<u64>,
-    /// The entries to insert or replace.
-    pub put: Vec<(u64, Vec<u8>)>,
+/// Describes one call of the application to [`Store::record`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Call {
+    /// Which function of the application runs.
+    pub kind: CallKind,
+    /// What the database reports as the current time, also in the replay.
+    pub time: GroupTime,
+    /// Seeds the random numbers that the database generates, also in the replay.
+    pub seed: u128,
+    /// The call fails if its encoded writes exceed this size. Stop recording there, so that it
+    /// cannot exhaust the memory.
+    pub max_bytes: usize,
+    /// The call fails if it still uses the database after this time. `None` means no limit. A store
+    /// that cannot interrupt the application may ignore this.
+    pub timeout: Option<Duration>,
+}
+
+impl Call {
+    /// Describes a call without limits, at time 0 and with the seed 0.
+    pub const fn new(kind: CallKind) -> Self {
+        Self { kind, time: GroupTime(0), seed: 0, max_bytes: usize::MAX, timeout: None }
+    }
+}
+
+/// The function of a [`StoredApp`](crate::StoredApp) that a [`Call`] runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallKind {
+    /// `apply`, `on_time` or `wake_at`.
+    Command,
+    /// `migrate`, for one version.
+    Migration,
+    /// `convert`. It runs on every member, and its transaction is committed. Its writes are never
+    /// replayed and may be as large as the database, so the store should return none.
+    Conversion,
+}
+
+/// The result of [`Store::record`].
+#[derive(Debug)]
+pub enum Recording {
+    /// The call has succeeded, with these writes. They are empty if it has written nothing.
+    Writes(Vec<u8>),
+    /// The call has failed, and its writes are undone.
+    Failed(ApplyError),
+    /// The call has failed, and the transaction can only be dropped. The writes that were recorded
+    /// before this call remain valid.
+    Aborted(ApplyError),
 }

@@ -126,17 +126,48 @@ impl DedupTable {
         Ok(())
     }
 
+    /// Records a request that the leader has evaluated. The leader has checked the limit of future
+    /// IDs, and the horizon may have passed `id` since.
+    pub(crate) fn record(&mut self, id: RequestId, index: LogIndex, fingerprint: Fingerprint) {
+        if self.earlier_result(id, fingerprint).is_none() {
+            self.insert(id, index, fingerprint);
+        }
+    }
+
     /// Returns the result of a request that must not be applied, or `None` if it may be applied.
     fn lookup(&self, id: RequestId, fingerprint: Fingerprint) -> Option<CommandResult> {
+        self.earlier_result(id, fingerprint).or_else(|| {
+            let refusal = self.check_room(id, self.time, /* pending_future_ids */ 0).err()?;
+            Some(CommandResult::Rejected(refusal))
+        })
+    }
+
+    /// Fails if `id` is a future ID at `time`, and the table has no room for it after another
+    /// `pending_future_ids`.
+    pub(crate) fn check_room(
+        &self,
+        id: RequestId,
+        time: GroupTime,
+        pending_future_ids: usize,
+    ) -> Result<(), Status> {
+        if self.future_ids + pending_future_ids >= self.max_future_ids() && is_future_at(id, time) {
+            return Err(future_id_error(id, time));
+        }
+        Ok(())
+    }
+
+    /// Returns the result of a request whose ID has been used, or may have been.
+    pub(crate) fn earlier_result(
+        &self,
+        id: RequestId,
+        fingerprint: Fingerprint,
+    ) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon
             && id <= horizon
         {
             return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
-        let Some(entry) = self.requests.get(id) else {
-            let has_no_room = self.future_ids >= self.max_future_ids() && self.is_future(id);
-            return has_no_room.then(|| CommandResult::Rejected(self.future_id_error(id)));
-        };
+        let entry = self.requests.get(id)?;
         if entry.fingerprint != fingerprint {
             return Some(CommandResult::IdReused(entry.index));
         }
@@ -236,7 +267,7 @@ impl DedupTable {
     }
 
     fn is_future(&self, id: RequestId) -> bool {
-        id >= self.first_future_id()
+        is_future_at(id, self.time)
     }
 
     /// Stores the reply to a request, within the size limits.
@@ -372,14 +403,19 @@ impl DedupTable {
         );
         Status::new(RaftError::ESTALE, message)
     }
+}
 
-    fn future_id_error(&self, id: RequestId) -> Status {
-        let message = format!(
-            "{}, and the group stores too many IDs that are more than {MAX_HORIZON_LEAD:?} ahead",
-            id.describe_lead(self.time)
-        );
-        Status::new(RaftError::EINVAL, message)
-    }
+/// Returns whether `id` is a future ID at the group time `time`.
+pub(crate) fn is_future_at(id: RequestId, time: GroupTime) -> bool {
+    id >= RequestId::first_after(time + MAX_HORIZON_LEAD)
+}
+
+fn future_id_error(id: RequestId, time: GroupTime) -> Status {
+    let message = format!(
+        "{}, and the group stores too many IDs that are more than {MAX_HORIZON_LEAD:?} ahead",
+        id.describe_lead(time)
+    );
+    Status::new(RaftError::EINVAL, message)
 }
 
 #[cfg(test)]

@@ -93,6 +93,28 @@ impl Session {
         self.calls.iter().map(AppliedCall::reply_len).sum()
     }
 
+    /// Returns the position at which a new call would be inserted. Fails with the result of a call
+    /// that must not be applied.
+    fn check_new(
+        &self,
+        call: SessionCall,
+        owner: Owner,
+        fingerprint: Fingerprint,
+    ) -> Result<usize, CommandResult> {
+        let SessionCall { session: id, sequence, .. } = call;
+        if self.owner != owner {
+            let message = format!("session {id} belongs to a client with other certificate names");
+            return Err(CommandResult::Rejected(Status::new(RaftError::ESTALE, message)));
+        }
+        if sequence < self.first_pending {
+            return Err(stale(call, "its client no longer waits for it"));
+        }
+        match self.find(sequence) {
+            Ok(position) => Err(self.calls[position].result_for(fingerprint)),
+            Err(position) => Ok(position),
+        }
+    }
+
     /// Returns the position of a call, or the position at which it would be inserted.
     fn find(&self, sequence: u64) -> Result<usize, usize> {
         // Sequence numbers normally arrive without gaps.
@@ -119,24 +141,10 @@ impl SessionTable {
         fingerprint: Fingerprint,
     ) -> Result<(), CommandResult> {
         let SessionCall { session: id, sequence, first_pending } = call;
-        let owner_horizon = self.owners.get(&owner).and_then(|usage| usage.horizon);
-        let horizon = self.horizon.max(owner_horizon);
-        if horizon >= Some(id) {
-            return Err(stale(call, "the group no longer stores its session"));
-        }
+        self.check_horizon(call, owner)?;
         let session =
             self.sessions.entry(id).or_insert_with(|| Session { owner, ..Session::default() });
-        if session.owner != owner {
-            let message = format!("session {id} belongs to a client with other certificate names");
-            return Err(CommandResult::Rejected(Status::new(RaftError::ESTALE, message)));
-        }
-        if sequence < session.first_pending {
-            return Err(stale(call, "its client no longer waits for it"));
-        }
-        let position = match session.find(sequence) {
-            Ok(position) => return Err(session.calls[position].result_for(fingerprint)),
-            Err(position) => position,
-        };
+        let position = session.check_new(call, owner, fingerprint)?;
 
         let usage = self.owners.entry(owner).or_default();
         if session.calls.is_empty() {
@@ -163,6 +171,28 @@ impl SessionTable {
         }
         if self.len > max_requests() {
             self.evict_from_largest_owner();
+        }
+        Ok(())
+    }
+
+    /// Returns the result of a call that must not be applied, or `None` if it may be applied.
+    pub(crate) fn lookup(
+        &self,
+        call: SessionCall,
+        owner: Owner,
+        fingerprint: Fingerprint,
+    ) -> Option<CommandResult> {
+        if let Err(result) = self.check_horizon(call, owner) {
+            return Some(result);
+        }
+        self.sessions.get(&call.session)?.check_new(call, owner, fingerprint).err()
+    }
+
+    fn check_horizon(&self, call: SessionCall, owner: Owner) -> Result<(), CommandResult> {
+        let owner_horizon = self.owners.get(&owner).and_then(|usage| usage.horizon);
+        let horizon = self.horizon.max(owner_horizon);
+        if horizon >= Some(call.session) {
+            return Err(stale(call, "the group no longer stores its session"));
         }
         Ok(())
     }

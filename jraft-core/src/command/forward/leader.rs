@@ -82,7 +82,9 @@ pub(crate) fn prepare_payloads(
     header: &BatchHeader,
     commands: &[BatchCommand<'_>],
 ) -> Result<Vec<(Bytes, Option<u64>)>, BatchResponse> {
-    let has_checksums = leader.node.options().raft.enable_log_entry_checksum;
+    // An evaluated entry gets its checksum at the end of its round.
+    let has_checksums = leader.node.options().raft.enable_log_entry_checksum
+        && !leader.forwarding.app_info.has_store;
     let with_checksum = |payload: Bytes| {
         let checksum = has_checksums.then(|| LogEntry::data_checksum(&payload));
         (payload, checksum)

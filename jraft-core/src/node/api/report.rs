@@ -31,6 +31,9 @@ impl Node {
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
         report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
         node.metrics.add_to_report(&mut report);
+        if let Some(app_status) = node.app_status.get() {
+            app_status.add_to_report(&mut report);
+        }
         report
     }
 

@@ -65,7 +65,7 @@ fn open_blocking(
     let position = machine.on_open()?;
     if position.is_some() {
         // A missing `on_sync` would otherwise stop the node at its first checkpoint, hours later.
-        machine.on_sync(LogIndex::ZERO).run()?;
+        machine.on_sync().run()?;
     }
     let read_position = |files| {
         Position::from_bytes(&SnapshotReader::new(files, Position::NONE).read(CHECKPOINT_FILE)?)

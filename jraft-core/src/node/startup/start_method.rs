@@ -20,17 +20,19 @@ pub(crate) fn check_start_method(
     let own = machine.start_method();
     let in_meta = opened.meta.as_ref().and_then(|meta| meta.start_method);
     let log = &opened.recovered;
-    let has_only_configurations = log.last.0 <= log.configurations.len() as u64;
-    let stored = match snapshot {
-        Some(snapshot) if snapshot.table().find(LIBRARY_STATE_FILE).is_some() => {
-            Some(StartMethod::Typed)
-        }
-        // The metadata of a restored backup names no method yet.
-        Some(_) if machine.converts_snapshots() => in_meta,
-        Some(_) => in_meta.or(Some(StartMethod::Start)),
+    let stored = match snapshot.map(|snapshot| snapshot.table()) {
         // Configuration entries are the same for all methods.
-        None if has_only_configurations => None,
+        None if log.last.0 <= log.configurations.len() as u64 => None,
         None => in_meta,
+        // The metadata of a restored backup names no method yet, so its files have to tell.
+        Some(table) => match (own, table.find(LIBRARY_STATE_FILE).is_some()) {
+            (StartMethod::Start, true) => in_meta.or(Some(StartMethod::App)),
+            (StartMethod::Start | StartMethod::App, false) => in_meta.or(Some(StartMethod::Start)),
+            // An attempt with the wrong typed method fails to load the snapshot, but has already
+            // written the metadata. That must not keep the right method from starting.
+            (_, true) if log.last <= table.last.id.index && !table.is_checkpoint() => None,
+            _ => in_meta,
+        },
     };
 
     match stored {

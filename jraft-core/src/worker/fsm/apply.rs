@@ -194,7 +194,11 @@ impl FsmWorker {
         sim_point!("before apply batch");
         let machine = &mut self.machine;
         let result = watched_call(&*host, "on_apply", || {
-            if is_replaying { machine.replay(&mut entries) } else { machine.on_apply(&mut entries) }
+            if is_replaying {
+                machine.update_library_state(&mut entries)
+            } else {
+                machine.on_apply(&mut entries)
+            }
         });
         sim_point!("after apply batch");
 

@@ -100,6 +100,7 @@ impl Worker for FsmWorker {
     async fn execute(&mut self, command: FsmCommand) {
         match command {
             FsmCommand::Apply(range) => self.apply(range).await,
+            FsmCommand::Evaluate(round) => self.evaluate(&round),
             FsmCommand::Notice(notice) => self.handle_notice(&notice),
             FsmCommand::Complete { done, context, outcome } => {
                 self.run_task_closures(|worker| worker.complete(done, context, outcome));
@@ -382,6 +383,7 @@ pub(crate) fn replaced_by_snapshot_status() -> Status {
 }
 
 pub(crate) mod apply;
+mod evaluate;
 mod on_disk;
 pub(crate) mod orphans;
 pub(crate) mod queue;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use jraft_consensus::event::Event;
-use jraft_spi::{LogId, LogIndex, RaftError, Status, sim_point};
+use jraft_spi::{LogId, RaftError, Status, sim_point};
 
 use super::FsmWorker;
 use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
@@ -66,9 +66,7 @@ impl FsmWorker {
 
     /// Captures a checkpoint. The returned closure persists the database before it writes a file.
     pub(super) fn capture_checkpoint(&mut self) -> SaveSnapshot {
-        let previous = self.snapshots.as_ref().and_then(|handle| handle.newest());
-        let previous = previous.map_or(LogIndex::ZERO, |files| files.table().last.id.index);
-        let sync = self.try_call("on_sync", |machine| Ok(machine.on_sync(previous)));
+        let sync = self.try_call("on_sync", |machine| Ok(machine.on_sync()));
         let library_state = self.machine.save_library_state();
         let position = self.positions.stored.get();
         let inbox = Arc::clone(&self.inbox);

@@ -7,6 +7,7 @@ use jraft_consensus::completion::{AcceptedTask, Callback, Context, Done, DoneQue
 use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::ids::JobId;
 use jraft_consensus::log::EntrySlices;
+use jraft_consensus::replication::rounds::Round;
 use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
@@ -29,6 +30,8 @@ pub(crate) struct ApplyRange {
 /// A command for the FSM worker.
 pub(crate) enum FsmCommand {
     Apply(ApplyRange),
+    /// Compute the entries for these proposals, on the leader.
+    Evaluate(Round),
     /// Notify the state machine of an event, such as a change of leadership.
     Notice(FsmNotice),
     /// Report the outcome of a task that was not applied: run its callback, `done`, and then drop
@@ -76,6 +79,7 @@ impl Work for FsmCommand {
             // If one of these commands contains tasks, dropping it queues their callbacks as
             // `CompleteDroppedTask` commands.
             Self::Apply(_)
+            | Self::Evaluate(_)
             | Self::Orphans(_)
             | Self::AbandonOrphans(..)
             | Self::Notice(_)

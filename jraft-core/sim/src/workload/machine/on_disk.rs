@@ -88,7 +88,7 @@ impl SimStateMachine {
     /// an fsync after the kernel has dropped the dirty pages.
     pub(super) fn sync_database(&mut self, checkpoint: LogIndex) -> SyncState {
         self.check_time_is_stored("on_sync");
-        let app_sync = self.app.as_mut().map(|app| app.machine().on_sync(checkpoint));
+        let app_sync = self.app.as_mut().map(|app| app.machine().on_sync());
         let sync = self.database.as_ref().map(|database| database.sync(checkpoint));
         let armed_faults = Arc::clone(&self.armed_faults);
         let has_failed = Arc::clone(&self.has_sync_failed);

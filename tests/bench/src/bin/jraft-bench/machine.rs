@@ -82,7 +82,7 @@ impl StateMachine for BenchMachine {
         Ok(Some(self.position))
     }
 
-    fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
+    fn on_sync(&mut self) -> SyncState {
         let path = self.database.clone().expect("only a state machine on disk is synced");
         let digest = self.shared.applied().to_string();
         let bytes = [&self.position.to_bytes(), digest.as_bytes()].concat();

@@ -1,0 +1,263 @@
+//! Runs the functions of a `StoredApp`, and turns its errors and panics into results.
+//!
+//! The writes of an entry are a sequence of *recordings*, each a string that holds the result of
+//! one [`Store::record`](super::Store::record). A command has up to two, for `on_time` and `apply`.
+//! A version entry has one for each migration.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::machine::DynStore;
+use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
+use crate::app::codec::{decode_committed, encode_failure, encode_reply};
+use crate::command::wire::put_bytes;
+use crate::node::{AppPart, AppStatus};
+use crate::state_machine::{
+    ApplyContext, ApplyError, Evaluation, EvaluationContext, GroupTime, RoundEvaluator,
+    SnapshotReader,
+};
+
+/// The maximum length of the error of a command. A message can quote the command.
+const MAX_FAILURE_LEN: usize = 4 << 10;
+/// The length that precedes each recording.
+const RECORDING_OVERHEAD_BYTES: usize = 4;
+
+/// One round of evaluations, in a transaction that is never committed.
+pub(super) struct StoredRound<'a, A: StoredApp> {
+    store: &'a DynStore<A>,
+    transaction: TransactionOf<A>,
+    status: &'a AppStatus,
+    reply_buffer: BytesMut,
+}
+
+/// Why a function of the application has failed.
+struct Failure {
+    message: String,
+    /// Whether the transaction can only be dropped.
+    is_aborted: bool,
+}
+
+impl Failure {
+    /// Names the function that has failed, for a message that is not about the command itself.
+    fn of(self, function: &str) -> Self {
+        Self { message: format!("`{function}` failed: {}", self.message), ..self }
+    }
+}
+
+impl<'a, A: StoredApp> StoredRound<'a, A> {
+    pub(super) fn begin(store: &'a DynStore<A>, status: &'a AppStatus) -> io::Result<Self> {
+        Ok(Self { store, transaction: store.begin()?, status, reply_buffer: BytesMut::new() })
+    }
+
+    /// Runs `on_time`, and adds its writes to `writes`.
+    fn on_time(
+        &self,
+        context: &EvaluationContext,
+        writes: &mut Vec<u8>,
+    ) -> io::Result<Result<(), Failure>> {
+        // The command must not repeat the random numbers of `on_time`.
+        let call = Call { seed: !context.seed, ..command_call(context, writes) };
+        let result = record::<A, _>(self.store, &self.transaction, &call, "on_time", || {
+            A::on_time(&self.transaction, &context.entry)
+        })?;
+        let result = match result {
+            Ok(((), recording)) => {
+                add_recording(writes, &recording);
+                Ok(())
+            }
+            Err(failure) => Err(failure.of("on_time")),
+        };
+        let message = result.as_ref().err().map(|failure| truncated(&failure.message).to_owned());
+        self.status.set_failure(AppPart::OnTime, message);
+        Ok(result)
+    }
+
+    /// Runs `apply`, adds its writes to `writes`, and returns its encoded reply.
+    fn apply(
+        &mut self,
+        context: &EvaluationContext,
+        command: &[u8],
+        writes: &mut Vec<u8>,
+    ) -> io::Result<Result<Bytes, Failure>> {
+        let call = command_call(context, writes);
+        let result = record::<A, _>(self.store, &self.transaction, &call, "apply", || {
+            let reply = A::apply(&self.transaction, &context.entry, decode_committed(command)?)?;
+            Ok(encode_reply(&mut self.reply_buffer, &reply))
+        })?;
+        let (reply, recording) = match result {
+            Ok(success) => success,
+            Err(failure) => return Ok(Err(failure)),
+        };
+
+        let bytes = recording.len() + reply.len();
+        if bytes > call.max_bytes {
+            let message = format!(
+                "its writes and its reply take {bytes} bytes, but a log entry has room for {} \
+                 (half of `max_frame_bytes`)",
+                call.max_bytes
+            );
+            // The transaction has these writes, but the log will not.
+            return Ok(Err(Failure { message, is_aborted: true }));
+        }
+        add_recording(writes, &recording);
+        Ok(Ok(reply))
+    }
+}
+
+impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
+    fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
+        let mut writes = Vec::new();
+        let result = match self.on_time(context, &mut writes)? {
+            Ok(()) => self.apply(context, command, &mut writes)?,
+            Err(failure) => Err(failure),
+        };
+        Ok(match result {
+            Ok(reply) => Evaluation { writes, reply, ends_round: false },
+            Err(Failure { message, is_aborted }) => {
+                let reply = encode_failure(truncated(&message));
+                Evaluation { writes, reply, ends_round: is_aborted }
+            }
+        })
+    }
+
+    fn time(&mut self, context: &EvaluationContext) -> io::Result<Evaluation> {
+        let mut writes = Vec::new();
+        let result = self.on_time(context, &mut writes)?;
+        let ends_round = result.is_err_and(|failure| failure.is_aborted);
+        Ok(Evaluation { writes, reply: Bytes::new(), ends_round })
+    }
+
+    fn migrate(
+        &mut self,
+        context: &EvaluationContext,
+        from: u32,
+    ) -> io::Result<Result<Vec<u8>, String>> {
+        match migrate::<A>(self.store, &self.transaction, context, from) {
+            // A retry would fill the disk again, and pause the commands that could free space.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                let version = context.entry.version;
+                Ok(Err(format!("the leader's disk has no room for the migration to {version}")))
+            }
+            result => result,
+        }
+    }
+}
+
+/// Describes the call that follows the recordings in `writes`.
+fn command_call(context: &EvaluationContext, writes: &[u8]) -> Call {
+    // Whatever `on_time` writes, the entry must have room for the error of the command.
+    let reserved = writes.len() + RECORDING_OVERHEAD_BYTES + MAX_FAILURE_LEN + 2;
+    Call {
+        kind: CallKind::Command,
+        time: context.entry.time,
+        seed: context.seed,
+        max_bytes: context.max_bytes.saturating_sub(reserved),
+        timeout: Some(context.timeout),
+    }
+}
+
+/// Runs the migrations after version `from`, up to that of `context`. Returns their recordings, or
+/// why one has failed.
+fn migrate<A: StoredApp>(
+    store: &DynStore<A>,
+    transaction: &TransactionOf<A>,
+    context: &EvaluationContext,
+    from: u32,
+) -> io::Result<Result<Vec<u8>, String>> {
+    let mut writes = Vec::new();
+    for version in from + 1..=context.entry.version {
+        let call = Call {
+            kind: CallKind::Migration,
+            time: context.entry.time,
+            seed: context.seed.wrapping_add(u128::from(version) << 64),
+            max_bytes: context.max_bytes.saturating_sub(writes.len() + RECORDING_OVERHEAD_BYTES),
+            timeout: None,
+        };
+        let run = || A::migrate(transaction, version);
+        match record::<A, _>(store, transaction, &call, "migrate", run)? {
+            // Even without writes, the entry must reach the store, which records the version.
+            Ok(((), recording)) => put_bytes(&mut writes, &recording),
+            Err(Failure { message, .. }) => {
+                return Ok(Err(format!("the migration to version {version} failed: {message}")));
+            }
+        }
+    }
+    Ok(Ok(writes))
+}
+
+/// Creates the schema of the snapshot's version in `transaction`, and converts the snapshot. All
+/// members must get the same result, so the seed is fixed.
+pub(super) fn convert<A: StoredApp>(
+    store: &DynStore<A>,
+    transaction: &TransactionOf<A>,
+    snapshot: &SnapshotReader,
+    entry: &ApplyContext,
+) -> io::Result<()> {
+    let context =
+        EvaluationContext { entry: *entry, seed: 0, max_bytes: usize::MAX, timeout: Duration::MAX };
+    migrate::<A>(store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
+
+    let call = Call { time: entry.time, ..Call::new(CallKind::Conversion) };
+    let run = || A::convert(transaction, snapshot, entry.version);
+    match record::<A, _>(store, transaction, &call, "convert", run)? {
+        Ok(_) => Ok(()),
+        Err(failure) => Err(io::Error::other(failure.of("convert").message)),
+    }
+}
+
+/// Returns the result of [`StoredApp::wake_at`], or why it has failed. Discards its writes.
+pub(super) fn wake_at<A: StoredApp>(
+    store: &DynStore<A>,
+    version: u32,
+    time: GroupTime,
+    timeout: Option<Duration>,
+) -> io::Result<Result<Option<GroupTime>, String>> {
+    let transaction = store.begin()?;
+    let call = Call { time, timeout, ..Call::new(CallKind::Command) };
+    let run = || A::wake_at(&transaction, version);
+    Ok(match record::<A, _>(store, &transaction, &call, "wake_at", run)? {
+        Ok((wake_at, _)) => Ok(wake_at),
+        Err(failure) => Err(truncated(&failure.of("wake_at").message).to_owned()),
+    })
+}
+
+/// Runs `run`, which calls `function` of the application. Returns its result and its recording.
+fn record<A: StoredApp, T>(
+    store: &DynStore<A>,
+    transaction: &TransactionOf<A>,
+    call: &Call,
+    function: &str,
+    mut run: impl FnMut() -> Result<T, ApplyError>,
+) -> io::Result<Result<(T, Vec<u8>), Failure>> {
+    let mut value = None;
+    let recording = store.record(transaction, call, &mut || {
+        let result = catch_unwind(AssertUnwindSafe(&mut run));
+        value = Some(result.map_err(|panic| ApplyError::from_panic(function, &*panic))??);
+        Ok(())
+    })?;
+    match (recording, value) {
+        (Recording::Writes(writes), Some(value)) => Ok(Ok((value, writes))),
+        (Recording::Writes(_), None) => {
+            Err(io::Error::other("the store has returned the writes of a call that failed"))
+        }
+        (Recording::Failed(error), _) => {
+            Ok(Err(Failure { message: error.to_string(), is_aborted: false }))
+        }
+        (Recording::Aborted(error), _) => {
+            Ok(Err(Failure { message: error.to_string(), is_aborted: true }))
+        }
+    }
+}
+
+fn add_recording(writes: &mut Vec<u8>, recording: &[u8]) {
+    if !recording.is_empty() {
+        put_bytes(writes, recording);
+    }
+}
+
+fn truncated(message: &str) -> &str {
+    &message[..message.floor_char_boundary(MAX_FAILURE_LEN)]
+}

@@ -1,0 +1,171 @@
+//! Turns a round of proposals into log entries, on the leader.
+//!
+//! Evaluation changes no replicated state: the round may never be appended, and its entries may
+//! never commit. [`replay`](super::replay) makes all changes. `jraft_consensus::replication::rounds`
+//! describes when a round starts, and when it is appended.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jraft_consensus::replication::rounds::Round;
+use jraft_spi::sim::threshold;
+use jraft_spi::{LogEntry, LogId, RaftError, Status};
+
+use super::EnvelopeMachine;
+use crate::command::dedup::request_table::fingerprint;
+use crate::command::dedup::round_keys::RoundKeys;
+use crate::command::envelope::{Content, Envelope};
+use crate::command::evaluated::{self, Verdict};
+use crate::node::NodeImpl;
+use crate::state_machine::{
+    ApplyContext, Evaluation, EvaluationContext, GroupTime, RoundEvaluator,
+};
+
+/// A round ends once its entries have this size, so that it fits into a few requests.
+const MAX_ROUND_BYTES: usize = 2 << 20;
+/// A round ends after this time, so that its first commands do not wait long for its last.
+const MAX_ROUND_TIME: Duration = Duration::from_millis(50);
+
+impl EnvelopeMachine {
+    /// Returns the payloads and checksums of the entries for a prefix of `round`.
+    pub(super) fn evaluate_round(
+        &mut self,
+        round: &Round,
+    ) -> io::Result<Vec<(Bytes, Option<u64>)>> {
+        let member = self.forwarding.member().expect("a leader must be attached to its node");
+        let node = member.node.inner();
+        let time = self.time.max(node.group_time().unwrap_or_default());
+        let seeds = self.seeds.get_or_insert_with(|| {
+            node.env.rng.stream(&format!("evaluations of {}", self.forwarding.tracker.origin()))
+        });
+        let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
+
+        let mut builder = RoundBuilder {
+            node,
+            evaluator: evaluator.begin_round()?,
+            keys: RoundKeys::new(&self.dedup, &self.sessions, time),
+            seeds,
+            last_id: round.base,
+            time,
+            version: self.version,
+            buffer: Vec::new(),
+            entry_lens: Vec::with_capacity(round.payloads.len()),
+            has_ended: false,
+        };
+        let deadline = node.env.clock.now() + MAX_ROUND_TIME;
+        for payload in &round.payloads {
+            builder.add(payload)?;
+            let is_full = builder.buffer.len() >= threshold("round_bytes", MAX_ROUND_BYTES);
+            if builder.has_ended || is_full || node.env.clock.now() >= deadline {
+                break;
+            }
+        }
+        Ok(builder.finish())
+    }
+}
+
+/// A round that is being evaluated.
+struct RoundBuilder<'a> {
+    node: &'a NodeImpl,
+    evaluator: Box<dyn RoundEvaluator + 'a>,
+    keys: RoundKeys<'a>,
+    seeds: &'a mut Box<dyn FnMut() -> u64 + Send>,
+    /// The ID of the last entry so far, or the base.
+    last_id: LogId,
+    /// The group time of all entries of the round.
+    time: GroupTime,
+    /// The application version at the base.
+    version: u32,
+    /// The entries so far, which share one allocation.
+    buffer: Vec<u8>,
+    entry_lens: Vec<usize>,
+    has_ended: bool,
+}
+
+impl RoundBuilder<'_> {
+    /// Evaluates the next proposal and adds its entry, unless it must wait for the next round.
+    fn add(&mut self, payload: &[u8]) -> io::Result<()> {
+        let envelope = Envelope::decode(payload).expect("the leader has validated the envelope");
+        let (header, command) = match envelope.content {
+            Content::Command(start) => payload.split_at(start),
+            _ => (payload, &[][..]),
+        };
+        let fingerprint = if envelope.key.is_some() { fingerprint(command) } else { 0 };
+        let admission = match envelope.key {
+            Some(key) => self.keys.admit(key, envelope.owner, fingerprint),
+            None => Ok(()),
+        };
+
+        let verdict = match (admission, envelope.content) {
+            (Err(verdict), _) => verdict,
+            (Ok(()), Content::Command(_)) => {
+                let context = self.next_context(header);
+                let evaluation = self.evaluator.command(&context, command)?;
+                self.verdict_of(evaluation)
+            }
+            (Ok(()), Content::Tick) => {
+                let context = self.next_context(header);
+                let evaluation = self.evaluator.time(&context)?;
+                self.verdict_of(Evaluation { reply: Bytes::new(), ..evaluation })
+            }
+            (Ok(()), Content::RaiseVersion(versions)) if versions.app_version > self.version => {
+                // A migration may take long, and the commands behind it need its schema.
+                self.has_ended = true;
+                if !self.entry_lens.is_empty() {
+                    return Ok(());
+                }
+                self.migrate(header, versions.app_version)?
+            }
+            (Ok(()), _) => Verdict::NO_WRITES,
+        };
+
+        let start = self.buffer.len();
+        evaluated::encode_into(&mut self.buffer, header, self.time, fingerprint, &verdict);
+        self.entry_lens.push(self.buffer.len() - start);
+        self.last_id.index = self.last_id.index.next();
+        Ok(())
+    }
+
+    fn migrate(&mut self, header: &[u8], version: u32) -> io::Result<Verdict> {
+        let mut context = self.next_context(header);
+        context.entry.version = version;
+        self.node.mark_call_as_migration();
+        Ok(match self.evaluator.migrate(&context, self.version)? {
+            Ok(writes) => Verdict::with_writes(writes),
+            Err(failure) => Verdict::Rejected(Status::new(RaftError::ESTATEMACHINE, failure)),
+        })
+    }
+
+    /// Returns the context of the next entry, whose envelope is `header`.
+    fn next_context(&mut self, header: &[u8]) -> EvaluationContext {
+        let id = LogId::new(self.last_id.index.next(), self.last_id.term);
+        let overhead = evaluated::OVERHEAD_BYTES + header.len();
+        EvaluationContext {
+            entry: ApplyContext::new(id, self.time, self.version),
+            seed: u128::from((self.seeds)()) << 64 | u128::from((self.seeds)()),
+            max_bytes: self.node.max_payload_bytes().saturating_sub(overhead),
+            timeout: Duration::from_millis(self.node.options.evaluation_timeout_ms),
+        }
+    }
+
+    fn verdict_of(&mut self, evaluation: Evaluation) -> Verdict {
+        let Evaluation { writes, reply, ends_round } = evaluation;
+        self.has_ended |= ends_round;
+        Verdict::Applied { reply, writes: writes.into() }
+    }
+
+    /// Discards the round's changes, and returns its entries.
+    fn finish(self) -> Vec<(Bytes, Option<u64>)> {
+        let has_checksums = self.node.options.raft.enable_log_entry_checksum;
+        // The log is charged only for the length of its entries.
+        let mut buffer = Bytes::from(self.buffer.into_boxed_slice());
+        let mut payloads = Vec::with_capacity(self.entry_lens.len());
+        for len in self.entry_lens {
+            let payload = buffer.split_to(len);
+            let checksum = has_checksums.then(|| LogEntry::data_checksum(&payload));
+            payloads.push((payload, checksum));
+        }
+        payloads
+    }
+}

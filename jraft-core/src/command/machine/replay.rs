@@ -1,0 +1,179 @@
+//! Applies the entries that a leader has evaluated, on every member.
+//!
+//! The leader's verdict is final. The writes of an entry are replayed even if this member's tables
+//! would no longer accept its key, because the entries after it were evaluated on those writes.
+//! No code of the application runs here, so a member whose binary differs still gets the same state.
+
+use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
+
+use super::EnvelopeMachine;
+use crate::command::envelope::{Content, RequestKey};
+use crate::command::evaluated::{EvaluatedEntry, Verdict};
+use crate::command::result::CommandResult;
+use crate::node::AppPart;
+use crate::state_machine::{ApplyContext, ApplyError, Entries, EntryWrites};
+
+impl EnvelopeMachine {
+    /// Applies the next entries in one transaction. Advances `entries` only past the applied ones,
+    /// so after an error the next entry is the one that failed.
+    pub(super) fn replay_next(
+        &mut self,
+        remaining: &[LogEntry],
+        entries: &mut Entries<'_>,
+    ) -> Result<(), ApplyError> {
+        let mut batch = decode_batch(remaining)?;
+        let mut version = self.version;
+        if let Content::RaiseVersion(versions) = batch[0].envelope.content
+            && !matches!(batch[0].verdict, Verdict::Rejected(_))
+        {
+            self.check_supported(versions)?;
+            version = version.max(versions.app_version);
+        }
+
+        if !self.is_in_database {
+            let stored_len = self.store_writes(&batch, remaining, version, entries)?;
+            batch.truncate(stored_len);
+        }
+        for (entry, log_entry) in batch.into_iter().zip(remaining) {
+            self.record_entry(entry, log_entry.id)?;
+            entries.skip_applied(1);
+        }
+        Ok(())
+    }
+
+    /// Replays the writes of `batch`. Returns how many of its entries the database holds afterwards.
+    fn store_writes(
+        &mut self,
+        batch: &[EvaluatedEntry],
+        log_entries: &[LogEntry],
+        version: u32,
+        entries: &Entries<'_>,
+    ) -> Result<usize, ApplyError> {
+        let mut to_replay = Vec::with_capacity(batch.len());
+        for (entry, &LogEntry { id, .. }) in batch.iter().zip(log_entries) {
+            let Some(writes) = entry.writes() else { continue };
+            let time = entry.envelope.time.unwrap_or(self.time);
+            to_replay.push(EntryWrites {
+                context: ApplyContext::new(id, time, version),
+                position: entries.position_of(id),
+                writes: writes.clone(),
+            });
+        }
+        if to_replay.is_empty() {
+            return Ok(batch.len());
+        }
+
+        let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
+        let count = super::catch_panic("the store", || evaluator.replay(&to_replay))??;
+        entries.mark_stored(to_replay[count - 1].position);
+        Ok(match to_replay.get(count) {
+            Some(failed) => (failed.context.id.index.0 - log_entries[0].id.index.0) as usize,
+            None => batch.len(),
+        })
+    }
+
+    /// Updates the library's state for an entry that the database holds.
+    fn record_entry(&mut self, entry: EvaluatedEntry, id: LogId) -> Result<(), ApplyError> {
+        let envelope = entry.envelope;
+        if let Some(time) = envelope.time {
+            self.advance_time(time, id);
+        }
+        match (envelope.content, &entry.verdict) {
+            (Content::Command(_), _) => self.complete_command(entry, id.index),
+            (Content::RaiseVersion(versions), Verdict::Rejected(failure)) => {
+                self.report_failed_migration(versions.app_version, id.term, failure);
+            }
+            (content, _) => self.apply_internal(id.index, content)?,
+        }
+        Ok(())
+    }
+
+    /// Records the key and the reply of a command, and collects the result for a local caller.
+    fn complete_command(&mut self, entry: EvaluatedEntry, index: LogIndex) {
+        let EvaluatedEntry { envelope, fingerprint, verdict } = entry;
+        let owner = envelope.owner;
+        if let (Some(key), Verdict::Applied { reply, .. }) = (envelope.key, &verdict) {
+            match key {
+                RequestKey::Id(id) => self.dedup.record(id, index, owner.bind(fingerprint)),
+                // This fails only if the session has been evicted since, which also stops a retry.
+                RequestKey::Call(call) => {
+                    drop(self.sessions.admit(call, owner, index, fingerprint))
+                }
+            }
+            self.store_reply(key, reply);
+        }
+        if self.local_number(&envelope).is_none() {
+            return;
+        }
+
+        let result = match (verdict, envelope.key) {
+            (Verdict::Applied { reply, .. }, _) => Some(CommandResult::Committed(index, reply)),
+            (Verdict::Rejected(status), _) => Some(CommandResult::Rejected(status)),
+            (Verdict::Duplicate, Some(RequestKey::Id(id))) => {
+                self.dedup.earlier_result(id, owner.bind(fingerprint))
+            }
+            (Verdict::Duplicate, Some(RequestKey::Call(call))) => {
+                self.sessions.lookup(call, owner, fingerprint)
+            }
+            (Verdict::Duplicate, None) => None,
+        };
+        // The call has used the session of another owner, which has been evicted since.
+        let not_found = || {
+            let message = "the group no longer stores the earlier call with this key";
+            CommandResult::Unknown(Status::new(RaftError::ESTALE, message))
+        };
+        self.deliver_result(&envelope, result.unwrap_or_else(not_found));
+    }
+
+    /// Shows in the status that the migration to `version` has failed.
+    fn report_failed_migration(&mut self, version: u32, term: Term, failure: &Status) {
+        let app_info = &self.forwarding.app_info;
+        // After a rollback, this binary no longer wants that version.
+        if version > app_info.version {
+            return;
+        }
+        let consequence = match self.version {
+            0 => "The group serves nothing".to_owned(),
+            version => format!("The group stays at version {version}"),
+        };
+        let message = format!(
+            "{}. {consequence} until a new leader succeeds: fix the migration or the data, and then \
+             restart the leader or transfer its leadership",
+            failure.message()
+        );
+        if let Some(member) = self.forwarding.member()
+            && !self.is_in_database
+        {
+            slog::error!(member.node.inner().env.log, "{message}");
+        }
+        app_info.status.set_failure(AppPart::Migration, Some(message));
+        self.failed_migration_term = Some(term);
+    }
+}
+
+/// Decodes the first entries, as many as can share a transaction. Fails only because of the first.
+fn decode_batch(log_entries: &[LogEntry]) -> Result<Vec<EvaluatedEntry>, ApplyError> {
+    let first = EvaluatedEntry::decode(&log_entries[0].data)
+        .map_err(|error| ApplyError::new(format!("cannot decode the entry: {error}")))?;
+    // An error is reported for the first entry of a batch, so that entry must be able to cause it.
+    let may_write = first.writes().is_some();
+    let is_alone = needs_own_batch(&first);
+    let mut batch = vec![first];
+    if is_alone {
+        return Ok(batch);
+    }
+
+    for log_entry in &log_entries[1..] {
+        let Ok(entry) = EvaluatedEntry::decode(&log_entry.data) else { break };
+        if needs_own_batch(&entry) || (entry.writes().is_some() && !may_write) {
+            break;
+        }
+        batch.push(entry);
+    }
+    Ok(batch)
+}
+
+/// Returns whether an entry needs the database at exactly its index, or changes its version.
+const fn needs_own_batch(entry: &EvaluatedEntry) -> bool {
+    matches!(entry.envelope.content, Content::HashCheck | Content::RaiseVersion(_))
+}

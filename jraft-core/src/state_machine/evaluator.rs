@@ -1,0 +1,92 @@
+//! The interface of a state machine whose commands run only on the leader.
+//!
+//! The leader *evaluates* commands: it runs them, records their writes, and discards the changes.
+//! The log carries the writes, and every member *replays* them, the leader too. The encoding of the
+//! writes is up to the state machine. `command::machine` calls this interface.
+#![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
+#![cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::error::ApplyError;
+use super::position::Position;
+use super::time::ApplyContext;
+
+/// Evaluates commands on the leader, and replays their writes on every member.
+pub trait Evaluator {
+    /// Starts a round on the current state.
+    ///
+    /// # Errors
+    /// Fails like the methods of [`RoundEvaluator`].
+    fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>>;
+
+    /// Stores the writes of the first entries, in one transaction with the position of the last of
+    /// them. Returns their number, which is at least 1. `entries` is never empty.
+    ///
+    /// To report an entry that cannot be replayed, store the entries before it. It is then the
+    /// first entry of the next call.
+    ///
+    /// # Errors
+    /// An error halts the state machine at the first entry.
+    fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError>;
+}
+
+/// One round. Each call sees the writes of the calls before it. Dropping it discards all of them.
+///
+/// The application's errors and panics are results. An `io::Error` is a fault of the database, and
+/// discards the whole round. It halts this member, unless it is [`io::ErrorKind::StorageFull`].
+#[allow(clippy::missing_errors_doc, reason = "the trait describes the errors")]
+pub trait RoundEvaluator {
+    /// Evaluates an encoded command.
+    fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation>;
+
+    /// Evaluates the passing of time, for an entry that the leader appends because of `wake_at`.
+    /// The reply is ignored.
+    fn time(&mut self, context: &EvaluationContext) -> io::Result<Evaluation>;
+
+    /// Evaluates the migrations from version `from` to that of `context`. Returns their writes, or
+    /// why they have failed. This is the only call of its round.
+    fn migrate(
+        &mut self,
+        context: &EvaluationContext,
+        from: u32,
+    ) -> io::Result<Result<Vec<u8>, String>>;
+}
+
+/// The entry that an evaluation is for, and its limits.
+#[derive(Clone, Copy, Debug)]
+pub struct EvaluationContext {
+    /// The ID, time and version that the entry has if it is appended.
+    pub entry: ApplyContext,
+    /// A random value.
+    pub seed: u128,
+    /// The maximum total size of the writes and the reply.
+    pub max_bytes: usize,
+    /// The option `evaluation_timeout_ms`.
+    pub timeout: Duration,
+}
+
+/// The effect of a command.
+#[derive(Debug, Default)]
+pub struct Evaluation {
+    /// What every member replays. If this is empty, the entry is not passed to `replay`.
+    pub writes: Vec<u8>,
+    /// The encoded reply or error.
+    pub reply: Bytes,
+    /// Whether the round must end, because its state is not the result of the writes so far.
+    pub ends_round: bool,
+}
+
+/// The writes of a committed entry.
+#[derive(Clone, Debug)]
+pub struct EntryWrites {
+    /// The context of the evaluation.
+    pub context: ApplyContext,
+    /// The position to store with these writes.
+    pub position: Position,
+    /// The writes, which are not empty.
+    pub writes: Bytes,
+}

@@ -1,0 +1,53 @@
+//! Evaluates a round of proposals on the leader. `jraft_consensus::replication::rounds` describes
+//! rounds.
+
+use std::io;
+
+use bytes::Bytes;
+use jraft_consensus::Halted;
+use jraft_consensus::event::Event;
+use jraft_consensus::replication::rounds::{EvaluatedRound, Round};
+use jraft_spi::{LogId, RaftError, Status, sim_point};
+
+use super::FsmWorker;
+use crate::sync::panic_text;
+
+impl FsmWorker {
+    /// Evaluates `round`, and returns the result to the node. The state does not change.
+    pub(super) fn evaluate(&mut self, round: &Round) {
+        let result = self.try_evaluate(round);
+        sim_point!("after evaluation");
+        self.inbox.send(Event::Evaluated(EvaluatedRound { base: round.base, result }));
+    }
+
+    fn try_evaluate(&mut self, round: &Round) -> Result<Vec<(Bytes, Option<u64>)>, Status> {
+        if let Some(status) = self.stop_reason() {
+            return Err(status);
+        }
+        // This node may have been deposed since, and have replaced its log with a snapshot.
+        if LogId::new(self.applied, self.term) != round.base {
+            let message = format!("the state machine is not at entry {}", round.base.index);
+            return Err(Status::new(RaftError::EBUSY, message));
+        }
+
+        let cause = match self.call("apply", |machine| machine.evaluate(round)) {
+            Ok(Ok(payloads)) => return Ok(payloads),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::StorageFull => {
+                return Err(Status::new(RaftError::ENOSPC, "the disk of its database is full"));
+            }
+            Ok(Err(error)) => error.to_string(),
+            // The state machine catches the application's panics, so this one is from the store.
+            Err(panic) => format!("the store panicked: {}", panic_text(&*panic)),
+        };
+
+        let index = self.applied.next();
+        let message = format!(
+            "the state machine has halted before entry {index}, because its database has failed: \
+             {cause}"
+        );
+        let status = Status::new(RaftError::ESTATEMACHINE, message);
+        self.halt(Halted::new(index, status.clone()));
+        self.resolve_orphans_and_applied_callbacks();
+        Err(status)
+    }
+}
