@@ -193,7 +193,8 @@ pub enum Effect {
     },
     /// Holds a task while its payload waits for its [round](crate::replication::rounds).
     TaskQueued(ProposedTask),
-    /// Releases the oldest of those tasks, with the ID of its entry or the reason for its rejection.
+    /// Releases the oldest of those tasks, with the ID of its entry or the reason for its
+    /// rejection.
     TaskDequeued(Result<LogId, Reason>),
     /// Registers a batch that was appended to the log. It gets its response when it commits.
     BatchAppended(AppendedBatch),

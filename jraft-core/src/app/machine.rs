@@ -7,8 +7,8 @@ use super::App;
 use super::codec::{decode_committed, decode_state, encode_reply, encode_state};
 use super::state::State;
 use crate::state_machine::{
-    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
-    SnapshotReader, StateMachine,
+    ApplyContext, ApplyError, DATABASE_FILE, Entries, ForwardingStateMachine, GroupTime,
+    SaveSnapshot, SnapshotReader, StateMachine,
 };
 
 pub(super) struct AppMachine<A: App> {
@@ -146,5 +146,3 @@ fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
 
 /// The snapshot file that holds the state.
 const STATE_FILE: &str = "state";
-/// The file that a `StoredApp` writes instead.
-pub(super) const DATABASE_FILE: &str = "database";

@@ -13,6 +13,7 @@ use super::state::{State, TryReadError};
 use super::{AppHandle, Application};
 use crate::rejection;
 use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// The number of reads of one database that can run at a time. Each takes a thread and a view.
 const MAX_DATABASE_READS: usize = 32;
@@ -73,16 +74,24 @@ impl Drop for InterruptOnDrop {
 /// The access of a handle to the state.
 pub(super) enum Reader<V> {
     Memory(State<V>),
-    Database { open_view: OpenView<V>, permits: Arc<Semaphore> },
+    Database {
+        open_view: OpenView<V>,
+        permits: Arc<Semaphore>,
+        /// Whether the database had a schema when it was opened. After a crash, the log tells that
+        /// only once the group has a leader, which a local read does not need.
+        was_migrated: Arc<AtomicBool>,
+    },
 }
 
 impl<V> Clone for Reader<V> {
     fn clone(&self) -> Self {
         match self {
             Self::Memory(state) => Self::Memory(state.clone()),
-            Self::Database { open_view, permits } => {
-                Self::Database { open_view: Arc::clone(open_view), permits: Arc::clone(permits) }
-            }
+            Self::Database { open_view, permits, was_migrated } => Self::Database {
+                open_view: Arc::clone(open_view),
+                permits: Arc::clone(permits),
+                was_migrated: Arc::clone(was_migrated),
+            },
         }
     }
 }
@@ -90,10 +99,11 @@ impl<V> Clone for Reader<V> {
 impl<V> Reader<V> {
     #[cfg_attr(not(feature = "wal"), expect(dead_code, reason = "a store needs a directory"))]
     pub(super) fn database(
+        was_migrated: Arc<AtomicBool>,
         open: impl Fn() -> Result<(V, Interrupt), Status> + Send + Sync + 'static,
     ) -> Self {
         let permits = Arc::new(Semaphore::new(MAX_DATABASE_READS));
-        Self::Database { open_view: Arc::new(open), permits }
+        Self::Database { open_view: Arc::new(open), permits, was_migrated }
     }
 
     /// Runs `f` on the state. Only the FSM worker may call this.
@@ -255,7 +265,7 @@ impl<A: Application> AppHandle<A> {
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
-        let Reader::Database { open_view, permits } = &self.reader else {
+        let Reader::Database { open_view, permits, was_migrated } = &self.reader else {
             let reader = self.reader.clone();
             let query = move || reader.read_blocking(f);
             return shared.query_when_applied(index, shared.read_limit(), query).result().await;
@@ -265,7 +275,9 @@ impl<A: Application> AppHandle<A> {
         if self.node().applied() < index {
             shared.read_at(index, || ()).await?;
         }
-        self.raw.wait_for_schema().await?;
+        if !was_migrated.load(Ordering::Relaxed) {
+            self.raw.wait_for_schema().await?;
+        }
         let permit = self.read_permit(permits).await?;
 
         let open_view = Arc::clone(open_view);

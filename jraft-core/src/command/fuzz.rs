@@ -4,10 +4,12 @@
 use super::dedup::request_table::DedupTable;
 use super::dedup::sessions::SessionTable;
 use super::envelope::{self, Content, Envelope};
+use super::evaluated::EvaluatedEntry;
 use super::forward::batch;
 
-/// Decodes `input` as an envelope (the header in front of a command in a log entry), as each
-/// message between a member and the leader, and as the tables that deduplicate retried requests.
+/// Decodes `input` as an envelope (the header in front of a command in a log entry), as an
+/// evaluated entry, as each message between a member and the leader, and as the tables that
+/// deduplicate retried requests.
 ///
 /// # Panics
 ///
@@ -26,6 +28,9 @@ pub fn fuzz_forwarding(input: &[u8]) {
             Ok((decoded.key, decoded.owner))
         );
         assert!(encoded.ends_with(&input[command_offset..]));
+    }
+    if let Ok(entry) = EvaluatedEntry::decode(&bytes::Bytes::copy_from_slice(input)) {
+        assert!(entry.writes().is_none_or(|writes| input.ends_with(writes)));
     }
     if let Ok((header, commands)) = batch::decode_request(input) {
         let encoded = batch::encode_request(&header, &commands);

@@ -68,6 +68,8 @@ pub(super) fn check_key(key: RequestKey, now: GroupTime) -> Result<(), Status> {
 /// - `EINVAL`: a member runs a lower version, which the message names, or a migration has failed.
 /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
 pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Refusal> {
+    // A group at version 0 has no schema, whatever `required_version` has returned.
+    let required = required.max(1);
     if required <= leader.forwarding.recorded_app_version() {
         return Ok(());
     }
@@ -229,9 +231,10 @@ impl VersionRecorder {
 
     /// Returns the version with which a new group starts, or 0 if it must wait.
     ///
-    /// The group must not depend on a member that has never been started, nor serve a schema that
-    /// is older than all its binaries. After one election timeout, it therefore takes the lowest
-    /// version that was reported. If the missing member turns out to be older, that member halts.
+    /// The group must not depend on a member that is down, such as a learner that has never been
+    /// started, nor serve a schema that is older than all its binaries. After one election timeout,
+    /// it therefore takes the lowest version that was reported. If the missing member turns out to
+    /// be older, that member halts.
     fn first_app_version(&self) -> u32 {
         let node = self.leader.node.inner();
         let cluster_version = node.cluster_version();

@@ -26,6 +26,7 @@ impl RawHandle {
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
         let mut index = self.confirm_up_to_date().await?;
+        self.wait_for_schema().await?;
         // The index is applied, but the FSM worker may be blocked in another call.
         let mut limit = shared.read_limit();
         loop {

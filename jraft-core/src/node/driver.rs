@@ -279,9 +279,7 @@ impl NodeDriver {
             Effect::RespondReads { responders, result } => {
                 self.node.respond_to_reads(responders, result)
             }
-            Effect::Compact { first_kept } => {
-                self.node.storage.log.compact(self.node.storage.slot, first_kept);
-            }
+            Effect::Compact { first_kept } => self.compact(first_kept),
             Effect::Reply { to, result } => {
                 let result = result.map(|response| self.complete_response(response));
                 to.send(result.map_err(|reason| reason.status()));
@@ -320,6 +318,10 @@ impl NodeDriver {
         let inbox = Arc::clone(&self.node.inbox);
         let on_response = Box::new(move |result| inbox.send(Event::Response(sent, result)));
         self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
+    }
+
+    fn compact(&self, first_kept: LogIndex) {
+        self.node.storage.log.compact(self.node.storage.slot, first_kept);
     }
 
     fn update_timer(&self, kind: TimerKind, action: TimerAction) {

@@ -252,10 +252,11 @@ impl RaftGroupBuilder {
     /// Keeps the group from raising its application version above the result of `limit`. Default:
     /// no limit, so the version rises as soon as all members run it.
     ///
-    /// Use this to upgrade several groups together, or to keep a rollback possible after all members
-    /// have been upgraded. The leader calls `limit` about ten times a second while an upgrade is
-    /// pending, so it must not block, and should return the same value on all members. The version
-    /// of a group never decreases. A new group of a `StoredApp` serves nothing while the limit is 0.
+    /// Use this to upgrade several groups together, or to keep a rollback possible after all
+    /// members have been upgraded. The leader calls `limit` about ten times a second while an
+    /// upgrade is pending, so it must not block, and should return the same value on all members.
+    /// The version of a group never decreases. A new group of a `StoredApp` serves nothing while
+    /// the limit is 0.
     ///
     /// Has no effect with [`start`](Self::start).
     pub fn version_limit(mut self, limit: impl Fn() -> u32 + Send + Sync + 'static) -> Self {

@@ -13,6 +13,8 @@ use super::snapshot::{SaveSnapshot, SnapshotReader};
 
 /// The snapshot file with the library state. A node started with `start` writes none.
 pub(crate) const LIBRARY_STATE_FILE: &str = "jraft.app";
+/// The snapshot file with the data of a `StoredApp`.
+pub(crate) const DATABASE_FILE: &str = "database";
 
 /// The application's state machine together with the *library state*: the part of the replicated
 /// state that the library keeps, such as request IDs and the group time.

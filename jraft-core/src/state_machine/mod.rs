@@ -19,7 +19,7 @@ pub use self::error::ApplyError;
     allow(unreachable_pub, reason = "the simulator exports these")
 )]
 pub use self::evaluator::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
-pub(crate) use self::hosted::{HostedMachine, LIBRARY_STATE_FILE, hosted};
+pub(crate) use self::hosted::{DATABASE_FILE, HostedMachine, LIBRARY_STATE_FILE, hosted};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub use self::machine::ForwardingStateMachine;
 pub use self::machine::StateMachine;

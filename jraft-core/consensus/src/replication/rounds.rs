@@ -5,8 +5,9 @@
 //! state, and appends the resulting writes and the reply. Writes are valid only on the state from
 //! which they were computed, so the leader works in *rounds*, one at a time:
 //!
-//! 1. Admitted proposals wait in a queue. Fences and control entries wait in the same queue, because
-//!    a fence that overtook a batch would make its sender resend commands that are still to come.
+//! 1. Admitted proposals wait in a queue. Fences and control entries wait in the same queue,
+//!    because a fence that overtook a batch would make its sender resend commands that are still to
+//!    come.
 //! 2. Once its whole log is committed, the leader passes the head of the queue to the state
 //!    machine's worker ([`Effect::Evaluate`]). The last entry of the log is the round's *base*. The
 //!    worker handles effects in order, so it has applied exactly the entries up to the base.
@@ -197,7 +198,13 @@ impl NodeState {
     /// Queues the leader's own control entries.
     pub(super) fn queue_tasks(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
         for task in tasks.drain(..) {
-            match self.check_room_in_queue() {
+            let admission = match task.expected_term {
+                Some(expected) if expected != self.term => {
+                    Err(Reason::TermMismatch { expected, current: self.term })
+                }
+                _ => self.check_room_in_queue(),
+            };
+            match admission {
                 Ok(()) => self.leadership.required_mut().rounds.push_task(task, step),
                 Err(reason) => step.push(Effect::Rejected { task, reason }),
             }

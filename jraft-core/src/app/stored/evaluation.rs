@@ -82,6 +82,8 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         command: &[u8],
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<Bytes, Failure>> {
+        // A panic during the encoding of the previous reply may have left a part of it.
+        self.reply_buffer.clear();
         let call = command_call(context, writes);
         let result = record::<A, _>(self.store, &self.transaction, &call, "apply", || {
             let reply = A::apply(&self.transaction, &context.entry, decode_committed(command)?)?;

@@ -13,15 +13,16 @@ use jraft_spi::{RaftError, Status, Term};
 use super::evaluation::{self, StoredRound};
 use super::space::{FullDiskRetry, export, export_if_room};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
-use crate::app::machine::DATABASE_FILE;
 use crate::app::read::Reader;
 use crate::command::wire::get_bytes;
 use crate::node::{AppPart, AppStatus, Node};
 use crate::service::Location;
 use crate::state_machine::{
-    ApplyContext, ApplyError, Entries, EntryWrites, Evaluator, ForwardingStateMachine, GroupTime,
-    Position, RoundEvaluator, SaveSnapshot, SnapshotReader, StateMachine, SyncState,
+    ApplyContext, ApplyError, DATABASE_FILE, Entries, EntryWrites, Evaluator,
+    ForwardingStateMachine, GroupTime, Position, RoundEvaluator, SaveSnapshot, SnapshotReader,
+    StateMachine, SyncState,
 };
+use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::worker::fsm::shutdown_status;
 
 /// The first byte of the header.
@@ -42,13 +43,15 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     store: Option<Arc<DynStore<A>>>,
     /// The same store for handles, which must not keep it open after a shutdown.
     weak_store: Arc<OnceLock<Weak<DynStore<A>>>>,
+    /// Tells handles whether `on_open` has found a schema.
+    was_migrated: Arc<AtomicBool>,
     /// A fault of the database that no entry has caused. The next maintenance stops the node.
     fault: Arc<OnceLock<String>>,
     /// The last migration that the database holds.
     schema_version: u32,
     /// The time and version of the snapshot that is loaded next.
     snapshot_context: Option<ApplyContext>,
-    /// The group time of the last writes.
+    /// The group time of the last writes, snapshot or checkpoint.
     time: GroupTime,
     is_leader: bool,
     /// The last result of `wake_at`. Only a leader has one.
@@ -71,6 +74,7 @@ impl<A: StoredApp> StoredMachine<A> {
             status: Arc::default(),
             store: None,
             weak_store: Arc::default(),
+            was_migrated: Arc::new(AtomicBool::new(false)),
             fault: Arc::default(),
             schema_version: 0,
             snapshot_context: None,
@@ -91,7 +95,7 @@ impl<A: StoredApp> StoredMachine<A> {
 
     pub(in crate::app) fn reader(&self) -> Reader<ViewOf<A>> {
         let store = Arc::clone(&self.weak_store);
-        Reader::database(move || {
+        Reader::database(Arc::clone(&self.was_migrated), move || {
             let store = store.get().and_then(Weak::upgrade).ok_or_else(shutdown_status)?;
             let message = |error| format!("cannot read the database: {error}");
             let view = store.view().map_err(|error| Status::new(RaftError::EIO, message(error)))?;
@@ -249,6 +253,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
         let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
         if let Some((version, position)) = header {
             self.schema_version = version;
+            self.was_migrated.store(version > 0, Ordering::Relaxed);
             return Ok(Some(position));
         }
         // Any data is from an interrupted import, whose snapshot is loaded again.
@@ -305,7 +310,6 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
         let context = self.snapshot_context.take().expect("`on_version` must precede a snapshot");
         self.full_disk_retry().run(|| self.try_load(snapshot, &context))?;
         self.schema_version = context.version;
-        self.time = context.time;
         Ok(())
     }
 }
@@ -313,6 +317,8 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
 impl<A: StoredApp> ForwardingStateMachine for StoredMachine<A> {
     fn on_version(&mut self, context: &ApplyContext) {
         self.snapshot_context = Some(*context);
+        // A restart loads no snapshot into the database, but `wake_at` needs a recent time.
+        self.time = context.time;
     }
 
     fn wake_at(&self) -> Option<GroupTime> {

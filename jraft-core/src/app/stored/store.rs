@@ -18,8 +18,8 @@ use crate::state_machine::{ApplyError, GroupTime};
 ///
 /// # Recording and replaying
 /// The leader runs the application in a transaction, [records](Self::record) its writes, and rolls
-/// the transaction back. Every member then [replays](Self::replay) those writes from the log, on the
-/// same data, and commits. The store chooses their encoding. It must stay readable in later
+/// the transaction back. Every member then [replays](Self::replay) those writes from the log, on
+/// the same data, and commits. The store chooses their encoding. It must stay readable in later
 /// releases, because an upgraded member replays its old log.
 ///
 /// # Durability
@@ -49,8 +49,8 @@ pub trait Store: Send + Sync + 'static {
     /// Opens the store, or creates an empty one. Its files belong in [`Location::dir`].
     ///
     /// # Errors
-    /// Fails if the database is corrupt, or another process uses it. Must also fail if the store did
-    /// not create the files that it finds, because the library clears a store without a header.
+    /// Fails if the database is corrupt, or another process uses it. Must also fail if the store
+    /// did not create the files that it finds, because the library clears a store without a header.
     fn open(location: &Location) -> io::Result<Self>
     where
         Self: Sized;

@@ -1,8 +1,8 @@
 //! Turns a round of proposals into log entries, on the leader.
 //!
 //! Evaluation changes no replicated state: the round may never be appended, and its entries may
-//! never commit. [`replay`](super::replay) makes all changes. `jraft_consensus::replication::rounds`
-//! describes when a round starts, and when it is appended.
+//! never commit. [`replay`](super::replay) makes all changes.
+//! `jraft_consensus::replication::rounds` describes when a round starts, and when it is appended.
 
 use std::io;
 use std::time::Duration;

@@ -2,7 +2,8 @@
 //!
 //! The leader's verdict is final. The writes of an entry are replayed even if this member's tables
 //! would no longer accept its key, because the entries after it were evaluated on those writes.
-//! No code of the application runs here, so a member whose binary differs still gets the same state.
+//! No code of the application runs here, so a member whose binary differs still gets the same
+//! state.
 
 use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
 
@@ -41,7 +42,8 @@ impl EnvelopeMachine {
         Ok(())
     }
 
-    /// Replays the writes of `batch`. Returns how many of its entries the database holds afterwards.
+    /// Replays the writes of `batch`. Returns how many of its entries the database holds
+    /// afterwards.
     fn store_writes(
         &mut self,
         batch: &[EvaluatedEntry],

@@ -7,7 +7,7 @@ use jraft_spi::message::StartMethod;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::storage::StorageError;
 
-use crate::state_machine::{HostedMachine, LIBRARY_STATE_FILE};
+use crate::state_machine::{DATABASE_FILE, HostedMachine, LIBRARY_STATE_FILE};
 use crate::worker::log::OpenedGroup;
 
 /// Checks that `machine` can read the log and the newest snapshot.
@@ -20,19 +20,23 @@ pub(crate) fn check_start_method(
     let own = machine.start_method();
     let in_meta = opened.meta.as_ref().and_then(|meta| meta.start_method);
     let log = &opened.recovered;
-    let stored = match snapshot.map(|snapshot| snapshot.table()) {
+    let stored = match snapshot {
         // Configuration entries are the same for all methods.
         None if log.last.0 <= log.configurations.len() as u64 => None,
         None => in_meta,
-        // The metadata of a restored backup names no method yet, so its files have to tell.
-        Some(table) => match (own, table.find(LIBRARY_STATE_FILE).is_some()) {
-            (StartMethod::Start, true) => in_meta.or(Some(StartMethod::App)),
-            (StartMethod::Start | StartMethod::App, false) => in_meta.or(Some(StartMethod::Start)),
-            // An attempt with the wrong typed method fails to load the snapshot, but has already
-            // written the metadata. That must not keep the right method from starting.
-            (_, true) if log.last <= table.last.id.index && !table.is_checkpoint() => None,
-            _ => in_meta,
-        },
+        Some(snapshot) => {
+            let saved_by = method_that_saved(snapshot);
+            if saved_by == own && log.last <= snapshot.table().last.id.index {
+                // A failed attempt to convert a backup has already written the metadata. That must
+                // not keep the backup's own method from starting.
+                None
+            } else if own == StartMethod::Stored {
+                // It converts a restored backup, whose metadata names no method yet.
+                in_meta
+            } else {
+                in_meta.or(Some(saved_by))
+            }
+        }
     };
 
     match stored {
@@ -41,5 +45,16 @@ pub(crate) fn check_start_method(
              which wrote that data"
         ))),
         _ => Ok(()),
+    }
+}
+
+fn method_that_saved(snapshot: &dyn SnapshotFiles) -> StartMethod {
+    let table = snapshot.table();
+    if table.find(LIBRARY_STATE_FILE).is_none() {
+        StartMethod::Start
+    } else if table.is_checkpoint() || table.find(DATABASE_FILE).is_some() {
+        StartMethod::Stored
+    } else {
+        StartMethod::App
     }
 }
