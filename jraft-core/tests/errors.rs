@@ -5,11 +5,12 @@ use jraft_core::option::OptionError;
 use jraft_core::rpc::RpcError;
 use jraft_core::storage::StorageError;
 use jraft_core::task::RejectedTask;
-use jraft_core::{ApplyError, Error, Rejection, StartError, Status};
+use jraft_core::{ApplyError, CommandError, Error, Rejection, StartError, Status};
 
 const fn is_error<E: std::error::Error + Send + Sync + 'static>() {}
 
-const _: [(); 10] = [
+const _: [(); 11] = [
+    is_error::<CommandError>(),
     is_error::<ConfigurationError>(),
     is_error::<Error>(),
     is_error::<OptionError>(),

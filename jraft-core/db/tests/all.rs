@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod bank;
+mod failures;
 mod groups;
+mod notes;
 mod processes;
 mod redb_store;
 mod rows;
@@ -10,3 +12,4 @@ mod simulation;
 mod sqlite;
 mod stores;
 mod support;
+mod versions;

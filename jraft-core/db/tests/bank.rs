@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jraft_core::snapshot::SnapshotReader;
 use jraft_core::{App, ApplyContext, ApplyError, StoredApp};
-use jraft_db::sqlite::{Connection, Sqlite};
+use jraft_db::sqlite::{Sqlite, Transaction, View};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -19,8 +19,10 @@ pub(crate) enum Command {
     Reward,
 }
 
-pub(crate) fn total(db: &Connection) -> i64 {
-    db.query_row("SELECT ifnull(sum(balance), 0) FROM accounts", [], |row| row.get(0)).unwrap()
+const TOTAL: &str = "SELECT ifnull(sum(balance), 0) FROM accounts";
+
+pub(crate) fn total(db: &View) -> i64 {
+    db.query_row(TOTAL, [], |row| row.get(0)).unwrap()
 }
 
 pub(crate) struct OldBank;
@@ -31,15 +33,16 @@ impl StoredApp for OldBank {
     /// The sum of all balances.
     type Reply = i64;
 
-    fn migrate(db: &Connection, _version: u32) -> Result<(), ApplyError> {
+    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch("CREATE TABLE accounts(id INTEGER PRIMARY KEY, balance INT)")?)
     }
 
-    fn apply(db: &Connection, _: &ApplyContext, command: OldCommand) -> Result<i64, ApplyError> {
+    fn apply(db: &Transaction, _: &ApplyContext, command: OldCommand) -> Result<i64, ApplyError> {
         let OldCommand::Deposit(id) = command;
         let sql = "INSERT INTO accounts(id, balance) VALUES(?1, 1)
                    ON CONFLICT DO UPDATE SET balance = balance + 1";
-        Ok(db.execute(sql, [id]).map(|_| total(db))?)
+        db.execute(sql, [id])?;
+        Ok(db.query_row(TOTAL, [], |row| row.get(0))?)
     }
 }
 
@@ -52,7 +55,7 @@ impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
     type Reply = i64;
     const VERSION: u32 = 2;
 
-    fn migrate(db: &Connection, version: u32) -> Result<(), ApplyError> {
+    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
         match version {
             1 => OldBank::migrate(db, version),
             _ => Ok(db.execute_batch("ALTER TABLE accounts ADD COLUMN points INT DEFAULT 0")?),
@@ -63,7 +66,11 @@ impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
         if matches!(command, Command::Reward) { REWARD_VERSION } else { 1 }
     }
 
-    fn apply(db: &Connection, context: &ApplyContext, command: Command) -> Result<i64, ApplyError> {
+    fn apply(
+        db: &Transaction,
+        context: &ApplyContext,
+        command: Command,
+    ) -> Result<i64, ApplyError> {
         match command {
             Command::Deposit(id) => OldBank::apply(db, context, OldCommand::Deposit(id)),
             Command::Reward => {
@@ -72,7 +79,7 @@ impl<const REWARD_VERSION: u32> StoredApp for Bank<REWARD_VERSION> {
         }
     }
 
-    fn convert(db: &Connection, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
+    fn convert(db: &Transaction, snapshot: &SnapshotReader, _: u32) -> Result<(), ApplyError> {
         for (id, (balance, points)) in snapshot.app::<InMemory>()?.0 {
             db.execute("INSERT INTO accounts VALUES(?1, ?2, ?3)", (id, balance, points))?;
         }

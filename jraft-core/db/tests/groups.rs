@@ -1,6 +1,5 @@
 //! Groups of `StoredApp`s in one process.
 
-use std::io::{self, BufRead, Write};
 use std::marker::PhantomData;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -11,16 +10,14 @@ use std::{fs, thread};
 use jraft_core::client::Client;
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
-use jraft_core::store::{Location, MetadataChange, Store, TransactionOf};
+use jraft_core::store::TransactionOf;
 use jraft_core::{ApplyContext, ApplyError, Error, RaftGroupBuilder, RaftGroupService, Rejection};
 use jraft_core::{Runtime, StoredApp, StoredHandle, block_on};
 use jraft_db::contract::Fixture;
-use jraft_db::sqlite::{Connection, Sqlite};
 use tempfile::tempdir;
 
-use crate::bank::{Bank, Command, InMemory, OldBank, OldCommand, total};
+use crate::bank::{Bank, Command, InMemory, OldBank, total};
 use crate::processes::ApiOf;
-use crate::simulation::{Buggy, Timers};
 use crate::stores::{OnRows, OnSqlite};
 use crate::support::{assert_contains, wait_until};
 
@@ -42,22 +39,22 @@ impl<F: Fixture> StoredApp for Text<F> {
     }
 }
 
-type Service<A> = RaftGroupService<StoredHandle<A>>;
+pub(crate) type Service<A> = RaftGroupService<StoredHandle<A>>;
 
-fn runtime(network: &Network, is_low_on_space: bool) -> Runtime {
+pub(crate) fn runtime(network: &Network, is_low_on_space: bool) -> Runtime {
     let mut options = RuntimeOptions::default();
     options.wal_segment_bytes = 1 << 20;
     options.min_free_disk_bytes = if is_low_on_space { 1 << 60 } else { 0 };
     Runtime::builder().in_memory(network).options(options).build().unwrap()
 }
 
-fn single(dir: impl AsRef<Path>) -> RaftGroupBuilder {
+pub(crate) fn single(dir: impl AsRef<Path>) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").data_dir(dir.as_ref());
     let builder = builder.configure(|options| options.request_timeout_ms = 60_000);
     builder.runtime(&runtime(&Network::new(), /* is_low_on_space */ false))
 }
 
-fn start<A: StoredApp>(builder: RaftGroupBuilder) -> Service<A> {
+pub(crate) fn start<A: StoredApp>(builder: RaftGroupBuilder) -> Service<A> {
     block_on(builder.start_stored()).unwrap()
 }
 
@@ -87,13 +84,13 @@ macro_rules! on_each_store {
 }
 
 on_each_store!(
-    retry_gets_reply_from_database_that_is_ahead_of_checkpoint,
+    retry_gets_reply_from_log_if_database_is_ahead_of_checkpoint,
     destroy_deletes_database,
     backup_restores_rows,
     long_read_delays_neither_commands_nor_reads
 );
 
-fn retry_gets_reply_from_database_that_is_ahead_of_checkpoint<F: Fixture>() {
+fn retry_gets_reply_from_log_if_database_is_ahead_of_checkpoint<F: Fixture>() {
     let dir = tempdir().unwrap();
     let service = start::<Text<F>>(single(&dir));
     let ids = [(); 20].map(|()| service.handle().new_request_id());
@@ -198,59 +195,6 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
     });
 }
 
-/// SQLite on a disk that is full once for each time that the file `full` is created.
-struct SometimesFull(Sqlite, Location);
-
-impl SometimesFull {
-    fn check(&self) -> io::Result<&Sqlite> {
-        let is_full = fs::remove_file(self.1.dir()?.join("full")).is_ok();
-        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(&self.0) }
-    }
-}
-
-#[rustfmt::skip]
-impl Store for SometimesFull {
-    type Transaction = Connection;
-    type View = Connection;
-    fn open(at: &Location) -> io::Result<Self> { Ok(Self(Sqlite::open(at)?, at.clone())) }
-    fn begin(&self) -> io::Result<Connection> { self.0.begin() }
-    fn commit(&self, db: Connection, it: &MetadataChange) -> io::Result<()> { self.check()?.commit(db, it) }
-    fn metadata(&self, key: u64) -> io::Result<Option<(u64, Vec<u8>)>> { self.0.metadata(key) }
-    fn view(&self) -> io::Result<Connection> { self.0.view() }
-    fn sync(&self) -> io::Result<()> { self.check()?.sync() }
-    fn export(db: &Connection, to: &mut dyn Write) -> io::Result<()> { Sqlite::export(db, to) }
-    fn import(&self, from: &mut dyn BufRead) -> io::Result<()> { self.0.import(from) }
-    fn clear(&self) -> io::Result<()> { self.0.clear() }
-}
-
-impl StoredApp for SometimesFull {
-    type Store = Self;
-    type Command = ();
-    type Reply = i64;
-
-    fn migrate(db: &Connection, version: u32) -> Result<(), ApplyError> {
-        OldBank::migrate(db, version)
-    }
-
-    fn apply(db: &Connection, context: &ApplyContext, (): ()) -> Result<i64, ApplyError> {
-        OldBank::apply(db, context, OldCommand::Deposit(0))
-    }
-}
-
-#[test]
-fn commit_and_sync_are_repeated_after_full_disk() {
-    let dir = tempdir().unwrap();
-    let (service, full) =
-        (start::<SometimesFull>(single(&dir)), dir.path().join("database/groups/g/full"));
-    for expected in 1..4 {
-        assert_eq!(block_on(service.handle().propose(())).unwrap(), expected);
-        fs::File::create_new(&full).unwrap();
-    }
-    let node = service.node().clone();
-    block_on(service.shutdown()).unwrap();
-    assert!(!full.exists() && node.status().error.is_none());
-}
-
 #[test]
 fn older_binary_refuses_migrated_database() {
     let dir = tempdir().unwrap();
@@ -273,23 +217,21 @@ fn client_learns_that_command_needs_more_than_version() {
 }
 
 #[test]
-fn halt_names_error_of_statement_and_remedy() {
-    let dir = tempdir().unwrap();
-    let service = start::<Buggy>(single(&dir));
-    block_on(service.handle().propose(vec![1])).unwrap();
-    let error = block_on(service.handle().propose(vec![1])).unwrap_err();
-    assert_contains(&error, "UNIQUE constraint failed: ids.id");
-    assert_contains(&error, "return the failure in the reply");
-}
+fn backup_of_app_at_version_2_is_converted_after_both_migrations() {
+    let [old, new] = [(); 2].map(|()| tempdir().unwrap());
+    let service = block_on(single(&old).start_app(InMemory::default())).unwrap();
+    for command in [Command::Deposit(1), Command::Deposit(2), Command::Reward] {
+        block_on(service.handle().propose(command)).unwrap();
+    }
+    let index = block_on(service.node().snapshot()).unwrap().index;
+    let backup = old.path().join(format!("snapshot/1-g/snapshot_{index}"));
 
-#[test]
-fn timer_fires_without_command_after_restart() {
-    let dir = tempdir().unwrap();
-    let service = start::<Timers>(single(&dir));
-    assert_eq!(block_on(service.handle().propose(1000)).unwrap(), 1);
-    block_on(service.shutdown()).unwrap();
-    let service = start::<Timers>(single(&dir));
-    wait_until(|| block_on(service.handle().read(|db| db.prefix([]).count())).unwrap() == 0);
+    let service = start::<Bank>(single(&new).recover_from(backup));
+    assert_eq!(block_on(service.handle().propose(Command::Deposit(1))).unwrap(), 3);
+    let points = service.handle().read(|db| {
+        db.query_row("SELECT sum(points) FROM accounts", [], |row| row.get::<_, i64>(0)).unwrap()
+    });
+    assert_eq!(block_on(points).unwrap(), 2);
 }
 
 #[test]
@@ -313,54 +255,4 @@ fn corruption_that_export_finds_stops_node() {
     file.unwrap().write_all_at(&vec![0xff; 1 << 20], 1 << 20).unwrap();
     assert_contains(block_on(service.node().snapshot()).unwrap_err(), "malformed");
     wait_until(|| service.node().status().error.is_some());
-}
-
-/// Replies with the state of the connection, which is padded to the length in the command.
-struct ConnectionState;
-
-impl StoredApp for ConnectionState {
-    type Store = Sqlite;
-    type Command = usize;
-    type Reply = String;
-
-    fn apply(db: &Connection, _: &ApplyContext, len: usize) -> Result<String, ApplyError> {
-        let reply = format!("{} {}{}", db.last_insert_rowid(), db.changes(), " ".repeat(len));
-        db.execute_batch("CREATE TABLE IF NOT EXISTS t(a); INSERT INTO t VALUES(1), (2)")?;
-        Ok(reply)
-    }
-
-    fn frees_space(_: &usize) -> bool {
-        true
-    }
-}
-
-fn propose_many(service: &Service<ConnectionState>, count: usize, len: usize) -> Vec<String> {
-    let handle = service.handle();
-    let calls =
-        Vec::from_iter((0..count).map(|_| handle.propose_once(handle.new_request_id(), len)));
-    calls.into_iter().map(|call| block_on(call).unwrap()).collect()
-}
-
-#[test]
-fn command_cannot_observe_earlier_statements() {
-    let dir = tempdir().unwrap();
-    assert_eq!(propose_many(&start(single(&dir)), 20, 0), ["-1 1"; 20]);
-}
-
-#[test]
-fn large_replies_cause_checkpoint() {
-    let dir = tempdir().unwrap();
-    let service = start(single(&dir));
-    propose_many(&service, 300, 60_000);
-    wait_until(|| service.node().status().snapshot.index.0 > 250);
-}
-
-#[test]
-fn replies_are_deleted_without_command_while_space_is_low() {
-    let dir = tempdir().unwrap();
-    let service = start(single(&dir).runtime(&runtime(&Network::new(), true)));
-    propose_many(&service, 3, 0);
-    let db = rusqlite::Connection::open(dir.path().join("database/groups/g/state.sqlite")).unwrap();
-    let mut replies = db.prepare("SELECT 1 FROM jraft_metadata WHERE key > 0").unwrap();
-    wait_until(|| !replies.exists([]).unwrap());
 }

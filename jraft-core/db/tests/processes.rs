@@ -44,8 +44,7 @@ fn run_member(arguments: &str) -> ! {
     let builder = builder.configure(|options| options.runtime.wal_segment_bytes = 1 << 20);
     match app {
         "old" => serve(block_on(builder.start_stored::<OldBank>()).unwrap(), total),
-        "new" => serve(block_on(builder.start_stored::<Bank>()).unwrap(), total),
-        _ => serve(block_on(builder.start_app(InMemory::default())).unwrap(), InMemory::total),
+        _ => serve(block_on(builder.start_stored::<Bank>()).unwrap(), total),
     }
 }
 
@@ -156,22 +155,5 @@ fn rolling_upgrade_adds_command_and_column() {
     cluster.restart(&[0], "new");
     wait_until(|| cluster.reward());
     cluster.restart(&[0, 1, 2], "new");
-    cluster.finish();
-}
-
-#[test]
-fn app_at_version_2_moves_to_sqlite_one_member_at_a_time() {
-    let mut cluster = Cluster::start_under_load("in memory");
-    for index in 0..3 {
-        wait_until(|| cluster.reward());
-        // The last member has no snapshot, and applies the whole log.
-        if index < 2 {
-            let (group, peer) = ("bank".parse(), cluster.ports[index].address().parse());
-            let cli = CliService::new(&cluster.runtime);
-            block_on(cli.snapshot(&group.unwrap(), &peer.unwrap())).unwrap();
-        }
-        cluster.restart(&[index], "new");
-        assert!(!cluster.check_hash().has_diverged());
-    }
     cluster.finish();
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use jraft_core::{Error, GroupTime, Rejection};
 
 use super::*;
@@ -28,36 +29,76 @@ fn change_by_time_alone_is_stored_once() {
 }
 
 #[test]
-fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
+fn failed_replay_halts_at_its_entry_and_keeps_those_before() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(1).await;
         [A, C].iter().for_each(|&i| cluster.machine(i).lock().accepts_all_commands = true);
-        let (first, id) =
-            (cluster.node(B).status().applied.next(), cluster.handle(B).new_request_id());
-        let proposal = cluster.handle(B).propose_once(id, encode_number(1));
-        let failing = cluster.handle(B).propose(encode_number(FAIL));
-        for result in [proposal.await, failing.await] {
-            assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
-        }
-        let halted = cluster.node(B).status().halted.unwrap();
-        assert_eq!(halted.index, first);
-        assert!(halted.reason.message().contains(&format!("up to {}", first.next())), "{halted:?}");
+        let id = cluster.handle(B).new_request_id();
+        let before = cluster.handle(B).propose(encode_number(10));
+        let failing = cluster.handle(B).propose_once(id, encode_number(FAIL));
+        let (_, index_before) = before.with_index().await.unwrap();
+        let result = failing.await;
+        assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+        wait_until(|| cluster.node(B).status().halted.is_some()).await;
+        assert_eq!(cluster.node(B).status().halted.unwrap().index, index_before.next());
+        assert_eq!(cluster.machine(B).rows().sum, 11);
+
         cluster.stop(&[B]).await;
         assert!(cluster.saved(B, "checkpoint_").is_empty());
         cluster.machine(B).lock().accepts_all_commands = true;
         cluster.start(&[B]).await;
-        assert_eq!(cluster.add_once(B, id).await.unwrap(), 2);
-        cluster.assert_sum(2 + FAIL).await;
+        let reply = cluster.handle(B).propose_once(id, encode_number(FAIL)).await.unwrap();
+        assert_eq!(reply, encode_number(11 + FAIL));
+        cluster.assert_sum(11 + FAIL).await;
     });
+}
+
+/// Starts a single voter without forwarding, whose entries therefore go to `on_apply`.
+async fn start_alone(disk: &Disk, database: &Database) -> RaftGroupService {
+    let builder = RaftGroupService::builder("sum", PEERS[A]).initial_conf(PEERS[A]);
+    let builder = disk.attach(builder.runtime(&runtime()).in_memory());
+    let service = builder.start(database.machine()).await.unwrap();
+    wait_until(|| service.node().report().is_ready()).await;
+    service
+}
+
+#[test]
+fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
+    in_virtual_time(async {
+        let (disk, database): (Disk, Database) = Default::default();
+        let service = start_alone(&disk, &database).await;
+        let first = service.node().status().last_log.index.next();
+        let proposal = service.node().propose::<Bytes>(encode_number(1));
+        let failing = service.node().propose::<Bytes>(encode_number(FAIL));
+        for result in [proposal.await, failing.await] {
+            assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+        }
+        wait_until(|| service.node().status().halted.is_some()).await;
+        let halted = service.node().status().halted.unwrap();
+        assert_eq!(halted.index, first);
+        assert!(halted.reason.message().contains(&format!("up to {}", first.next())), "{halted:?}");
+        drop(service.shutdown().await);
+
+        database.lock().accepts_all_commands = true;
+        let service = start_alone(&disk, &database).await;
+        assert_eq!(service.node().read(move || database.rows().sum).await.unwrap(), 1 + FAIL);
+    });
+}
+
+/// Proposes one command, and returns why that has halted the state machine.
+async fn halt_reason(database: &Database) -> String {
+    let service = start_alone(&Disk::default(), database).await;
+    drop(service.node().propose::<Bytes>(encode_number(1)).await);
+    wait_until(|| service.node().status().halted.is_some()).await;
+    service.node().status().halted.unwrap().reason.to_string()
 }
 
 #[test]
 fn batch_without_position_halts() {
     in_virtual_time(async {
-        let cluster = Cluster::with_count(1).await;
-        cluster.machine(B).lock().ignores_positions = true;
-        cluster.add(A, 1).await;
-        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
+        let database = Database::default();
+        database.lock().ignores_positions = true;
+        let reason = halt_reason(&database).await;
         assert!(reason.contains("did not call `entries.position()`"), "{reason}");
     });
 }
@@ -65,14 +106,9 @@ fn batch_without_position_halts() {
 #[test]
 fn position_without_on_open_halts() {
     in_virtual_time(async {
-        let mut cluster = Cluster::with_count(0).await;
-        cluster.kill(&[B]).await;
-        cluster.machine(B).set_rows(Rows::default());
-        cluster.machine(B).lock().lacks_on_open = true;
-        cluster.start(&[B]).await;
-        cluster.add(A, 1).await;
-        wait_until(|| cluster.node(B).status().halted.is_some()).await;
-        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
+        let database = Database::default();
+        database.lock().lacks_on_open = true;
+        let reason = halt_reason(&database).await;
         assert!(reason.contains("`on_open` returned `None`"), "{reason}");
     });
 }
@@ -93,7 +129,7 @@ fn leader_with_stalled_log_applies_nothing_and_steps_down() {
         let leader = services.iter().position(|service| service.node().is_leader()).unwrap();
         let node = services[leader].node().clone();
         *disks[leader].faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
-        let _proposal = node.propose::<bytes::Bytes>(encode_number(1));
+        let _proposal = node.propose::<Bytes>(encode_number(1));
         sleep_ms(2500).await;
         assert!(!node.is_leader());
         assert_eq!(ALL.map(|i| databases[i].rows().sum), ALL.map(|i| i64::from(i != leader)));

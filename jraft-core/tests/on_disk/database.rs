@@ -1,14 +1,14 @@
 //! A state machine on a database that outlives its node.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use jraft_core::sim::ForwardingStateMachine;
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{
-    ApplyContext, ApplyError, Entries, GroupTime, LogIndex, Position, StateMachine, SyncState,
+use jraft_core::sim::{
+    EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RoundEvaluator,
 };
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::{ApplyError, Entries, GroupTime, Position, StateMachine, SyncState};
 use tokio::sync::oneshot;
 
 use crate::support::{FAIL, block, encode_number};
@@ -17,9 +17,8 @@ use crate::support::{FAIL, block, encode_number};
 pub(super) struct Rows {
     pub(super) position: Position,
     pub(super) sum: i64,
-    /// The number of calls of `on_time`.
+    /// The number of wake-ups.
     pub(super) ticks: i64,
-    pub(super) replies: BTreeMap<LogIndex, i64>,
 }
 
 /// The contents of a database, what has been done to it, and the faults to inject.
@@ -71,14 +70,28 @@ impl Database {
     }
 
     pub(super) fn machine(&self) -> Machine {
-        Machine { database: self.clone(), pending_ticks: 0 }
+        Machine { database: self.clone() }
     }
 }
 
-/// Sums the proposed numbers, and fails on [`FAIL`].
+/// Sums the proposed numbers, and fails to store [`FAIL`].
+///
+/// In a forwarding group, the writes of an entry are the number to add, or [`TICK`].
 pub(super) struct Machine {
     database: Database,
-    pending_ticks: i64,
+}
+
+const TICK: &[u8] = b"tick";
+
+impl Machine {
+    fn add(&self, rows: &mut Rows, amount: &[u8]) -> Result<(), ApplyError> {
+        let amount = i64::from_be_bytes(amount.try_into()?);
+        if amount == FAIL && !self.database.lock().accepts_all_commands {
+            return Err(ApplyError::new("injected failure"));
+        }
+        rows.sum += amount;
+        Ok(())
+    }
 }
 
 impl Drop for Machine {
@@ -96,14 +109,8 @@ impl StateMachine for Machine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         self.database.block_if_stalled("apply");
         let mut rows = self.database.rows();
-        rows.ticks += std::mem::take(&mut self.pending_ticks);
         for entry in &mut *entries {
-            let amount = i64::from_be_bytes(entry.data()[..].try_into()?);
-            if amount == FAIL && !self.database.lock().accepts_all_commands {
-                return Err(ApplyError::new("injected failure"));
-            }
-            rows.sum += amount;
-            rows.replies.insert(entry.id().index, rows.sum);
+            self.add(&mut rows, entry.data())?;
             entry.reply(Bytes::from(encode_number(rows.sum)));
         }
         if !self.database.lock().ignores_positions {
@@ -118,7 +125,6 @@ impl StateMachine for Machine {
         SyncState::new(move || {
             database.block_if_stalled("sync");
             let mut contents = database.lock();
-            contents.rows.replies.retain(|index, _| *index > checkpoint);
             if contents.fails_to_sync {
                 return Err(ApplyError::new("injected fsync error"));
             }
@@ -160,16 +166,59 @@ impl StateMachine for Machine {
 }
 
 impl ForwardingStateMachine for Machine {
-    fn on_time(&mut self, now: &ApplyContext) {
-        self.pending_ticks += 1;
-        self.database.lock().wake_at.take_if(|time| *time <= now.time);
-    }
-
     fn wake_at(&self) -> Option<GroupTime> {
         self.database.lock().wake_at
     }
 
-    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
-        self.database.rows().replies.get(&index).map(|sum| encode_number(*sum).into())
+    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
+        let is_in_memory = self.database.lock().lacks_on_open;
+        if is_in_memory { None } else { Some(self) }
+    }
+}
+
+impl Evaluator for Machine {
+    fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
+        Ok(Box::new(Round { sum: self.database.rows().sum }))
+    }
+
+    fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {
+        self.database.block_if_stalled("apply");
+        let mut rows = self.database.rows();
+        let mut count = 0;
+        for entry in entries {
+            if entry.writes == TICK {
+                rows.ticks += 1;
+                self.database.lock().wake_at.take_if(|time| *time <= entry.context.time);
+            } else if let Err(error) = self.add(&mut rows, &entry.writes) {
+                if count == 0 {
+                    return Err(error);
+                }
+                break;
+            }
+            rows.position = entry.position;
+            count += 1;
+        }
+        self.database.set_rows(rows);
+        Ok(count)
+    }
+}
+
+struct Round {
+    sum: i64,
+}
+
+impl RoundEvaluator for Round {
+    fn command(&mut self, _: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
+        self.sum += i64::from_be_bytes(command.try_into().map_err(io::Error::other)?);
+        let reply = encode_number(self.sum).into();
+        Ok(Evaluation { writes: command.to_vec(), reply, ends_round: false })
+    }
+
+    fn time(&mut self, _: &EvaluationContext) -> io::Result<Evaluation> {
+        Ok(Evaluation { writes: TICK.to_vec(), ..Evaluation::default() })
+    }
+
+    fn migrate(&mut self, _: &EvaluationContext, _: u32) -> io::Result<Result<Vec<u8>, String>> {
+        Ok(Ok(encode_number(0)))
     }
 }

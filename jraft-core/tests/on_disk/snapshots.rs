@@ -22,7 +22,6 @@ fn log_growth_causes_checkpoints_but_no_snapshots() {
             assert!(log.first.0 > 150, "{log:?}");
             assert!(contents.synced.position.id().index.0 + 1 >= log.first.0);
             assert_eq!(contents.saves, 0);
-            assert!(contents.synced.replies.len() < 150, "old replies must be deletable");
         }
     });
 }

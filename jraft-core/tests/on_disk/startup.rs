@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_core::{ApplyError, Entries, Error, Position, StateMachine};
+use jraft_core::{ApplyError, Entries, Position, StateMachine};
 
 use super::*;
 use crate::support::in_virtual_time;
@@ -55,23 +55,7 @@ fn restores_request_ids_replies_and_time_from_log() {
 }
 
 #[test]
-fn retry_without_stored_reply_is_neither_applied_nor_given_empty_reply() {
-    in_virtual_time(async {
-        let mut cluster = Cluster::with_count(0).await;
-        let id = cluster.handle(B).new_request_id();
-        cluster.add_once(B, id).await.unwrap();
-        cluster.kill(&[B]).await;
-        let rows = Rows { replies: [].into(), ..cluster.machine(B).rows() };
-        cluster.machine(B).set_rows(rows);
-        cluster.start(&[B]).await;
-        let result = cluster.add_once(B, id).await;
-        assert!(matches!(result, Err(Error::ReplyUnavailable { .. })), "{result:?}");
-        cluster.assert_sum(1).await;
-    });
-}
-
-#[test]
-fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
+fn remote_client_gets_reply_that_member_has_recovered_from_log() {
     use jraft_core::client::{Api, Client};
     use jraft_spi::rpc::RaftRpcFactory;
 
@@ -90,23 +74,17 @@ fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
         let encoded = rmp_serde::to_vec(&command).unwrap();
         cluster.handle(B).propose_once(id, encoded).await.unwrap();
         cluster.kill(&[B]).await;
-        cluster.machine(B).set_rows(Rows { replies: [].into(), ..cluster.machine(B).rows() });
         cluster.start(&[B]).await;
         cluster.make_leader(B).await;
-        for service in ALL.map(|i| cluster.service(i)) {
-            service.serve::<EightBytes, _>(|_, _| true, async |()| Ok(())).unwrap();
-        }
+        cluster.service(B).serve::<EightBytes, _>(|_, _| true, async |()| Ok(())).unwrap();
 
         let (runtime, net) =
             (crate::support::runtime(), std::sync::Arc::new(cluster.pipes.clone()));
         let rpc = jraft_rpc::internal::BoltRpcFactory::new(runtime.env(), net, Default::default());
         let client = Client::with_rpc_client(&runtime, rpc.client(), PEERS[B]).unwrap();
-        let retry = async |client: Client| {
-            client.group::<EightBytes>("sum").unwrap().propose_once(id, command).await
-        };
-        let result = retry(client.clone().discovery(false)).await;
-        assert!(matches!(result, Err(Error::ReplyUnavailable { .. })), "{result:?}");
-        assert_eq!(retry(client).await.unwrap(), command, "the sum must equal one command");
+        let client = client.discovery(false).group::<EightBytes>("sum").unwrap();
+        let reply = client.propose_once(id, command).await.unwrap();
+        assert_eq!(reply, command, "the sum must equal one command");
     });
 }
 
@@ -318,8 +296,6 @@ impl StateMachine for WithoutSync {
     }
 }
 
-impl jraft_core::sim::ForwardingStateMachine for WithoutSync {}
-
 struct InMemory;
 
 impl StateMachine for InMemory {
@@ -328,19 +304,23 @@ impl StateMachine for InMemory {
     }
 }
 
-impl jraft_core::sim::ForwardingStateMachine for InMemory {}
-
 #[test]
 fn refuses_unsafe_setups() {
     in_virtual_time(async {
-        let mut cluster = Cluster::with_count(1).await;
-        cluster.stop(&[B]).await;
-        let error = cluster.builder(B).start_raw(InMemory).await.unwrap_err().to_string();
+        let cluster = Cluster::stopped("sum");
+        let builder = || cluster.builder_with_conf(B, PEERS[B]);
+        let machine = || cluster.machine(B).machine();
+        let service = builder().start(machine()).await.unwrap();
+        service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        service.node().propose::<bytes::Bytes>(encode_number(1)).await.unwrap();
+        service.shutdown().await.unwrap();
+
+        let error = builder().start(InMemory).await.unwrap_err().to_string();
         assert!(error.contains("no copy of the state"), "{error}");
-        let error = cluster.builder(B).start_raw(WithoutSync).await.unwrap_err().to_string();
+        let error = builder().start(WithoutSync).await.unwrap_err().to_string();
         assert!(error.contains("`on_sync` must be implemented"), "{error}");
-        let without_sync = cluster.builder(B).configure(|options| options.raft.sync = false);
-        let error = cluster.try_start(B, without_sync).await.unwrap_err();
+        let without_sync = builder().configure(|options| options.raft.sync = false);
+        let error = without_sync.start(machine()).await.unwrap_err().to_string();
         assert!(error.contains("needs the option `sync`"), "{error}");
     });
 }

@@ -5,14 +5,15 @@ use std::time::Duration;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::storage::ReadLimit;
-use jraft_spi::{LogIndex, PeerId};
+use jraft_spi::{LogId, LogIndex, PeerId};
 
 use super::net::{Packet, Payload};
-use super::support::{Group, LogRead};
-use crate::completion::{AcceptedTask, Done};
+use super::support::{Group, LogRead, Member};
+use crate::completion::{AcceptedTask, Done, ProposedTask};
 use crate::effect::{Effect, LogChange, SentRequest, TimerAction, Write};
 use crate::log::EntrySlice;
 use crate::outcome::{Committed, Outcome, Reply};
+use crate::reason::Reason;
 use crate::rejection::Rejection;
 use crate::replication::batch::BatchOutcome;
 
@@ -41,7 +42,13 @@ impl Group {
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending_tasks.extend(tasks),
-            Effect::BatchAppended(_) => {}
+            Effect::Evaluate(round) => member.rounds.push(round),
+            Effect::TaskQueued(task) => member.queued_tasks.push_back(task),
+            Effect::TaskDequeued(result) => member.dequeue_task(result),
+            Effect::BatchAppended(batch) => member.appended_batches.push((batch.last, batch.len)),
+            Effect::BatchInterrupted { responder, reason } => {
+                responder.send(BatchOutcome::Unknown(reason.status()));
+            }
             Effect::BatchRejected { responder, reason } => {
                 responder.send(BatchOutcome::Rejected(reason.status()));
             }
@@ -147,6 +154,17 @@ impl Group {
             complete_task(task.done, Outcome::Committed(committed));
         }
         assert_eq!(member.applied, upto, "everything committed must be applied");
+    }
+}
+
+impl Member {
+    fn dequeue_task(&mut self, result: Result<LogId, Reason>) {
+        let ProposedTask { done, context, .. } =
+            self.queued_tasks.pop_front().expect("a task must be queued");
+        match result {
+            Ok(id) => self.pending_tasks.push_back(AcceptedTask { id, done, context }),
+            Err(reason) => complete_task(done, Outcome::Rejected(Rejection::Busy(reason.status()))),
+        }
     }
 }
 

@@ -38,6 +38,7 @@ mod replication;
 mod replicator_access;
 mod responses;
 mod roles;
+mod rounds;
 mod snapshots;
 mod stalls;
 mod state;

@@ -287,7 +287,7 @@ fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>)
     for second in seconds {
         run_heartbeats(group, 0, 1000);
         let elapsed = Duration::from_secs(second);
-        if group.act(i, |state, step| state.on_long_state_machine_call(elapsed, step)) {
+        if group.act(i, |state, step| state.on_long_state_machine_call("on_apply", elapsed, step)) {
             logged_at.push(second);
         }
         group.settle();

@@ -29,6 +29,7 @@ use crate::ids::Version;
 use crate::node_state::{NodeState, RecoveredState};
 use crate::node_status::Role;
 use crate::outcome::Outcome;
+use crate::replication::rounds::Round;
 use crate::setup::Setup;
 
 /// A request that a node has not responded to yet.
@@ -74,6 +75,12 @@ pub(super) struct Member {
     /// The ID of the node's data directory (its incarnation), or 0 if it has no ID.
     pub(super) directory_id: u64,
     pub(super) pending_tasks: VecDeque<AcceptedTask>,
+    /// The tasks that wait for their round.
+    pub(super) queued_tasks: VecDeque<ProposedTask>,
+    /// The rounds that the node has passed to its state machine. A test returns their results.
+    pub(super) rounds: Vec<Round>,
+    /// The last entry and the length of each batch that the node has appended.
+    pub(super) appended_batches: Vec<(LogId, u64)>,
     pub(super) linearizable_reads: Vec<PendingRead>,
     pub(super) calls: Vec<Call>,
 }
@@ -459,6 +466,9 @@ impl Member {
             generation: 0,
             directory_id: 0,
             pending_tasks: VecDeque::new(),
+            queued_tasks: VecDeque::new(),
+            rounds: Vec::new(),
+            appended_batches: Vec::new(),
             linearizable_reads: Vec::new(),
             calls: Vec::new(),
         }

@@ -94,3 +94,104 @@ impl<'a> RoundKeys<'a> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use jraft_spi::LogIndex;
+
+    use super::*;
+    use crate::command::dedup::request_table::max_requests;
+
+    const HASH: Fingerprint = 7;
+    const OWNER: Owner = Owner::NONE;
+
+    fn id(created_at: u64) -> RequestId {
+        RequestId::new(GroupTime(created_at), /* origin */ 1, /* number */ 0)
+    }
+
+    fn call(sequence: u64, first_pending: u64) -> SessionCall {
+        SessionCall { session: id(1), sequence, first_pending }
+    }
+
+    fn admit_id(keys: &mut RoundKeys<'_>, created_at: u64) -> Result<(), Verdict> {
+        keys.admit(RequestKey::Id(id(created_at)), OWNER, HASH)
+    }
+
+    fn admit_call(keys: &mut RoundKeys<'_>, call: SessionCall) -> Result<(), Verdict> {
+        keys.admit(RequestKey::Call(call), OWNER, HASH)
+    }
+
+    #[test]
+    fn id_in_table_or_in_round_is_duplicate_whatever_its_command() {
+        let mut dedup = DedupTable::default();
+        dedup.record(id(1), LogIndex(1), HASH);
+        let sessions = SessionTable::default();
+        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
+        assert_eq!(admit_id(&mut keys, 2), Ok(()));
+        for key in [id(1), id(2)].map(RequestKey::Id) {
+            assert_eq!(keys.admit(key, OWNER, HASH), Err(Verdict::Duplicate));
+            assert_eq!(keys.admit(key, OWNER, HASH + 1), Err(Verdict::Duplicate));
+        }
+    }
+
+    #[test]
+    fn evicted_keys_are_not_evaluated() {
+        let mut dedup = DedupTable::default();
+        dedup.record(id(5), LogIndex(1), HASH);
+        dedup.trim(0);
+        let mut sessions = SessionTable::default();
+        sessions.admit(call(1, 1), OWNER, LogIndex(2), HASH).unwrap();
+        sessions.evict_expired(GroupTime(1 << 40));
+
+        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
+        assert_eq!(admit_id(&mut keys, 4), Err(Verdict::Duplicate));
+        assert_eq!(admit_id(&mut keys, 5), Err(Verdict::Duplicate));
+        assert_eq!(admit_id(&mut keys, 6), Ok(()));
+        assert_eq!(admit_call(&mut keys, call(1, 1)), Err(Verdict::Duplicate));
+    }
+
+    #[test]
+    fn future_ids_of_table_and_round_share_one_limit() {
+        let mut dedup = DedupTable::default();
+        dedup.record(id(9_000), LogIndex(1), HASH);
+        let sessions = SessionTable::default();
+        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(1_000));
+        for number in 1..max_requests() as u64 / 4 {
+            assert_eq!(admit_id(&mut keys, 9_000 + number), Ok(()));
+        }
+        for _ in 0..2 {
+            assert!(matches!(admit_id(&mut keys, 20_000), Err(Verdict::Rejected(_))));
+        }
+        // This is a future ID at the time of the table, but not at that of the round.
+        assert_eq!(admit_id(&mut keys, 5_500), Ok(()));
+    }
+
+    #[test]
+    fn call_is_evaluated_once_and_only_while_its_client_waits() {
+        let dedup = DedupTable::default();
+        let mut sessions = SessionTable::default();
+        sessions.admit(call(2, 2), OWNER, LogIndex(1), HASH).unwrap();
+        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
+        assert_eq!(admit_call(&mut keys, call(1, 1)), Err(Verdict::Duplicate));
+        assert_eq!(admit_call(&mut keys, call(2, 2)), Err(Verdict::Duplicate));
+
+        assert_eq!(admit_call(&mut keys, call(5, 4)), Ok(()));
+        assert_eq!(admit_call(&mut keys, call(5, 4)), Err(Verdict::Duplicate));
+        assert_eq!(admit_call(&mut keys, call(3, 2)), Err(Verdict::Duplicate));
+        assert_eq!(admit_call(&mut keys, call(4, 2)), Ok(()));
+    }
+
+    #[test]
+    fn session_of_other_owner_is_not_used() {
+        let dedup = DedupTable::default();
+        let mut sessions = SessionTable::default();
+        let second_call = RequestKey::Call(call(2, 1));
+        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
+        assert_eq!(admit_call(&mut keys, call(1, 1)), Ok(()));
+        assert_eq!(keys.admit(second_call, Owner(9), HASH), Err(Verdict::Duplicate));
+
+        sessions.admit(call(1, 1), OWNER, LogIndex(1), HASH).unwrap();
+        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
+        assert!(matches!(keys.admit(second_call, Owner(9), HASH), Err(Verdict::Rejected(_))));
+    }
+}

@@ -1,0 +1,275 @@
+//! A mistake in a `StoredApp` fails one call, and a fault of its store halts one member.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Waker};
+
+use jraft_core::{ApplyContext, ApplyError, CommandError, Error, StoredApp, block_on};
+use jraft_db::sqlite::{Sqlite, Transaction, View};
+use serde::{Deserialize, Serialize};
+use tempfile::tempdir;
+
+use crate::groups::{Service, single, start};
+use crate::notes::{
+    Cluster, Command, Faulty, ON_TIME_FAILS_UNTIL, ORIGINAL, Table, WAKE_AT, WOKEN,
+};
+use crate::notes::{add, on_each_table, put};
+use crate::support::{assert_contains, wait_until};
+
+on_each_table!(
+    error_or_panic_undoes_only_its_command,
+    retry_gets_original_reply_or_error,
+    command_that_is_too_large_fails,
+    failing_on_time_fails_commands_and_shows_in_status,
+    failing_wake_at_shows_in_status,
+    timer_fires_without_command_after_restart,
+    fault_during_evaluation_halts_only_leader,
+    failed_replay_names_its_entry,
+    commit_and_sync_are_repeated_after_full_disk,
+    local_read_needs_neither_leader_nor_checkpoint,
+);
+
+#[track_caller]
+fn command_error<T: std::fmt::Debug>(result: Result<T, Error>) -> CommandError {
+    match result {
+        Err(Error::Command(error)) => error,
+        other => panic!("expected the error of a command, but got {other:?}"),
+    }
+}
+
+fn error_or_panic_undoes_only_its_command<S: Table>() {
+    let cluster = Cluster::of_three::<S>();
+    cluster.make_leader(0);
+    let commands = vec![put("a", "kept"), add("a"), Command::Panic("c".into()), add("b")];
+    let [first, duplicate, panic, last] =
+        cluster.member(1).propose_all(commands).try_into().unwrap();
+    assert!(first.unwrap() < last.unwrap());
+    let error = command_error(duplicate);
+    assert_eq!(error.message(), format!("a exists at entry {}", error.index()));
+    assert_contains(command_error(panic), "panicked: injected mistake");
+    assert_eq!(cluster.keys(), ["a", "b"]);
+    assert_eq!(cluster.contents()["a"], "kept");
+}
+
+/// The reply and the error name the log index, so a second evaluation would change them.
+fn retry_gets_original_reply_or_error<S: Table>() {
+    let mut cluster = Cluster::of_three::<S>();
+    let [succeeding, failing] = [(); 2].map(|()| cluster.member(0).new_request_id());
+    let reply = cluster.member(0).propose_once(succeeding, add("a")).unwrap();
+    let error = command_error(cluster.member(0).propose_once(failing, add("a")));
+    let contents = cluster.contents();
+
+    // The second pass follows a restart of all members.
+    for _ in 0..2 {
+        for member in cluster.members() {
+            assert_eq!(member.propose_once(succeeding, add("a")).unwrap(), reply);
+            assert_eq!(command_error(member.propose_once(failing, add("a"))), error);
+        }
+        cluster.stop(&[0, 1, 2]);
+        cluster.start::<S, 1, ORIGINAL>(&[0, 1, 2]);
+    }
+
+    let client = cluster.client();
+    assert_eq!(block_on(client.propose_once(succeeding, add("a"))).unwrap(), reply);
+    assert_eq!(command_error(block_on(client.propose_once(failing, add("a")))), error);
+    assert!(command_error(block_on(client.propose(add("a")))).index() > error.index());
+    assert_eq!(cluster.contents(), contents);
+}
+
+fn command_that_is_too_large_fails<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    let commands = vec![add("a"), Command::Fill(33 << 20), add("b")];
+    let [before, large, after] = cluster.member(0).propose_all(commands).try_into().unwrap();
+    command_error(large);
+    assert!(before.unwrap() < after.unwrap());
+    assert_eq!(cluster.keys(), ["a", "b"]);
+}
+
+fn failing_on_time_fails_commands_and_shows_in_status<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    let member = cluster.member(0);
+    let index = member.propose(add("a")).unwrap();
+    member.propose(put(ON_TIME_FAILS_UNTIL, index + 10)).unwrap();
+    let message = "`on_time` failed: injected mistake";
+    assert_contains(command_error(member.propose(add("b"))), message);
+    assert!(member.has_warning(message));
+
+    wait_until(|| member.propose(add("c")).is_ok());
+    assert!(!member.has_warning("`on_time`"));
+    assert_eq!(cluster.keys(), ["a", "c", ON_TIME_FAILS_UNTIL]);
+}
+
+fn failing_wake_at_shows_in_status<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    let member = cluster.member(0);
+    member.propose(put(WAKE_AT, "not a number")).unwrap();
+    assert!(member.has_warning("`wake_at` failed: invalid digit"));
+
+    member.propose(put(WAKE_AT, 1)).unwrap();
+    assert!(!member.has_warning("`wake_at`"));
+    wait_until(|| cluster.contents().contains_key(WOKEN));
+}
+
+fn timer_fires_without_command_after_restart<S: Table>() {
+    let mut cluster = Cluster::of_one::<S>();
+    cluster.member(0).propose(add("a")).unwrap();
+    let now = cluster.member(0).node().group_time().unwrap();
+    cluster.member(0).propose(put(WAKE_AT, now.0 + 1000)).unwrap();
+    cluster.start::<S, 1, ORIGINAL>(&[0]);
+    wait_until(|| cluster.contents().contains_key(WOKEN));
+}
+
+fn fault_during_evaluation_halts_only_leader<S: Table>() {
+    let mut cluster = Cluster::of_three::<Faulty<S>>();
+    cluster.make_leader(0);
+    cluster.member(0).propose(add("a")).unwrap();
+    cluster.inject(0, "record");
+    cluster.member(1).propose(add("b")).unwrap();
+
+    let halted = |i| cluster.member(i).node().status().halted;
+    assert_contains(halted(0).unwrap().reason, "its database has failed: injected fault");
+    assert!(halted(1).is_none() && halted(2).is_none());
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[0]);
+    assert_eq!(cluster.keys(), ["a", "b"]);
+}
+
+fn failed_replay_names_its_entry<S: Table>() {
+    let mut cluster = Cluster::of_three::<Faulty<S>>();
+    cluster.make_leader(0);
+    let fault = cluster.inject(2, "replay");
+    let key = |number| if number == 30 { "poison".to_owned() } else { format!("key {number}") };
+    let results = cluster.member(0).propose_all((0..40).map(key).map(Command::Add).collect());
+
+    wait_until(|| cluster.member(2).node().status().halted.is_some());
+    let halted = cluster.member(2).node().status().halted.unwrap();
+    assert_eq!(halted.index.0, *results[30].as_ref().unwrap());
+    assert_contains(halted.reason, "injected fault");
+    std::fs::remove_file(fault).unwrap();
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[2]);
+    assert_eq!(cluster.keys().len(), 40);
+}
+
+fn commit_and_sync_are_repeated_after_full_disk<S: Table>() {
+    let mut cluster = Cluster::of_one::<Faulty<S>>();
+    cluster.member(0).propose(add("a")).unwrap();
+    cluster.inject(0, "full");
+    cluster.member(0).propose(add("b")).unwrap();
+    assert_eq!(cluster.keys(), ["a", "b"]);
+
+    let fault = cluster.inject(0, "full");
+    let node = cluster.member(0).node().clone();
+    cluster.stop(&[0]);
+    assert!(!fault.exists() && node.status().error.is_none());
+}
+
+fn local_read_needs_neither_leader_nor_checkpoint<S: Table>() {
+    let mut cluster = Cluster::of_three::<S>();
+    cluster.member(0).propose(add("a")).unwrap();
+    let contents = cluster.contents();
+    cluster.stop(&[0, 1, 2]);
+    std::fs::remove_dir_all(cluster.data_dir(0).join("snapshot")).unwrap();
+    cluster.start::<S, 1, ORIGINAL>(&[0]);
+    assert_eq!(cluster.member(0).read_local().unwrap(), contents);
+}
+
+const ENDLESS_QUERY: &str = "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM \
+                             numbers) SELECT count(*) FROM numbers";
+
+#[derive(Serialize, Deserialize)]
+enum Statement {
+    Write(String),
+    Query(String),
+}
+
+/// Runs the SQL in its commands. Version 2 makes the texts unique.
+struct Sql<const V: u32>;
+
+impl<const V: u32> StoredApp for Sql<V> {
+    type Store = Sqlite;
+    type Command = Statement;
+    type Reply = i64;
+    const VERSION: u32 = V;
+
+    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+        Ok(db.execute_batch(match version {
+            1 => "CREATE TABLE notes(id INTEGER PRIMARY KEY, text TEXT)",
+            _ => "CREATE UNIQUE INDEX texts ON notes(text)",
+        })?)
+    }
+
+    fn apply(db: &Transaction, _: &ApplyContext, command: Statement) -> Result<i64, ApplyError> {
+        match command {
+            Statement::Write(sql) => Ok(db.execute(&sql, [])? as i64),
+            Statement::Query(sql) => Ok(db.query_row(&sql, [], |row| row.get(0))?),
+        }
+    }
+}
+
+fn write<const V: u32>(service: &Service<Sql<V>>, sql: &str) -> Result<i64, Error> {
+    block_on(service.handle().propose(Statement::Write(sql.to_owned())))
+}
+
+fn count<const V: u32>(service: &Service<Sql<V>>) -> i64 {
+    let query = |db: &View| db.query_row("SELECT count(*) FROM notes", [], |row| row.get(0));
+    block_on(service.handle().read(query)).unwrap().unwrap()
+}
+
+#[test]
+fn unique_index_is_created_once_duplicates_are_deleted() {
+    let dir = tempdir().unwrap();
+    let service = start::<Sql<1>>(single(&dir));
+    write(&service, "INSERT INTO notes VALUES(1, 'same'), (2, 'same')").unwrap();
+    block_on(service.shutdown()).unwrap();
+
+    let service = start::<Sql<2>>(single(&dir));
+    let violation = "UNIQUE constraint failed: notes.text";
+    wait_until(|| service.node().report().warnings.concat().contains(violation));
+    assert_eq!(write(&service, "DELETE FROM notes WHERE id = 2").unwrap(), 1);
+    block_on(service.shutdown()).unwrap();
+
+    let service = start::<Sql<2>>(single(&dir));
+    wait_until(|| service.handle().common_version() == 2);
+    let result = write(&service, "INSERT INTO notes VALUES(3, 'other'), (4, 'same')");
+    assert_contains(command_error(result), violation);
+    assert_eq!(count(&service), 1);
+}
+
+#[test]
+fn endless_sql_fails_only_its_command() {
+    let dir = tempdir().unwrap();
+    let builder = single(&dir).configure(|options| options.evaluation_timeout_ms = 500);
+    let service = start::<Sql<1>>(builder);
+    let insert = || Statement::Write("INSERT INTO notes(text) VALUES('kept')".to_owned());
+    let endless_write = Statement::Write(format!("INSERT INTO notes(text) {ENDLESS_QUERY}"));
+    let commands = [insert(), Statement::Query(ENDLESS_QUERY.to_owned()), endless_write, insert()];
+    let proposals = commands.map(|command| service.handle().propose(command));
+    let [before, query, write, after] = proposals.map(block_on);
+    command_error(query);
+    command_error(write);
+    assert_eq!([before.unwrap(), after.unwrap(), count(&service)], [1, 1, 2]);
+}
+
+/// A member runs at most 32 reads at a time.
+#[test]
+fn endless_reads_end_with_their_callers() {
+    let dir = tempdir().unwrap();
+    let service = start::<Sql<1>>(single(&dir));
+    assert_eq!(count(&service), 0);
+    let started = Arc::new(AtomicUsize::new(0));
+    for expected in 1..=32 {
+        let counter = Arc::clone(&started);
+        let mut read = Box::pin(service.handle().read_local(move |db| {
+            counter.fetch_add(1, SeqCst);
+            db.query_row(ENDLESS_QUERY, [], |row| row.get::<_, i64>(0)).is_ok()
+        }));
+        wait_until(|| {
+            assert!(read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            started.load(SeqCst) == expected
+        });
+    }
+    // Each read that is still running holds a reference.
+    wait_until(|| Arc::strong_count(&started) == 1);
+    assert_eq!(count(&service), 0);
+}
