@@ -239,7 +239,7 @@ pub mod store {
     pub use crate::app::{
         Call, CallKind, Interrupt, Recording, Store, Stored, TestApp, TransactionOf, ViewOf,
     };
-    pub use crate::service::{DiskSpace, Location};
+    pub use crate::service::{DiskSpace, Location, is_transient_error};
 }
 
 /// Tasks with callbacks, as in SOFAJRaft, and the futures and results of proposals and reads.

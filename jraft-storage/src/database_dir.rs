@@ -51,9 +51,12 @@ impl DatabaseDir {
         // A rename replaces only an empty directory.
         self.delete_files_of(group)?;
         let destroyed = create(self.0.join("destroyed"))?;
+        // Opened first, because a retry after the rename would not make it durable.
+        let source_dir = File::open(&groups)?;
+        let target_dir = File::open(&destroyed)?;
         fs::rename(groups.join(group.as_str()), destroyed.join(group.as_str()))?;
-        File::open(destroyed)?.sync_all()?;
-        File::open(groups)?.sync_all()
+        sync(&target_dir)?;
+        sync(&source_dir)
     }
 
     /// Deletes the files of the destroyed groups. Their marks stay if a shared database exists.
@@ -84,8 +87,11 @@ impl DatabaseDir {
     /// Durably removes the mark of a destroyed group.
     pub fn forget_destroyed(&self, group: &GroupId) -> io::Result<()> {
         let destroyed = self.0.join("destroyed");
+        // Opened first, because a retry would not find the mark, and so not make its removal
+        // durable. A mark that returns after a crash would delete a new group of that name.
+        let dir = File::open(&destroyed)?;
         remove(&destroyed.join(group.as_str()))?;
-        File::open(destroyed)?.sync_all()
+        sync(&dir)
     }
 
     /// Returns the disk space that the databases occupy.
@@ -120,12 +126,18 @@ fn create(dir: PathBuf) -> io::Result<PathBuf> {
     Ok(dir)
 }
 
+/// Hides the kind of an error, so that a failed fsync is never taken for one that can be retried.
+fn sync(dir: &File) -> io::Result<()> {
+    dir.sync_all().map_err(io::Error::other)
+}
+
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     ignore_missing(fs::read_dir(dir).and_then(|dir| dir.map(|entry| Ok(entry?.path())).collect()))
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    ignore_missing(if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) })
+    let is_dir = ignore_missing(path.metadata().map(|file| file.is_dir()))?;
+    ignore_missing(if is_dir { fs::remove_dir_all(path) } else { fs::remove_file(path) })
 }
 
 fn ignore_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {

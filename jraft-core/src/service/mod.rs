@@ -15,7 +15,7 @@ mod runtime;
 mod storages;
 
 #[cfg(feature = "wal")]
-pub use self::runtime::databases::{DiskSpace, Location};
+pub use self::runtime::databases::{DiskSpace, Location, is_transient_error};
 pub use block_on::block_on;
 pub use builder::RaftGroupBuilder;
 pub(crate) use builder::VersionLimit;

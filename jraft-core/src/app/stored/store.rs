@@ -145,7 +145,8 @@ pub trait Store: Send + Sync + 'static {
     /// meanwhile, so do a bounded amount of work. The default does nothing.
     ///
     /// # Errors
-    /// An error other than a full disk stops the node.
+    /// After a full disk or a [transient error](crate::store::is_transient_error), the next call
+    /// is the retry. Any other error stops the node.
     fn maintain(&self) -> io::Result<()> {
         Ok(())
     }

@@ -22,6 +22,9 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The stores are maintained, and their size is measured, once per this many checks.
 const CHECKS_PER_MAINTENANCE: u64 = 20;
+/// The system or the process has no file descriptor left. All Unix systems use these numbers.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
 
 /// Where a [`Store`](crate::store::Store) keeps the data of one group. Cloning is cheap.
 #[derive(Clone)]
@@ -63,6 +66,16 @@ pub struct DiskSpace {
     pub min_free_bytes: u64,
     /// Whether commands are being rejected. A store should then release all the space that it can.
     pub is_low: bool,
+}
+
+/// Returns whether a system call can succeed later without a repair: `EMFILE`, `ENFILE`, `ENOMEM`
+/// or `EINTR`.
+///
+/// A [`Store`](crate::store::Store) should retry such a call, unless it is an fsync: a second fsync
+/// can succeed although data was lost. An error that wraps another is not transient.
+pub fn is_transient_error(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::OutOfMemory | io::ErrorKind::Interrupted)
+        || matches!(error.raw_os_error(), Some(ENFILE | EMFILE))
 }
 
 impl Runtime {
@@ -296,6 +309,7 @@ impl Monitored {
             if wait_result.is_ok()
                 && let Err(error) = (self.maintain)()
                 && error.kind() != io::ErrorKind::StorageFull
+                && !is_transient_error(&error)
             {
                 let message = format!("the database has failed: {error}");
                 inbox.send(Event::Failed(Status::new(RaftError::EIO, message)));
