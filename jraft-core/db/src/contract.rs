@@ -2,21 +2,26 @@
 //!
 //! Implement [`Fixture`], and call [`check`] from a test. A crash is imitated by copying the files
 //! of an open store, so neither a missing fsync nor a crash within a call is tested. Nor are the
-//! rules for full disks.
+//! rules for full disks, timeouts or faults of the database.
 
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::{fs, io, thread};
 
-use jraft_core::GroupId;
-use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_core::store::{Call, CallKind, Location, Recording, Store};
+use jraft_core::{ApplyError, GroupId};
+
+const COMMAND: Call = Call::new(CallKind::Command);
+const MAX_HEADER_BYTES: usize = 99;
 
 /// Gives the tests a table from integers to strings in a store. The functions may panic.
 pub trait Fixture: 'static {
     /// The store under test.
     type Store: Store;
 
-    /// Creates the table if necessary, and inserts or replaces a row.
+    /// Creates the table if necessary, and inserts or replaces a row. It is called only within
+    /// [`Store::record`], where a panic counts as an error of the application.
     fn put(transaction: &<Self::Store as Store>::Transaction, key: u32, value: &str);
 
     /// Returns the value of `key`, or `None` if the row or the table does not exist.
@@ -29,9 +34,13 @@ pub trait Fixture: 'static {
 /// Panics with the rule that the store has violated, or with its error.
 pub fn check<F: Fixture>(dir: &Path) {
     type Test<F> = fn(Subject<F>, &Path) -> io::Result<()>;
-    let tests: [(&str, Test<F>); 8] = [
+    let tests: [(&str, Test<F>); 12] = [
         ("transactions", transactions),
-        ("metadata", metadata),
+        ("replays", replays),
+        ("failed calls", failed_calls),
+        ("size limits", size_limits),
+        ("conversions", conversions),
+        ("interrupts", interrupts),
         ("views", views),
         ("durability", durability),
         ("exports", exports),
@@ -48,6 +57,8 @@ pub fn check<F: Fixture>(dir: &Path) {
     }
 }
 
+type Transaction<F> = <<F as Fixture>::Store as Store>::Transaction;
+
 struct Subject<F: Fixture> {
     store: F::Store,
     location: Location,
@@ -62,21 +73,59 @@ impl<F: Fixture> Subject<F> {
         Self::open(self.location.for_group(group(name)))
     }
 
-    /// Commits `value` as the rows `keys`, and as the metadata with key 0.
-    fn write(&self, keys: Range<u32>, value: &str) -> io::Result<()> {
-        let transaction = self.store.begin()?;
-        for key in keys {
-            F::put(&transaction, key, value);
-        }
-        let metadata = MetadataChange { delete: 0..0, put: vec![(0, value.into())] };
-        self.store.commit(transaction, &metadata)
+    /// Records `run`. Like the library, turns its panic into an error.
+    fn record(
+        &self,
+        transaction: &Transaction<F>,
+        call: &Call,
+        run: impl Fn() -> Result<(), ApplyError>,
+    ) -> io::Result<Recording> {
+        self.store.record(transaction, call, &mut || {
+            catch_unwind(AssertUnwindSafe(&run)).unwrap_or_else(|_| Err(ApplyError::new("panic")))
+        })
     }
 
-    /// Returns row 0 and the first metadata, or empty strings if they are missing.
+    /// Records a command that stores `value` as the rows `keys`, and returns its writes.
+    fn record_rows(
+        &self,
+        transaction: &Transaction<F>,
+        keys: Range<u32>,
+        value: &str,
+    ) -> io::Result<Vec<u8>> {
+        let run = || {
+            for key in keys.clone() {
+                F::put(transaction, key, value);
+            }
+            Ok(())
+        };
+        match self.record(transaction, &COMMAND, run)? {
+            Recording::Writes(writes) => Ok(writes),
+            failure => Err(io::Error::other(format!("a valid command has failed: {failure:?}"))),
+        }
+    }
+
+    /// Replays `recordings` in one transaction, and commits it.
+    fn replay(&self, recordings: &[Vec<u8>], header: &str) -> io::Result<()> {
+        let transaction = self.store.begin()?;
+        for writes in recordings.iter().filter(|writes| !writes.is_empty()) {
+            self.store.replay(&transaction, writes)?;
+        }
+        self.store.commit(transaction, header.as_bytes())
+    }
+
+    /// Stores `value` as the rows `keys`, as a leader does. The header is the start of `value`.
+    fn write(&self, keys: Range<u32>, value: &str) -> io::Result<()> {
+        let transaction = self.store.begin()?;
+        let writes = self.record_rows(&transaction, keys, value)?;
+        drop(transaction);
+        self.replay(&[writes], &value[..value.len().min(MAX_HEADER_BYTES)])
+    }
+
+    /// Returns row 0 and the header, or empty strings if they are missing.
     fn read(&self) -> io::Result<[String; 2]> {
-        let (_, metadata) = self.store.metadata(0)?.unwrap_or_default();
+        let header = self.store.header()?.unwrap_or_default();
         let row = F::get(&self.store.view()?, 0).unwrap_or_default();
-        Ok([row, String::from_utf8_lossy(&metadata).into_owned()])
+        Ok([row, String::from_utf8_lossy(&header).into_owned()])
     }
 
     fn export(&self) -> io::Result<Vec<u8>> {
@@ -85,33 +134,156 @@ impl<F: Fixture> Subject<F> {
 }
 
 fn transactions<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    assert_eq!(subject.store.header()?, None, "a new store must have no header");
     assert_eq!(subject.read()?, ["", ""], "a new store must be empty");
     subject.write(0..1, "a")?;
     assert_eq!(subject.read()?, ["a", "a"], "a commit must be visible");
-    F::put(&subject.store.begin()?, 0, "b");
-    subject.write(1..2, "a")?;
-    assert_eq!(subject.read()?, ["a", "a"], "a dropped transaction must be rolled back");
+
+    let transaction = subject.store.begin()?;
+    let writes = subject.record_rows(&transaction, 0..1, "b")?;
+    drop(transaction);
+    let transaction = subject.store.begin()?;
+    subject.store.replay(&transaction, &writes)?;
+    drop(transaction);
+    subject.replay(&[], "c")?;
+    let rule = "a dropped transaction must be rolled back, and an empty one must store its header";
+    assert_eq!(subject.read()?, ["a", "c"], "{rule}");
+
     subject.store.clear()?;
-    assert_eq!(subject.read()?, ["", ""], "`clear` must delete the data and the metadata");
+    assert_eq!(subject.store.header()?, None, "`clear` must delete the header");
+    assert_eq!(subject.read()?, ["", ""], "`clear` must delete the data");
     Ok(())
 }
 
-fn metadata<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
-    let store = &subject.store;
-    let entry = |key: u64| (key, key.to_string().into_bytes());
-    let put = [0, 1, 2, 255, 256, 1 << 62].map(entry).into();
-    store.commit(store.begin()?, &MetadataChange { delete: 1..1, put })?;
-    store.commit(store.begin()?, &MetadataChange { delete: 1..256, put: vec![entry(2)] })?;
+fn replays<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    // Each command overwrites rows of the previous one.
+    let transaction = subject.store.begin()?;
+    let mut recordings = Vec::new();
+    for start in 0..6 {
+        recordings.push(subject.record_rows(&transaction, start..start + 3, &start.to_string())?);
+    }
+    let no_writes = subject.record_rows(&transaction, 0..0, "")?;
+    assert!(no_writes.is_empty(), "a call that writes nothing must have an empty recording");
+    subject.store.commit(transaction, b"header")?;
+    let expected = subject.export()?;
 
-    for (min_key, key) in [(0, 0), (1, 2), (3, 256), (257, 1 << 62)] {
-        let rule = "`metadata` must return the next key, and a commit must delete before it puts";
-        assert_eq!(
-            store.metadata(min_key)?,
-            Some(entry(key)),
-            "{rule}: from {min_key}, after deleting 1..256"
+    // A log may be restored under the name of another group.
+    let other = subject.other_group("other")?;
+    for recordings_per_transaction in [1, 4, 6] {
+        other.store.clear()?;
+        for chunk in recordings.chunks(recordings_per_transaction) {
+            other.replay(chunk, "header")?;
+        }
+        assert!(
+            other.export()? == expected,
+            "a replay must equal the direct execution, in transactions of \
+             {recordings_per_transaction} recordings"
         );
     }
-    assert_eq!(store.metadata((1 << 62) + 1)?, None, "there must be no further metadata");
+
+    let mut truncated = recordings.swap_remove(1);
+    truncated.pop();
+    assert!(other.replay(&[truncated], "header").is_err(), "malformed writes must be rejected");
+    Ok(())
+}
+
+fn failed_calls<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    assert_undone(&subject, &COMMAND, |_| Err(ApplyError::new("error")))?;
+    // Unlike `panic!`, this prints nothing.
+    assert_undone(&subject, &COMMAND, |_| resume_unwind(Box::new("panic")))?;
+    assert_undone(&subject, &Call::new(CallKind::Migration), |_| Err(ApplyError::new("error")))
+}
+
+fn size_limits<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    let mut call = COMMAND;
+    call.max_bytes = 10_000;
+    assert_undone(&subject, &call, |transaction| {
+        for key in 0..20 {
+            F::put(transaction, key, &"x".repeat(1000));
+        }
+        Ok(())
+    })?;
+
+    // Together, these exceed the limit.
+    let transaction = subject.store.begin()?;
+    for key in 0..3 {
+        let recording = subject.record(&transaction, &call, || {
+            F::put(&transaction, key, &"x".repeat(6000));
+            Ok(())
+        })?;
+        assert!(matches!(recording, Recording::Writes(_)), "the limit must apply to each call");
+    }
+    Ok(())
+}
+
+/// Records a call that writes and then runs `fail`, between two that succeed. Checks that it leaves
+/// no trace, in the transaction or in their recordings.
+fn assert_undone<F: Fixture>(
+    subject: &Subject<F>,
+    call: &Call,
+    fail: impl Fn(&Transaction<F>) -> Result<(), ApplyError>,
+) -> io::Result<()> {
+    let other = subject.other_group("other")?;
+    subject.store.clear()?;
+    other.store.clear()?;
+    let mut transaction = subject.store.begin()?;
+    let before = subject.record_rows(&transaction, 0..1, "before")?;
+    let recording = subject.record(&transaction, call, || {
+        F::put(&transaction, 0, "failed");
+        F::put(&transaction, 1, "failed");
+        fail(&transaction)
+    })?;
+    match recording {
+        Recording::Writes(_) => panic!("a call must fail after an error, or beyond its size limit"),
+        Recording::Failed(_) => {}
+        Recording::Aborted(_) => {
+            drop(transaction);
+            subject.replay(std::slice::from_ref(&before), "header")?;
+            transaction = subject.store.begin()?;
+        }
+    }
+    let after = subject.record_rows(&transaction, 2..3, "after")?;
+    subject.store.commit(transaction, b"header")?;
+    other.replay(&[before, after], "header")?;
+
+    for store in [&subject.store, &other.store] {
+        let view = store.view()?;
+        let rows = [0, 1, 2].map(|key| F::get(&view, key).unwrap_or_default());
+        assert_eq!(rows, ["before", "", "after"], "exactly the failed call must be undone");
+    }
+    Ok(())
+}
+
+fn conversions<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    let transaction = subject.store.begin()?;
+    for (key, kind) in [(0, CallKind::Migration), (1, CallKind::Conversion)] {
+        let recording = subject.record(&transaction, &Call::new(kind), || {
+            F::put(&transaction, key, "a");
+            Ok(())
+        })?;
+        assert!(matches!(recording, Recording::Writes(_)), "a valid call must succeed: {kind:?}");
+    }
+    subject.store.commit(transaction, b"header")?;
+    let view = subject.store.view()?;
+    let rows = [0, 1].map(|key| F::get(&view, key).unwrap_or_default());
+    assert_eq!(rows, ["a", "a"], "a conversion must be committed without a replay");
+    Ok(())
+}
+
+fn interrupts<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    subject.write(0..1, "a")?;
+    let view = subject.store.view()?;
+    F::Store::start_read(&view)();
+    assert_eq!(subject.read()?, ["a", "a"], "an interrupt must affect only its own view");
+    drop(view);
+    assert_eq!(subject.read()?, ["a", "a"], "an interrupt must end with its view");
+
+    let view = subject.store.view()?;
+    let late_interrupt = F::Store::start_read(&view);
+    drop(view);
+    let view = subject.store.view()?;
+    late_interrupt();
+    assert_eq!(F::get(&view, 0).as_deref(), Some("a"), "a late interrupt must have no effect");
     Ok(())
 }
 
@@ -146,9 +318,9 @@ fn durability<F: Fixture>(subject: Subject<F>, dir: &Path) -> io::Result<()> {
     subject.write(0..100, "unsynced")?;
     copy_dir(dir, &dir.with_extension("crashed"))?;
     let crashed = Subject::<F>::open(Location::new(dir.with_extension("crashed"), group("g")))?;
-    let [row, metadata] = crashed.read()?;
+    let [row, header] = crashed.read()?;
     assert!(!row.is_empty(), "a commit before `sync` must survive a crash");
-    assert_eq!(row, metadata, "the data and the metadata must be committed atomically");
+    assert_eq!(row, header, "the data and the header must be committed atomically");
     Ok(())
 }
 
@@ -160,13 +332,13 @@ fn exports<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     other.write(0..1000, &value)?;
     other.store.sync()?;
     other.write(1000..3000, &value)?;
-    other.write(0..0, "other metadata")?;
+    other.replay(&[], "other header")?;
     let exported = subject.export()?;
-    assert!(other.export()? == exported, "an export must not depend on transactions or metadata");
+    assert!(other.export()? == exported, "an export must not depend on transactions or headers");
 
     other.store.clear()?;
     other.store.import(&mut &exported[..])?;
-    assert_eq!(other.read()?, [&value, ""], "an import must restore the data, and no metadata");
+    assert_eq!(other.read()?, [&value, ""], "an import must restore the data, and no header");
     assert_eq!(F::get(&other.store.view()?, 2999), Some(value), "an import must be complete");
 
     subject.write(2999..3001, "later")?;
@@ -182,7 +354,6 @@ fn streams<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     let large = "x".repeat(2 << 20);
     subject.write(0..1, "")?;
     subject.write(1..2, &large)?;
-    assert!(subject.read()? == ["", &large], "large metadata must be stored");
 
     let mut exported = subject.export()?;
     let mut short_output = vec![0; exported.len() - 1];
@@ -231,7 +402,7 @@ fn concurrency<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
             let view = subject.store.view()?;
             scope.spawn(move || assert_eq!(F::get(&view, 9), Some(round), "a view must be stable"));
         }
-        syncs.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        syncs.join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod bank;
+mod descriptors;
 mod groups;
 mod processes;
 mod redb_store;
@@ -10,3 +11,4 @@ mod simulation;
 mod sqlite;
 mod stores;
 mod support;
+mod test_app;

@@ -1,8 +1,10 @@
 //! Runs the contract suite on a minimal redb store that uses only the public API.
 
+use std::cell::{Cell, RefCell};
 use std::io::{self, BufRead, Write};
 
-use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_core::ApplyError;
+use jraft_core::store::{Call, Location, Recording, Store};
 use jraft_db::contract::{self, Fixture};
 use redb::{Database, Durability, ReadOnlyTable, TableDefinition, WriteTransaction};
 use redb::{ReadableDatabase, ReadableTable};
@@ -14,38 +16,78 @@ fn redb_store_satisfies_the_contract() {
 
 struct Redb(Database);
 
+/// Collects the writes of a call, and applies them when it succeeds. If the application could read,
+/// its reads would have to look at `writes` first.
+struct Transaction {
+    redb: WriteTransaction,
+    /// The rows that the current call has written, in the format of an export.
+    writes: RefCell<Vec<u8>>,
+    max_bytes: Cell<usize>,
+}
+
+impl Transaction {
+    fn put(&self, key: u32, value: &[u8]) {
+        if !self.is_too_large() {
+            write_row(&mut *self.writes.borrow_mut(), key, value).expect("a vector cannot fail");
+        }
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.writes.borrow().len() > self.max_bytes.get()
+    }
+}
+
 impl Store for Redb {
-    type Transaction = WriteTransaction;
+    type Transaction = Transaction;
     type View = ReadOnlyTable<u32, &'static [u8]>;
 
     fn open(location: &Location) -> io::Result<Self> {
         let store = Self(Database::create(location.dir()?.join("store.redb")).map_err(io_error)?);
         // Read transactions cannot create the tables.
-        create_tables_and_commit(store.begin()?)?;
+        create_tables_and_commit(store.begin()?.redb)?;
         Ok(store)
     }
 
-    fn begin(&self) -> io::Result<WriteTransaction> {
-        let mut transaction = self.0.begin_write().map_err(io_error)?;
-        transaction.set_durability(Durability::None).map_err(io_error)?;
-        Ok(transaction)
+    fn begin(&self) -> io::Result<Transaction> {
+        let mut redb = self.0.begin_write().map_err(io_error)?;
+        redb.set_durability(Durability::None).map_err(io_error)?;
+        Ok(Transaction { redb, writes: RefCell::default(), max_bytes: Cell::default() })
     }
 
-    fn commit(&self, transaction: WriteTransaction, metadata: &MetadataChange) -> io::Result<()> {
-        let mut table = transaction.open_table(METADATA).map_err(io_error)?;
-        table.retain_in(metadata.delete.clone(), |_, _| false).map_err(io_error)?;
-        for (key, value) in &metadata.put {
-            table.insert(key, value.as_slice()).map_err(io_error)?;
+    fn record(
+        &self,
+        transaction: &Transaction,
+        call: &Call,
+        run: &mut dyn FnMut() -> Result<(), ApplyError>,
+    ) -> io::Result<Recording> {
+        transaction.max_bytes.set(call.max_bytes);
+        let mut result = run();
+        if transaction.is_too_large() {
+            result = Err(ApplyError::new("its writes do not fit into a log entry"));
         }
-        drop(table);
-        transaction.commit().map_err(io_error)
+        let writes = transaction.writes.take();
+        if let Err(error) = result {
+            return Ok(Recording::Failed(error));
+        }
+        self.replay(transaction, &writes)?;
+        Ok(Recording::Writes(writes))
     }
 
-    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
-        let table =
-            self.0.begin_read().map_err(io_error)?.open_table(METADATA).map_err(io_error)?;
-        let entry = table.range(min_key..).map_err(io_error)?.next().transpose();
-        Ok(entry.map_err(io_error)?.map(|(key, value)| (key.value(), value.value().to_vec())))
+    fn replay(&self, transaction: &Transaction, mut writes: &[u8]) -> io::Result<()> {
+        insert_rows(&transaction.redb, &mut writes)
+    }
+
+    fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
+        let mut table = transaction.redb.open_table(HEADER).map_err(io_error)?;
+        table.insert((), header).map_err(io_error)?;
+        drop(table);
+        transaction.redb.commit().map_err(io_error)
+    }
+
+    fn header(&self) -> io::Result<Option<Vec<u8>>> {
+        let table = self.0.begin_read().map_err(io_error)?.open_table(HEADER).map_err(io_error)?;
+        let header = table.get(()).map_err(io_error)?;
+        Ok(header.map(|header| header.value().to_vec()))
     }
 
     fn view(&self) -> io::Result<Self::View> {
@@ -61,9 +103,7 @@ impl Store for Redb {
         output.write_all(&MAGIC.to_be_bytes())?;
         for row in view.iter().map_err(io_error)? {
             let (key, value) = row.map_err(io_error)?;
-            output.write_all(&key.value().to_be_bytes())?;
-            output.write_all(&(value.value().len() as u32).to_be_bytes())?;
-            output.write_all(value.value())?;
+            write_row(output, key.value(), value.value())?;
         }
         Ok(())
     }
@@ -72,22 +112,15 @@ impl Store for Redb {
         if read_u32(input)? != MAGIC {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "not a redb store export"));
         }
-        let transaction = self.begin()?;
-        let mut table = transaction.open_table(DATA).map_err(io_error)?;
-        while !input.fill_buf()?.is_empty() {
-            let key = read_u32(input)?;
-            let mut value = vec![0; read_u32(input)? as usize];
-            input.read_exact(&mut value)?;
-            table.insert(key, value.as_slice()).map_err(io_error)?;
-        }
-        drop(table);
+        let transaction = self.begin()?.redb;
+        insert_rows(&transaction, input)?;
         transaction.commit().map_err(io_error)
     }
 
     fn clear(&self) -> io::Result<()> {
-        let transaction = self.begin()?;
+        let transaction = self.begin()?.redb;
         transaction.delete_table(DATA).map_err(io_error)?;
-        transaction.delete_table(METADATA).map_err(io_error)?;
+        transaction.delete_table(HEADER).map_err(io_error)?;
         create_tables_and_commit(transaction)
     }
 }
@@ -95,8 +128,8 @@ impl Store for Redb {
 impl Fixture for Redb {
     type Store = Self;
 
-    fn put(transaction: &WriteTransaction, key: u32, value: &str) {
-        transaction.open_table(DATA).unwrap().insert(key, value.as_bytes()).unwrap();
+    fn put(transaction: &Transaction, key: u32, value: &str) {
+        transaction.put(key, value.as_bytes());
     }
 
     fn get(view: &<Self as Store>::View, key: u32) -> Option<String> {
@@ -106,8 +139,25 @@ impl Fixture for Redb {
 
 fn create_tables_and_commit(transaction: WriteTransaction) -> io::Result<()> {
     transaction.open_table(DATA).map_err(io_error)?;
-    transaction.open_table(METADATA).map_err(io_error)?;
+    transaction.open_table(HEADER).map_err(io_error)?;
     transaction.commit().map_err(io_error)
+}
+
+fn write_row(output: &mut dyn Write, key: u32, value: &[u8]) -> io::Result<()> {
+    output.write_all(&key.to_be_bytes())?;
+    output.write_all(&(value.len() as u32).to_be_bytes())?;
+    output.write_all(value)
+}
+
+fn insert_rows(transaction: &WriteTransaction, input: &mut dyn BufRead) -> io::Result<()> {
+    let mut table = transaction.open_table(DATA).map_err(io_error)?;
+    while !input.fill_buf()?.is_empty() {
+        let key = read_u32(input)?;
+        let mut value = vec![0; read_u32(input)? as usize];
+        input.read_exact(&mut value)?;
+        table.insert(key, value.as_slice()).map_err(io_error)?;
+    }
+    Ok(())
 }
 
 fn read_u32(input: &mut dyn BufRead) -> io::Result<u32> {
@@ -122,5 +172,5 @@ fn io_error(error: impl Into<redb::Error>) -> io::Error {
 }
 
 const DATA: TableDefinition<u32, &[u8]> = TableDefinition::new("data");
-const METADATA: TableDefinition<u64, &[u8]> = TableDefinition::new("metadata");
+const HEADER: TableDefinition<(), &[u8]> = TableDefinition::new("header");
 const MAGIC: u32 = u32::from_be_bytes(*b"redb");

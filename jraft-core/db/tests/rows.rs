@@ -1,12 +1,14 @@
 //! The store of ordered rows.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::ops::{Bound, RangeBounds};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::Duration;
 
 use fastrand::Rng;
-use jraft_core::store::Store;
-use jraft_db::rows::{Rows, Scan, View};
+use jraft_core::ApplyError;
+use jraft_core::store::{Call, CallKind, Recording, Store};
+use jraft_db::rows::{Rows, Scan, Transaction, View};
 
 use crate::stores::{OnRows, fill};
 use crate::support::*;
@@ -44,32 +46,166 @@ fn assert_matches(view: &View, model: &Model, rng: &mut Rng) {
     check(view.prefix(&key), &|it| it.starts_with(&key));
 }
 
+/// Makes random writes to both `db` and `model`, some of them in savepoints.
+fn write_randomly(db: &Transaction, model: &mut Model, rng: &mut Rng) {
+    for _ in 0..rng.usize(..6) {
+        let (key, range) = (key(rng), range(rng));
+        match rng.u8(..24) {
+            0 => {
+                db.clear_range(range.clone());
+                model.retain(|row_key, _| !range.contains(row_key));
+            }
+            1 => {
+                db.clear_prefix(&key);
+                model.retain(|row_key, _| !row_key.starts_with(&key));
+            }
+            2..6 => {
+                db.delete(&key);
+                model.remove(&key);
+            }
+            6..10 => write_in_savepoint(db, model, rng),
+            _ => {
+                let value = rng.u32(..).to_be_bytes();
+                db.put(&key, value);
+                model.insert(key, value.into());
+            }
+        }
+        assert_matches(db, model, rng);
+    }
+}
+
+/// Makes random writes in a savepoint, which succeeds, fails or panics.
+fn write_in_savepoint(db: &Transaction, model: &mut Model, rng: &mut Rng) {
+    struct IntendedPanic;
+
+    let mut changed = model.clone();
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        db.savepoint(|| {
+            write_randomly(db, &mut changed, rng);
+            match rng.u8(..4) {
+                0 => resume_unwind(Box::new(IntendedPanic)),
+                1 => Err(()),
+                _ => Ok(()),
+            }
+        })
+    }));
+    match result {
+        Ok(Ok(())) => *model = changed,
+        Err(panic) if !panic.is::<IntendedPanic>() => resume_unwind(panic),
+        _ => {}
+    }
+}
+
 #[test]
 fn transactions_and_views_match_model() {
     let ((_dir, store), rng) = (create::<Rows>(), &mut Rng::with_seed(1));
     let (mut model, mut old) = (Model::new(), (store.view().unwrap(), Model::new()));
-    for round in 0..800_u32 {
-        commit(&store, |db| {
-            for _ in 0..rng.usize(..8) {
-                let (key, range) = (key(rng), range(rng));
-                match rng.u8(..20) {
-                    0 => (db.clear_range(range.clone()), model.retain(|it, _| !range.contains(it))),
-                    1 => (db.clear_prefix(&key), model.retain(|it, _| !it.starts_with(&key))),
-                    2..6 => (db.delete(&key), drop(model.remove(&key))),
-                    _ => (
-                        db.put(&key, round.to_string()),
-                        drop(model.insert(key, round.to_string().into())),
-                    ),
-                };
-                assert_matches(db, &model, rng);
-            }
-        });
+    for _ in 0..400 {
+        let evaluation = store.begin().unwrap();
+        let recordings = [(); 2]
+            .map(|()| record_writes(&store, &evaluation, |db| write_randomly(db, &mut model, rng)));
+        drop(evaluation);
+        let replay = store.begin().unwrap();
+        store.replay(&replay, &recordings.concat()).unwrap();
+        store.commit(replay, b"header").unwrap();
+
+        let view = store.view().unwrap();
+        let rows = view.prefix([]).map(Result::unwrap);
+        assert_eq!(rows.map(|row| (row.0.into(), row.1.into())).collect::<Model>(), model);
         assert_matches(&old.0, &old.1, rng);
         if rng.u8(..12) == 0 {
-            old = (store.view().unwrap(), model.clone());
+            old = (view, model.clone());
             store.sync().unwrap();
         }
     }
+}
+
+#[test]
+fn format_of_writes_is_stable() {
+    let (_dir, store) = create::<Rows>();
+    let db = store.begin().unwrap();
+    let writes = record_writes(&store, &db, |db| {
+        db.put("k", "vw");
+        db.delete("d");
+        db.clear_range(*b"a"..=*b"b");
+        db.clear_prefix("p");
+        db.clear_range(*b"x"..);
+    });
+    let expected: [&[u8]; 5] = [
+        b"\x01\0\0\0\x01k\0\0\0\x02vw",
+        b"\x02\0\0\0\x01d",
+        b"\x03\0\0\0\x01a\0\0\0\x02b\0",
+        b"\x03\0\0\0\x01p\0\0\0\x01q",
+        b"\x04\0\0\0\x01x",
+    ];
+    assert_eq!(writes, expected.concat());
+    assert_contains(store.replay(&db, b"\x05\0\0\0\x01k").unwrap_err(), "malformed");
+}
+
+/// Records `run`, which ignores all errors, and returns why the store has failed the call.
+fn failure_of(store: &Rows, db: &Transaction, call: &Call, run: impl Fn()) -> ApplyError {
+    let recording = store.record(db, call, &mut || {
+        run();
+        Ok(())
+    });
+    match recording.unwrap() {
+        Recording::Failed(error) => error,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn size_limit_bounds_memory_and_fails_reads() {
+    let (_dir, store) = create::<Rows>();
+    let db = store.begin().unwrap();
+    let mut call = Call::new(CallKind::Command);
+    call.max_bytes = 10_000;
+    let cost = allocation_counter::measure(|| {
+        let error = failure_of(&store, &db, &call, || {
+            (0..10_000_u32).for_each(|key| db.put(key.to_be_bytes(), [0; 1000]));
+            assert!(db.get("key").is_err());
+        });
+        assert_contains(error, "exceed the 10000 bytes");
+    });
+    assert!(cost.bytes_total < 100_000, "{cost:?}");
+    assert_eq!(db.prefix([]).count(), 0);
+}
+
+#[test]
+fn timeout_ends_endless_reads() {
+    let (_dir, store) = create::<Rows>();
+    commit(&store, |db| db.put("key", ""));
+    let db = store.begin().unwrap();
+    let mut call = Call::new(CallKind::Command);
+    call.timeout = Some(Duration::from_millis(1));
+    let get = || db.get("key").is_ok();
+    let scan = || db.prefix([]).all(|row| row.is_ok());
+    for read in [&get as &dyn Fn() -> bool, &scan] {
+        let error = failure_of(&store, &db, &call, || {
+            db.put("undone", "");
+            assert!((0..1_000_000).any(|_| !read()), "the reads must fail");
+        });
+        assert_contains(error, "evaluation_timeout_ms");
+        assert_eq!(db.get("undone").unwrap(), None);
+    }
+}
+
+#[test]
+fn interrupt_fails_gets_scans_and_forks() {
+    let (_dir, store) = create::<Rows>();
+    commit(&store, |db| ["a", "b"].into_iter().for_each(|key| db.put(key, "")));
+    let view = store.view().unwrap();
+    let interrupt = Rows::start_read(&view);
+    let fork = view.fork();
+    let mut scan = view.prefix([]);
+    scan.next().unwrap().unwrap();
+
+    interrupt();
+    assert_contains(view.get("a").unwrap_err(), "interrupted");
+    assert_contains(fork.get("a").unwrap_err(), "interrupted");
+    assert_contains(scan.next().unwrap().unwrap_err(), "interrupted");
+    assert!(scan.next().is_none());
+    store.maintain().unwrap();
 }
 
 #[test]
@@ -110,23 +246,6 @@ fn scan_does_not_visit_deleted_rows() {
     let view = store.view().unwrap();
     let cost = allocation_counter::measure(|| assert_eq!(view.prefix([]).count(), 1));
     assert!(cost.count_total < 200, "{cost:?}");
-}
-
-#[test]
-fn corrupt_row_fails_its_read_and_all_later_calls() {
-    let (dir, store) = create::<Rows>();
-    commit(&store, |db| db.put("key", "original"));
-    drop(store);
-    let path = dir.path().join("shared/rows.redb");
-    let mut bytes = fs::read(&path).unwrap();
-    let offset = bytes.windows(8).position(|it| it == b"original").unwrap();
-    bytes[offset] = b'O';
-    fs::write(path, bytes).unwrap();
-    let store = Rows::open(&location(&dir)).unwrap();
-    let db = store.begin().unwrap();
-    assert_contains(db.get("key").unwrap_err(), "corrupt");
-    assert_contains(store.commit(db, &Default::default()).unwrap_err(), "corrupt");
-    assert_contains(store.maintain().unwrap_err(), "corrupt");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use tempfile::TempDir;
 
 pub(crate) const MIB: u64 = 1 << 20;
@@ -20,10 +20,28 @@ pub(crate) fn create<S: Store>() -> (TempDir, S) {
     (dir, store)
 }
 
+/// Runs `write` as a command, and commits its transaction without a replay.
 pub(crate) fn commit<S: Store>(store: &S, write: impl FnOnce(&S::Transaction)) {
     let transaction = store.begin().unwrap();
-    write(&transaction);
-    store.commit(transaction, &MetadataChange::default()).unwrap();
+    record_writes(store, &transaction, write);
+    store.commit(transaction, b"header").unwrap();
+}
+
+/// Runs `write` as a command, which must succeed, and returns its writes.
+pub(crate) fn record_writes<S: Store>(
+    store: &S,
+    transaction: &S::Transaction,
+    write: impl FnOnce(&S::Transaction),
+) -> Vec<u8> {
+    let mut write = Some(write);
+    let recording = store.record(transaction, &Call::new(CallKind::Command), &mut || {
+        write.take().unwrap()(transaction);
+        Ok(())
+    });
+    match recording.unwrap() {
+        Recording::Writes(writes) => writes,
+        failure => panic!("{failure:?}"),
+    }
 }
 
 #[track_caller]

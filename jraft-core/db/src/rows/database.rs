@@ -8,8 +8,10 @@ use std::{fmt, io};
 use jraft_core::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::backend::FileAccess;
 use super::buffer::{Buffer, Buffers};
-use super::file::{FileAccess, FileView};
+use super::file::FileView;
+use super::interrupt::Reads;
 
 /// The size at which the buffer is flushed. Commits wait at twice this size.
 const FLUSH_BYTES: usize = 16 << 20;
@@ -27,6 +29,7 @@ pub(super) struct Database {
     /// Wakes the calls that wait for the writer.
     pub(super) progress: Condvar,
     pub(super) access: Arc<FileAccess>,
+    pub(super) reads: Mutex<Reads>,
 }
 
 #[derive(Default)]
@@ -98,8 +101,8 @@ impl Database {
         self.wait_until(|_| true).map(drop)
     }
 
-    /// Accesses the file. After an error all commits fail, so an application that ignores the error
-    /// cannot make this member diverge.
+    /// Accesses the file. After an error all further calls fail, and the next maintenance stops
+    /// the nodes, even if the application has ignored the error.
     pub(super) fn fail_on_error<T>(&self, access: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let result = catch_unwind(AssertUnwindSafe(access)).unwrap_or_else(|_| {
             Err(io::Error::other("redb has panicked: the file is probably corrupt"))

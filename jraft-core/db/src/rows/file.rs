@@ -1,18 +1,16 @@
-//! The redb file: one table with the rows of all groups, each followed by a CRC-32.
+//! The redb file: one table with the rows of all groups.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
-use redb::{BackendError, CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
 
+use super::backend::{Backend, FileAccess};
 use super::buffer::Buffer;
 
 type Slice = &'static [u8];
@@ -24,7 +22,13 @@ const ROWS: TableDefinition<Slice, Slice> = TableDefinition::new("rows.v1");
 const SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes");
 /// The space that a row takes in a page besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 8;
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The limits of a [`Batch`]. Its last row may exceed the size.
+pub(super) const MAX_BATCH_ROWS: usize = 256;
+const MAX_BATCH_BYTES: usize = 64 << 10;
+
+pub(super) fn open_or_create(path: &Path) -> io::Result<Arc<File>> {
+    File::options().read(true).write(true).create(true).truncate(false).open(path).map(Arc::new)
+}
 
 pub(super) struct RowFile {
     redb: Arc<redb::Database>,
@@ -35,13 +39,15 @@ pub(super) struct RowFile {
 }
 
 impl RowFile {
-    pub(super) fn open(path: &Path, cache_bytes: u64, access: Arc<FileAccess>) -> io::Result<Self> {
-        let file =
-            File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+    pub(super) fn open(
+        file: Arc<File>,
+        cache_bytes: u64,
+        access: Arc<FileAccess>,
+    ) -> io::Result<Self> {
         with_redb(|| {
             let redb = redb::Builder::new()
                 .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-                .create_with_backend(Backend { file, access })?;
+                .create_with_backend(Backend::new(file, access))?;
             let sizes = match redb.begin_read()?.open_table(SIZES) {
                 Err(redb::TableError::TableDoesNotExist(_)) => None,
                 table => table?.get(())?.map(|sizes| sizes.value()),
@@ -79,7 +85,7 @@ impl RowFile {
         let Some(redb) = Arc::get_mut(&mut self.redb) else { return Ok(false) };
         match redb.compact(CompactionMode::Maximum) {
             Err(redb::CompactionError::TransactionInProgress) => return Ok(false),
-            result => result.map_err(io::Error::other)?,
+            result => result.map_err(io_error)?,
         };
         self.peak_bytes = self.live_bytes;
         self.write(&[])?;
@@ -97,43 +103,37 @@ fn apply(table: &mut redb::Table<'_, Slice, Slice>, changes: &Buffer) -> redb::R
     let mut added = 0;
     let mut removed = 0;
     for (start, end) in &changes.cleared {
-        table.retain_in(&start[..]..&end[..], |key, stored| {
-            removed += row_size(key, stored);
+        table.retain_in(&start[..]..&end[..], |key, value| {
+            removed += row_size(key, value);
             false
         })?;
     }
     for (key, value) in &changes.rows {
-        let stored = value.as_ref().map(|value| [&value[..], &checksum(key, value)].concat());
-        let old = match &stored {
-            Some(stored) => table.insert(&key[..], &stored[..])?,
+        let old = match value {
+            Some(value) => table.insert(&key[..], &value[..])?,
             None => table.remove(&key[..])?,
         };
         removed += old.map_or(0, |old| row_size(key, old.value()));
-        added += stored.map_or(0, |stored| row_size(key, &stored));
+        added += value.as_ref().map_or(0, |value| row_size(key, value));
     }
     Ok(SizeChange { added, removed })
 }
 
-const fn row_size(key: &[u8], stored: &[u8]) -> u64 {
-    (ROW_OVERHEAD_BYTES + key.len() + stored.len()) as u64
-}
-
-fn checksum(key: &[u8], value: &[u8]) -> [u8; 4] {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(key);
-    hasher.update(value);
-    hasher.finalize().to_be_bytes()
-}
-
-fn verified_value(key: &[u8], stored: &[u8]) -> io::Result<Bytes> {
-    match stored.split_last_chunk() {
-        Some((value, crc)) if *crc == checksum(key, value) => Ok(Bytes::copy_from_slice(value)),
-        _ => Err(io::Error::other("a row is corrupt: its checksum does not match")),
-    }
+const fn row_size(key: &[u8], value: &[u8]) -> u64 {
+    (ROW_OVERHEAD_BYTES + key.len() + value.len()) as u64
 }
 
 fn with_redb<T>(f: impl FnOnce() -> Result<T, redb::Error>) -> io::Result<T> {
-    f().map_err(io::Error::other)
+    f().map_err(io_error)
+}
+
+/// Keeps only the kind that means corruption. redb has failed permanently, so no error may look
+/// like a full disk, or like one that is transient.
+fn io_error(error: impl Into<redb::Error>) -> io::Error {
+    match error.into() {
+        redb::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => error,
+        error => io::Error::other(error),
+    }
 }
 
 /// The contents of the file after one write.
@@ -145,98 +145,38 @@ pub(super) struct FileView {
 
 impl FileView {
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        let stored = self.table.get(key).map_err(io::Error::other)?;
-        stored.map(|stored| verified_value(key, stored.value())).transpose()
+        let value = self.table.get(key).map_err(io_error)?;
+        Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
     }
 
-    pub(super) fn cursor(&self, range: &Range<Bytes>, is_reverse: bool) -> io::Result<Cursor> {
-        let rows = self.table.range_owned(&range.start[..]..&range.end[..]);
-        Ok(Cursor { rows: Box::new(rows.map_err(io::Error::other)?), is_reverse, current: None })
-    }
-}
-
-/// A position in a range of the file.
-pub(super) struct Cursor {
-    rows: Box<redb::OwnedRange<Slice, Slice>>,
-    pub(super) is_reverse: bool,
-    current: Option<Row>,
-}
-
-impl Cursor {
-    /// Advances to the next row in `range`, unless it is on one, and returns that row.
-    pub(super) fn peek_in(&mut self, range: &Range<Bytes>) -> io::Result<Option<Row>> {
-        while self.current.as_ref().is_none_or(|(key, _)| !range.contains(key)) {
-            let next = if self.is_reverse { self.rows.next_back() } else { self.rows.next() };
-            let Some((key, stored)) = next.transpose().map_err(io::Error::other)? else {
-                return Ok(None);
+    /// Reads up to `max_rows` rows from the start of `range`, or from its end.
+    pub(super) fn read_batch(
+        &self,
+        range: &Range<Bytes>,
+        is_reverse: bool,
+        max_rows: usize,
+    ) -> io::Result<Batch> {
+        let mut cursor = self.table.range(&range.start[..]..&range.end[..]).map_err(io_error)?;
+        let mut rows = VecDeque::new();
+        let mut bytes = 0;
+        while rows.len() < max_rows && bytes < MAX_BATCH_BYTES {
+            let next = if is_reverse { cursor.next_back() } else { cursor.next() };
+            let Some((key, value)) = next.transpose().map_err(io_error)? else {
+                return Ok(Batch { rows, is_last: true });
             };
-            let value = verified_value(key.value(), stored.value())?;
-            self.current = Some((Bytes::copy_from_slice(key.value()), value));
+            let key = Bytes::copy_from_slice(key.value());
+            let value = Bytes::copy_from_slice(value.value());
+            bytes += key.len() + value.len();
+            rows.push_back((key, value));
         }
-        Ok(self.current.clone())
+        Ok(Batch { rows, is_last: false })
     }
 }
 
-/// Controls the access to a file. redb fails permanently after any error, even for reads, so a
-/// write to a full disk waits for space instead.
-#[derive(Debug, Default)]
-pub(super) struct FileAccess {
-    /// Unset while the database is being opened or closed, when a write must not wait.
-    pub(super) is_running: AtomicBool,
-    is_disk_full: AtomicBool,
-    /// The file may have been opened again since. An old view must then not read pages that were
-    /// reused, and redb must not write when that view is dropped.
-    pub(super) is_closed: RwLock<bool>,
-}
-
-impl FileAccess {
-    pub(super) fn is_disk_full(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed)
-    }
-
-    fn unless_closed(&self, access: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let is_closed = self.is_closed.read();
-        if *is_closed { Err(io::Error::other("the database is closed")) } else { access() }
-    }
-
-    fn write(&self, write: impl Fn() -> io::Result<()>) -> Result<(), BackendError> {
-        loop {
-            let result = self.unless_closed(&write);
-            let is_full =
-                result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
-            self.is_disk_full.store(is_full, Ordering::Relaxed);
-            if !is_full || !self.is_running.load(Ordering::Relaxed) {
-                return Ok(result?);
-            }
-            std::thread::sleep(RETRY_DELAY);
-        }
-    }
-}
-
-#[derive(Debug)]
-struct Backend {
-    file: File,
-    access: Arc<FileAccess>,
-}
-
-impl redb::StorageBackend for Backend {
-    fn len(&self) -> Result<u64, BackendError> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Ok(self.access.unless_closed(|| self.file.read_exact_at(out, offset))?)
-    }
-
-    fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.access.write(|| self.file.set_len(len))
-    }
-
-    fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.file.sync_data()?)
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.access.write(|| self.file.write_all_at(data, offset))
-    }
+/// Consecutive rows of the file. Unlike a cursor of redb, they keep no page from being reused.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) rows: VecDeque<Row>,
+    /// Whether the range is known to have no further rows.
+    pub(super) is_last: bool,
 }

@@ -29,8 +29,13 @@
 //!
 //! A commit only adds its changes to a *buffer* in memory, which takes at most about 64 MiB. A
 //! background thread writes the buffer to a B-tree in a [redb](https://www.redb.org) file, after
-//! 16 MiB or five seconds. A commit therefore waits for the disk only if that falls behind. Each
-//! row has a checksum, and a failed read or write stops all groups of the database.
+//! 16 MiB or five seconds. A commit therefore waits for the disk only if that falls behind.
+//!
+//! Each page has a checksum, which is verified whenever the page is read from the disk. Corruption
+//! therefore causes an error, never a wrong or missing row. Like any failed read or write, it stops
+//! all groups of the database. A lack of file descriptors or of kernel memory causes a retry.
+//!
+//! # Disk space
 //!
 //! New rows reuse the space of deleted ones. Once an eighth of the data and at least 16 MiB has
 //! been deleted, the thread copies the rest to a new file, while commands and reads continue. If
@@ -38,34 +43,45 @@
 //! space. Only if commands are still rejected, as when another program has filled the disk, is the
 //! file compacted in place. That reads all of it, and commands and reads wait meanwhile.
 //!
-//! No space is reused or released while an older [`View`] exists, in any group.
+//! No space is reused or released while an older [`View`] exists, in any group. A read is therefore
+//! interrupted about a second after the pages that were written since its start exceed the size of
+//! all rows, or 32 MiB if that is more. Near a full disk, the limit is the space that commands can
+//! still use. The export for a snapshot or a hash check is never interrupted.
 
+mod backend;
 mod buffer;
+mod change;
 mod database;
 mod file;
+mod interrupt;
+#[cfg(test)]
+mod tests;
+mod transaction;
 mod view;
 mod writer;
 
 use std::io::{self, BufRead, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use bytes::Bytes;
-use jraft_core::GroupId;
-use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_core::store::{Call, Interrupt, Location, Recording, Store};
+use jraft_core::{ApplyError, GroupId};
 use parking_lot::Mutex;
 
 use self::buffer::Buffer;
 use self::database::Database;
-pub use self::view::{Scan, Transaction, View};
+pub use self::transaction::Transaction;
+pub use self::view::{Scan, View};
 use self::writer::WriterThread;
 use crate::files::{IMPORT_BATCH_BYTES, check_format, read_field, write_field};
 
 /// The first line of an export. The key and the value of each row follow, as fields.
 const FORMAT: &str = "jraft rows 1\n";
 
-// A key in the file is the name of the group, one of these bytes, and the key within that part. No
-// name contains these bytes.
-const METADATA: u8 = 0;
+// A key in the file is the name of the group, one of these bytes, and for data the application's
+// key. No name contains these bytes.
+const HEADER: u8 = 0;
 const DATA: u8 = 1;
 
 /// The [`Store`] of ordered rows.
@@ -74,7 +90,7 @@ pub struct Rows {
     shared: Arc<Shared>,
     location: Location,
     data_prefix: Bytes,
-    metadata_prefix: Bytes,
+    header_key: Bytes,
 }
 
 /// The database, which is closed when the last group drops this.
@@ -85,6 +101,13 @@ struct Shared {
     collecting: Mutex<()>,
 }
 
+impl Shared {
+    fn open(dir: PathBuf, location: &Location, cache_bytes: u64) -> io::Result<Self> {
+        let writer = WriterThread::start(dir, location, cache_bytes)?;
+        Ok(Self { writer, collecting: Mutex::new(()) })
+    }
+}
+
 impl Rows {
     fn database(&self) -> &Arc<Database> {
         &self.shared.writer.database
@@ -92,7 +115,7 @@ impl Rows {
 
     fn delete_group(&self, group: &GroupId) -> io::Result<()> {
         let mut changes = Buffer::default();
-        changes.clear(prefix(group, METADATA)..prefix(group, DATA + 1));
+        changes.clear(prefix(group, HEADER)..prefix(group, DATA + 1));
         self.database().commit(group, &changes)
     }
 
@@ -101,10 +124,6 @@ impl Rows {
             self.delete_group(group)?;
             self.database().sync(group)
         })
-    }
-
-    fn metadata_key(&self, key: u64) -> Bytes {
-        [&self.metadata_prefix[..], &key.to_be_bytes()].concat().into()
     }
 }
 
@@ -123,28 +142,31 @@ impl Store for Rows {
     }
 
     fn begin(&self) -> io::Result<Transaction> {
-        self.view().map(Transaction)
+        self.view().map(Transaction::new)
     }
 
-    fn commit(&self, transaction: Transaction, metadata: &MetadataChange) -> io::Result<()> {
-        let MetadataChange { delete, put } = metadata;
+    fn record(
+        &self,
+        transaction: &Transaction,
+        call: &Call,
+        run: &mut dyn FnMut() -> Result<(), ApplyError>,
+    ) -> io::Result<Recording> {
+        transaction.record(call, run)
+    }
+
+    fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
+        transaction.replay(writes)
+    }
+
+    fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
         let mut changes = transaction.into_changes();
-        if !delete.is_empty() {
-            changes.clear(self.metadata_key(delete.start)..self.metadata_key(delete.end));
-        }
-        for (key, value) in put {
-            changes.set(self.metadata_key(*key), Some(Bytes::copy_from_slice(value)));
-        }
+        changes.set(self.header_key.clone(), Some(Bytes::copy_from_slice(header)));
         self.database().commit(self.location.group(), &changes)
     }
 
-    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
-        let view = View::new(self.database(), self.location.group(), self.metadata_prefix.clone())?;
-        let Some((key, value)) = view.range(min_key.to_be_bytes()..).next().transpose()? else {
-            return Ok(None);
-        };
-        let key = u64::from_be_bytes(key[..].try_into().map_err(io::Error::other)?);
-        Ok(Some((key, value.into())))
+    fn header(&self) -> io::Result<Option<Vec<u8>>> {
+        let view = View::new(self.database(), self.location.group(), self.header_key.clone())?;
+        Ok(view.get(b"")?.map(Vec::from))
     }
 
     fn view(&self) -> io::Result<View> {
@@ -188,20 +210,22 @@ impl Store for Rows {
         self.delete_destroyed_groups()
     }
 
+    fn start_read(view: &View) -> Interrupt {
+        view.start_read()
+    }
+
     fn on_destroyed(location: &Location) -> io::Result<()> {
         open_shared(location).map(drop)
     }
 }
 
 fn open_shared(location: &Location) -> io::Result<Rows> {
-    let shared = location.shared(|dir| {
-        Ok(Shared { writer: WriterThread::start(dir, location)?, collecting: Mutex::new(()) })
-    })?;
+    let shared = location.shared(|dir| Shared::open(dir, location, location.cache_bytes()))?;
     let rows = Rows {
         shared: Arc::clone(&shared),
         location: location.clone(),
         data_prefix: prefix(location.group(), DATA),
-        metadata_prefix: prefix(location.group(), METADATA),
+        header_key: prefix(location.group(), HEADER),
     };
     // This group may itself have been destroyed.
     let _guard = shared.collecting.lock();

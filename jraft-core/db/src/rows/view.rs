@@ -1,28 +1,34 @@
-//! Reads and writes of the application. A read merges the buffers with the file.
+//! Reads of the application. A read merges the buffers with the file.
 //!
 //! The test `transactions_and_views_match_model` checks that later writes do not affect a view.
 
-use std::cell::{RefCell, RefMut};
-use std::ops::{Bound, Deref, Range, RangeBounds};
+use std::cell::RefCell;
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
 use bytes::Bytes;
 use jraft_core::GroupId;
+use jraft_core::store::Interrupt;
 
 use super::buffer::Buffer;
 use super::database::Database;
-use super::file::{Cursor, FileView, Row};
+use super::file::{Batch, FileView, MAX_BATCH_ROWS, Row};
+use super::interrupt::{Interruption, ViewControl};
+use super::transaction::Transaction;
 
 /// A consistent state of the rows of one group, in the lexicographic order of their keys.
 ///
-/// Cloning is cheap. Reads may wait for the disk.
+/// Cloning is cheap. Reads may wait for the disk. A view is *interrupted* if the caller of its read
+/// leaves, or if it [holds too much space](super#disk-space). Its reads then fail, and so do those
+/// of its clones, forks and scans.
 #[derive(Clone)]
 pub struct View {
-    prefix: Bytes,
+    pub(super) prefix: Bytes,
     /// The changes of the transaction, if this is one, and then the committed ones, newest first.
-    buffers: RefCell<[Buffer; 3]>,
-    file: Arc<FileView>,
+    pub(super) buffers: RefCell<[Buffer; 3]>,
+    pub(super) control: Arc<ViewControl>,
     database: Arc<Database>,
 }
 
@@ -34,14 +40,20 @@ impl View {
     ) -> io::Result<Self> {
         let ([active, flushing], file) = database.contents(group)?;
         let buffers = RefCell::new([Buffer::default(), active, flushing]);
-        Ok(Self { prefix, buffers, file, database: Arc::clone(database) })
+        Ok(Self {
+            prefix,
+            buffers,
+            control: ViewControl::new(file),
+            database: Arc::clone(database),
+        })
     }
 
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Fails on an I/O error, or if the row is corrupt.
+    /// Fails on an I/O error, or if the file is corrupt, or the view is interrupted.
     pub fn get(&self, key: impl AsRef<[u8]>) -> io::Result<Option<Bytes>> {
+        self.control.check()?;
         let key = self.full_key(key);
         for buffer in self.buffers.borrow().iter() {
             if let Some(value) = buffer.rows.get(&key) {
@@ -51,30 +63,46 @@ impl View {
                 return Ok(None);
             }
         }
-        self.database.fail_on_error(|| self.file.get(&key))
+        self.read_file(|file| file.get(&key))
     }
 
     /// Returns the rows whose keys are in `range`.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan {
-        Scan { view: self.clone(), range: self.full_range(range), cursor: None }
+        Scan { view: self.clone(), range: self.full_range(range), cursor: Cursor::default() }
     }
 
     /// Returns the rows whose keys start with `prefix`. An empty prefix returns all rows.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan {
-        Scan { view: self.clone(), range: self.prefix_range(prefix), cursor: None }
+        Scan { view: self.clone(), range: self.prefix_range(prefix), cursor: Cursor::default() }
     }
 
     /// Returns a transaction that starts from this state and is never committed, to compute what
     /// a command would do.
     pub fn fork(&self) -> Transaction {
-        Transaction(self.clone())
+        Transaction::new(self.clone())
     }
 
-    fn full_key(&self, key: impl AsRef<[u8]>) -> Bytes {
+    /// Implements [`Store::start_read`](jraft_core::store::Store::start_read).
+    pub(super) fn start_read(&self) -> Interrupt {
+        let written_bytes = self.database.access.written_bytes.load(Ordering::Relaxed);
+        self.database.reads.lock().add(&self.control, written_bytes);
+        let control = Arc::downgrade(&self.control);
+        Box::new(move || {
+            if let Some(control) = control.upgrade() {
+                control.interrupt(Interruption::CallerLeft);
+            }
+        })
+    }
+
+    fn read_file<T>(&self, read: impl FnOnce(&FileView) -> io::Result<T>) -> io::Result<T> {
+        self.control.read_file(|file| self.database.fail_on_error(|| read(file)))
+    }
+
+    pub(super) fn full_key(&self, key: impl AsRef<[u8]>) -> Bytes {
         [&self.prefix[..], key.as_ref()].concat().into()
     }
 
-    fn prefix_range(&self, prefix: impl AsRef<[u8]>) -> Range<Bytes> {
+    pub(super) fn prefix_range(&self, prefix: impl AsRef<[u8]>) -> Range<Bytes> {
         let start = self.full_key(prefix);
         // The group's own prefix has a byte that can be incremented.
         let last = start.iter().rposition(|byte| *byte < u8::MAX).unwrap_or_default();
@@ -82,7 +110,7 @@ impl View {
         start..end.into()
     }
 
-    fn full_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Range<Bytes> {
+    pub(super) fn full_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Range<Bytes> {
         let start = match range.start_bound() {
             Bound::Included(key) => self.full_key(key),
             Bound::Excluded(key) => successor(&self.full_key(key)),
@@ -102,80 +130,31 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// The writes of a batch of commands, which stay in memory until they are committed. It
-/// dereferences to a [`View`] that includes them.
-#[derive(Debug)]
-pub struct Transaction(pub(super) View);
-
-impl Transaction {
-    /// Inserts or replaces a row.
-    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        // The key and the value share one allocation.
-        let mut row = Bytes::from([&self.prefix[..], key.as_ref(), value.as_ref()].concat());
-        let key = row.split_to(self.prefix.len() + key.as_ref().len());
-        self.changes().set(key, Some(row));
-    }
-
-    /// Deletes a row, if it exists.
-    pub fn delete(&self, key: impl AsRef<[u8]>) {
-        self.changes().set(self.full_key(key), None);
-    }
-
-    /// Deletes the rows whose keys are in `range`. The work is done in the background.
-    pub fn clear_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) {
-        self.changes().clear(self.full_range(range));
-    }
-
-    /// Deletes the rows whose keys start with `prefix`. The work is done in the background.
-    pub fn clear_prefix(&self, prefix: impl AsRef<[u8]>) {
-        self.changes().clear(self.prefix_range(prefix));
-    }
-
-    /// Runs `f`, and undoes its writes if it fails. Calls can be nested.
-    ///
-    /// # Errors
-    /// Returns the error of `f`.
-    pub fn savepoint<T, E>(&self, f: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        let saved = self.changes().clone();
-        let result = f();
-        if result.is_err() {
-            *self.changes() = saved;
-        }
-        result
-    }
-
-    fn changes(&self) -> RefMut<'_, Buffer> {
-        RefMut::map(self.buffers.borrow_mut(), |[changes, ..]| changes)
-    }
-
-    pub(super) fn into_changes(self) -> Buffer {
-        let [changes, ..] = self.0.buffers.into_inner();
-        changes
-    }
-}
-
-impl Deref for Transaction {
-    type Target = View;
-
-    fn deref(&self) -> &View {
-        &self.0
-    }
-}
-
 /// An iterator over keys and values, in either direction. Later writes do not affect it.
 ///
 /// Its cost is that of the rows that it returns, and of the single deletions between them that are
-/// still in the buffer. An item is an error after an I/O error, or if its row is corrupt.
+/// still in the buffer. An item is an error in the same cases as [`View::get`], and is then the
+/// last.
 pub struct Scan {
     view: View,
     /// The keys that remain.
     range: Range<Bytes>,
-    cursor: Option<Cursor>,
+    cursor: Cursor,
+}
+
+/// The rows of the file that a scan has read ahead.
+#[derive(Default)]
+struct Cursor {
+    is_reverse: bool,
+    batch: Batch,
+    /// The limit of the last batch. It starts small, because many scans want only one row.
+    max_rows: usize,
 }
 
 impl Scan {
     fn advance(&mut self, is_reverse: bool) -> io::Result<Option<Row>> {
         while !self.range.is_empty() {
+            self.view.control.check()?;
             let (key_in_file, mut value) = self.peek_file(is_reverse)?.unzip();
             let buffers = self.view.buffers.get_mut();
             let next_keys =
@@ -196,7 +175,7 @@ impl Scan {
                 if let Some(cleared) = buffer.cleared_around(&key) {
                     done = cleared;
                     value = None;
-                    self.cursor = None;
+                    self.cursor = Cursor::default();
                     // Rows may have been written into the range since.
                     if let Some(next) = next_written {
                         done = done.start.max(successor(&next))..done.end.min(next);
@@ -217,14 +196,21 @@ impl Scan {
         Ok(None)
     }
 
+    /// Returns the next row of the file among the remaining keys.
     fn peek_file(&mut self, is_reverse: bool) -> io::Result<Option<Row>> {
-        self.view.database.fail_on_error(|| {
-            let cursor = match self.cursor.take() {
-                Some(cursor) if cursor.is_reverse == is_reverse => cursor,
-                _ => self.view.file.cursor(&self.range, is_reverse)?,
-            };
-            self.cursor.insert(cursor).peek_in(&self.range)
-        })
+        let Self { view, range, cursor } = self;
+        if cursor.is_reverse != is_reverse {
+            *cursor = Cursor { is_reverse, ..Cursor::default() };
+        }
+        while cursor.batch.rows.front().is_some_and(|(key, _)| !range.contains(key)) {
+            cursor.batch.rows.pop_front();
+        }
+        if cursor.batch.rows.is_empty() && !cursor.batch.is_last {
+            let max_rows = (4 * cursor.max_rows).clamp(1, MAX_BATCH_ROWS);
+            cursor.batch = view.read_file(|file| file.read_batch(range, is_reverse, max_rows))?;
+            cursor.max_rows = max_rows;
+        }
+        Ok(cursor.batch.rows.front().cloned())
     }
 
     fn next_item(&mut self, is_reverse: bool) -> Option<io::Result<Row>> {

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use std::{fs, io, mem};
 
 use bytes::Bytes;
-use jraft_core::store::Location;
+use jraft_core::store::{DiskSpace, Location};
 
 use super::buffer::Buffer;
 use super::database::Database;
-use super::file::RowFile;
+use super::file::{MAX_BATCH_ROWS, RowFile, open_or_create};
 use super::view::successor;
 use crate::files::{DirLock, remove_if_exists};
 
@@ -32,6 +32,10 @@ const MIN_FLUSH_ROWS: u64 = 256;
 const COPY_STEP_BYTES: usize = 16 << 20;
 /// How long new reads are delayed so that the running ones can end before a compaction.
 const MAX_WAIT_FOR_VIEWS: Duration = Duration::from_millis(200);
+/// The space that a read may hold in a small database.
+const READ_SPACE_BYTES: u64 = 32 << 20;
+/// The space that a read may hold on a full disk.
+const MIN_READ_SPACE_BYTES: u64 = 1 << 20;
 
 /// Owns the thread. Dropping it flushes the buffer and closes the file.
 #[derive(Debug)]
@@ -41,8 +45,8 @@ pub(super) struct WriterThread {
 }
 
 impl WriterThread {
-    pub(super) fn start(dir: PathBuf, location: &Location) -> io::Result<Self> {
-        let mut writer = Writer::open(dir, location.clone())?;
+    pub(super) fn start(dir: PathBuf, location: &Location, cache_bytes: u64) -> io::Result<Self> {
+        let mut writer = Writer::open(dir, location.clone(), cache_bytes)?;
         let database = Arc::clone(&writer.database);
         let thread = thread::Builder::new().name("jraft-rows".to_owned()).spawn(move || {
             // The groups receive the error from their next call.
@@ -70,27 +74,37 @@ struct Writer {
     file: RowFile,
     dir: PathBuf,
     location: Location,
+    cache_bytes: u64,
     flushed_at: Instant,
     no_shrink_before: Instant,
     lock: DirLock,
 }
 
 impl Writer {
-    fn open(dir: PathBuf, location: Location) -> io::Result<Self> {
+    fn open(dir: PathBuf, location: Location, cache_bytes: u64) -> io::Result<Self> {
         let lock = DirLock::acquire(&dir)?;
         remove_if_exists(&dir.join(NEW_FILE))?;
         if !dir.join(FILE).try_exists()? {
-            RowFile::open(&dir.join(NEW_FILE), 0, Arc::default())?.write(&[])?;
+            RowFile::open(open_or_create(&dir.join(NEW_FILE))?, 0, Arc::default())?.write(&[])?;
             fs::rename(dir.join(NEW_FILE), dir.join(FILE))?;
         }
         lock.sync()?;
 
         let database = Arc::<Database>::default();
-        let file = RowFile::open(&dir.join(FILE), location.cache_bytes(), database.access.clone())?;
+        let file =
+            RowFile::open(open_or_create(&dir.join(FILE))?, cache_bytes, database.access.clone())?;
         database.access.is_running.store(true, Ordering::Relaxed);
         let now = Instant::now();
-        let writer =
-            Self { database, file, dir, location, flushed_at: now, no_shrink_before: now, lock };
+        let writer = Self {
+            database,
+            file,
+            dir,
+            location,
+            cache_bytes,
+            flushed_at: now,
+            no_shrink_before: now,
+            lock,
+        };
         writer.publish()?;
         Ok(writer)
     }
@@ -99,6 +113,7 @@ impl Writer {
         loop {
             let is_closing = self.is_closing();
             self.flush_if_due()?;
+            self.interrupt_oversized_reads()?;
             self.shrink_if_due()?;
             if is_closing {
                 return Ok(());
@@ -114,6 +129,10 @@ impl Writer {
         !self.database.access.is_running.load(Ordering::Relaxed)
     }
 
+    fn disk_space(&self) -> io::Result<DiskSpace> {
+        self.database.access.retry(|| self.location.disk_space())
+    }
+
     fn close(self) {
         let view = self.database.state.lock().file.take();
         drop(view);
@@ -123,8 +142,7 @@ impl Writer {
 
     /// Returns the changes that were written.
     fn flush_if_due(&mut self) -> io::Result<Vec<Buffer>> {
-        let flush_rows =
-            (self.location.disk_space()?.free_bytes / SPACE_PER_ROW).max(MIN_FLUSH_ROWS);
+        let flush_rows = (self.disk_space()?.free_bytes / SPACE_PER_ROW).max(MIN_FLUSH_ROWS);
         let is_time = self.flushed_at.elapsed() >= FLUSH_INTERVAL || self.is_closing();
         let mut state = self.database.state.lock();
         state.flush_rows = u32::try_from(flush_rows).unwrap_or(u32::MAX) as usize;
@@ -158,14 +176,28 @@ impl Writer {
         Ok(())
     }
 
+    fn interrupt_oversized_reads(&self) -> io::Result<()> {
+        let space = self.disk_space()?;
+        let room = space.free_bytes.saturating_sub(space.min_free_bytes);
+        let max_bytes =
+            self.file.live_bytes.max(READ_SPACE_BYTES).min(room.max(MIN_READ_SPACE_BYTES));
+        let written_bytes = self.database.access.written_bytes.load(Ordering::Relaxed);
+        let oversized = self.database.reads.lock().take_oversized(written_bytes, max_bytes);
+        for control in oversized {
+            control.release_file();
+        }
+        Ok(())
+    }
+
     fn shrink_if_due(&mut self) -> io::Result<()> {
         let RowFile { live_bytes, peak_bytes, .. } = self.file;
         let deleted_bytes = peak_bytes - live_bytes;
         self.location.set_reusable_bytes(deleted_bytes);
 
         let started_at = Instant::now();
-        let space = self.location.disk_space()?;
-        let file_bytes = self.dir.join(FILE).metadata()?.blocks() * 512;
+        let space = self.disk_space()?;
+        let path = self.dir.join(FILE);
+        let file_bytes = self.database.access.retry(|| path.metadata())?.blocks() * 512;
         let min_deleted_bytes = if space.is_low {
             (peak_bytes / 128).max(1 << 20)
         } else {
@@ -182,7 +214,7 @@ impl Writer {
 
         let is_worth_blocking = is_oversized || deleted_bytes >= space.free_bytes;
         if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
-            self.replace_with_copy()?;
+            self.replace_with_copy(file_bytes)?;
         } else if space.is_low && is_worth_blocking && !self.is_closing() {
             self.compact_in_place()?;
         }
@@ -200,22 +232,29 @@ impl Writer {
         self.publish()
     }
 
-    fn replace_with_copy(&mut self) -> io::Result<()> {
+    /// Replaces the file, whose size is `file_bytes`, unless the copy fails.
+    fn replace_with_copy(&mut self, file_bytes: u64) -> io::Result<()> {
+        let access = Arc::clone(&self.database.access);
         let path = self.dir.join(FILE);
         let new_path = self.dir.join(NEW_FILE);
-        let is_copied = match RowFile::open(&new_path, COPY_STEP_BYTES as u64, Arc::default()) {
+        // The descriptor is kept, because the process may have none left after the rename.
+        let Ok(new_file) = open_or_create(&new_path) else { return Ok(()) };
+        let copy = RowFile::open(Arc::clone(&new_file), COPY_STEP_BYTES as u64, Arc::default());
+        let is_copied = match copy {
             Ok(copy) => self.copy_to(copy)?,
             Err(_) => false,
         };
         if !is_copied {
-            return remove_if_exists(&new_path);
+            return access.retry(|| remove_if_exists(&new_path));
         }
 
-        fs::rename(new_path, &path)?;
+        access.retry(|| fs::rename(&new_path, &path))?;
         self.lock.sync()?;
-        self.file =
-            RowFile::open(&path, self.location.cache_bytes(), self.database.access.clone())?;
-        self.publish()
+        self.file = RowFile::open(new_file, self.cache_bytes, Arc::clone(&access))?;
+        self.publish()?;
+        // The older views hold all of the previous file.
+        access.written_bytes.fetch_add(file_bytes, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Copies the rows in key order, and writes the changes of the meantime to both files. Returns
@@ -225,18 +264,23 @@ impl Writer {
         let mut remaining = Bytes::new()..Bytes::from_static(&[u8::MAX]);
         loop {
             let mut changes = self.flush_if_due()?;
+            self.interrupt_oversized_reads()?;
+            let view = self.file.view()?;
             let mut step = Buffer::default();
-            let mut cursor = self.file.view()?.cursor(&remaining, /* is_reverse */ false)?;
-            while step.written_bytes < COPY_STEP_BYTES {
-                let Some((key, value)) = cursor.peek_in(&remaining)? else { break };
-                remaining.start = successor(&key);
-                step.set(key, Some(value));
+            let mut is_last = false;
+            while !is_last && step.written_bytes < COPY_STEP_BYTES {
+                let batch =
+                    view.read_batch(&remaining, /* is_reverse */ false, MAX_BATCH_ROWS)?;
+                is_last = batch.is_last;
+                for (key, value) in batch.rows {
+                    remaining.start = successor(&key);
+                    step.set(key, Some(value));
+                }
             }
 
-            let is_last = step.written_bytes < COPY_STEP_BYTES;
             changes.push(step);
             let is_written = copy.write(&changes).is_ok();
-            if is_last || !is_written || self.is_closing() || self.location.disk_space()?.is_low {
+            if is_last || !is_written || self.is_closing() || self.disk_space()?.is_low {
                 return Ok(is_last && is_written);
             }
         }

@@ -1,0 +1,281 @@
+//! Stores the pages of redb in a file, with checksums. redb verifies its own only in a repair.
+//!
+//! The file is a sequence of *segments*: a page of checksums, and the 1,024 pages that they cover.
+//! A checksum is the CRC-32 of a page's offset and contents, and every read verifies it.
+//!
+//! A crash can separate a page from its checksum. That is harmless, because redb writes only to
+//! free pages, which it never reads. They become used through its header, which is written after
+//! they are durable. Only that header is overwritten in place, so it shares one sector with its
+//! checksum. This assumes that the disk writes a sector of 512 bytes atomically.
+
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use std::{io, iter};
+
+use jraft_core::store::is_transient_error;
+use parking_lot::{Mutex, RwLock};
+use redb::BackendError;
+
+const PAGE_BYTES: usize = 4096;
+const CHECKSUM_BYTES: usize = 4;
+/// The size of the pages of one segment, without their checksums.
+const SEGMENT_BYTES: usize = PAGE_BYTES / CHECKSUM_BYTES * PAGE_BYTES;
+/// The header of redb is padded to this size, so that it fills a sector with its checksum.
+const HEADER_BYTES: usize = 512 - CHECKSUM_BYTES;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Offsets and lengths in calls from redb do not count the pages of checksums.
+#[derive(Debug)]
+pub(super) struct Backend {
+    file: Arc<File>,
+    access: Arc<FileAccess>,
+    /// The header that the next sync writes. In a compaction, redb itself does not wait for the
+    /// pages to be durable.
+    pending_header: Mutex<Option<Vec<u8>>>,
+    has_unsynced_pages: AtomicBool,
+}
+
+impl Backend {
+    pub(super) fn new(file: Arc<File>, access: Arc<FileAccess>) -> Self {
+        // A previous process may have left some.
+        let has_unsynced_pages = AtomicBool::new(true);
+        Self { file, access, pending_header: Mutex::default(), has_unsynced_pages }
+    }
+
+    fn read_header(&self) -> io::Result<Vec<u8>> {
+        let pending_header = self.pending_header.lock().clone();
+        if let Some(header) = pending_header {
+            return Ok(header);
+        }
+        let mut header = vec![0; HEADER_BYTES + CHECKSUM_BYTES];
+        self.access.unless_closed(|| self.file.read_exact_at(&mut header, page_position(0)))?;
+        let stored = header.split_off(HEADER_BYTES);
+        verify(0, &header, &stored)?;
+        Ok(header)
+    }
+
+    /// Reads pages of one segment.
+    fn read_pages(&self, offset: u64, pages: &mut [u8]) -> io::Result<()> {
+        let mut stored = vec![0; pages.len() / PAGE_BYTES * CHECKSUM_BYTES];
+        self.access.unless_closed(|| {
+            self.file.read_exact_at(pages, page_position(offset))?;
+            self.file.read_exact_at(&mut stored, checksum_position(offset))
+        })?;
+        verify(offset, pages, &stored)
+    }
+
+    /// Writes pages of one segment.
+    fn write_pages(&self, offset: u64, pages: &[u8]) -> io::Result<()> {
+        let checksums = checksums(offset, pages);
+        self.access.write(|| {
+            self.file.write_all_at(pages, page_position(offset))?;
+            self.file.write_all_at(&checksums, checksum_position(offset))
+        })?;
+        self.has_unsynced_pages.store(true, Ordering::Relaxed);
+        self.access.written_bytes.fetch_add(pages.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl redb::StorageBackend for Backend {
+    fn len(&self) -> Result<u64, BackendError> {
+        let file_len = self.access.retry(|| self.file.metadata())?.len();
+        let segments = file_len.div_ceil((PAGE_BYTES + SEGMENT_BYTES) as u64);
+        Ok(file_len.saturating_sub(segments * PAGE_BYTES as u64))
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        if offset == 0 {
+            out.copy_from_slice(&self.read_header()?[..out.len()]);
+            return Ok(());
+        }
+        for part in split_at_segments(offset, out.len()) {
+            self.read_pages(offset + part.start as u64, &mut out[part])?;
+        }
+        Ok(())
+    }
+
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        let file_len = len + len.div_ceil(SEGMENT_BYTES as u64) * PAGE_BYTES as u64;
+        Ok(self.access.write(|| self.file.set_len(file_len))?)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        let pending_header = self.pending_header.lock().take();
+        if let Some(mut sector) = pending_header {
+            if self.has_unsynced_pages.swap(false, Ordering::Relaxed) {
+                self.file.sync_data()?;
+            }
+            let checksum = checksums(0, &sector);
+            sector.extend(checksum);
+            self.access.write(|| self.file.write_all_at(&sector, page_position(0)))?;
+        }
+        // An fsync is never retried: a second one can succeed although data was lost.
+        Ok(self.file.sync_data()?)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        if offset == 0 {
+            assert!(data.len() <= HEADER_BYTES, "the header of redb must fit into a sector");
+            let mut header = data.to_vec();
+            header.resize(HEADER_BYTES, 0);
+            *self.pending_header.lock() = Some(header);
+            return Ok(());
+        }
+        for part in split_at_segments(offset, data.len()) {
+            self.write_pages(offset + part.start as u64, &data[part])?;
+        }
+        Ok(())
+    }
+}
+
+/// Divides `len` bytes at `offset` into parts that each lie in one segment.
+fn split_at_segments(offset: u64, len: usize) -> impl Iterator<Item = Range<usize>> {
+    let start = (offset % SEGMENT_BYTES as u64) as usize;
+    assert!(
+        start.is_multiple_of(PAGE_BYTES) && len.is_multiple_of(PAGE_BYTES),
+        "redb must access whole pages"
+    );
+    iter::successors(Some(0..len.min(SEGMENT_BYTES - start)), move |part: &Range<usize>| {
+        (part.end < len).then_some(part.end..len.min(part.end + SEGMENT_BYTES))
+    })
+}
+
+const fn page_position(offset: u64) -> u64 {
+    offset + (offset / SEGMENT_BYTES as u64 + 1) * PAGE_BYTES as u64
+}
+
+const fn checksum_position(offset: u64) -> u64 {
+    let segment = offset / SEGMENT_BYTES as u64;
+    let page = offset % SEGMENT_BYTES as u64 / PAGE_BYTES as u64;
+    segment * (PAGE_BYTES + SEGMENT_BYTES) as u64 + page * CHECKSUM_BYTES as u64
+}
+
+fn checksums(offset: u64, pages: &[u8]) -> Vec<u8> {
+    let mut checksums = Vec::new();
+    for (index, page) in pages.chunks(PAGE_BYTES).enumerate() {
+        let mut hasher = crc32fast::Hasher::new();
+        hasher.update(&(offset + (index * PAGE_BYTES) as u64).to_be_bytes());
+        hasher.update(page);
+        checksums.extend(hasher.finalize().to_be_bytes());
+    }
+    checksums
+}
+
+fn verify(offset: u64, pages: &[u8], stored: &[u8]) -> io::Result<()> {
+    if checksums(offset, pages) == stored {
+        return Ok(());
+    }
+    let position = page_position(offset);
+    let message = format!("the database is corrupt: the page at {position} has a wrong checksum");
+    Err(io::Error::new(io::ErrorKind::InvalidData, message))
+}
+
+/// Controls the access to a file. redb fails permanently after any error, even for reads, so a
+/// write to a full disk waits for space instead, and a transient error is retried.
+#[derive(Debug, Default)]
+pub(super) struct FileAccess {
+    /// Unset while the database is being opened or closed, when a call must not wait.
+    pub(super) is_running: AtomicBool,
+    is_disk_full: AtomicBool,
+    /// The file may have been opened again since. An old view must then not read pages that were
+    /// reused, and redb must not write when that view is dropped.
+    pub(super) is_closed: RwLock<bool>,
+    /// The size of all pages that were written, and of all files that were replaced. Its increase
+    /// during the life of a view estimates the space that the view holds.
+    pub(super) written_bytes: AtomicU64,
+}
+
+impl FileAccess {
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
+    }
+
+    /// Repeats a system call for as long as its error is transient.
+    pub(super) fn retry<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        loop {
+            let result = call();
+            let is_transient = result.as_ref().is_err_and(is_transient_error);
+            if !is_transient || !self.is_running.load(Ordering::Relaxed) {
+                return result;
+            }
+            std::thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    fn write(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        loop {
+            let result = self.unless_closed(&write);
+            let is_full =
+                result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
+            self.is_disk_full.store(is_full, Ordering::Relaxed);
+            if !is_full || !self.is_running.load(Ordering::Relaxed) {
+                return result;
+            }
+            std::thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    fn unless_closed(&self, mut call: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        self.retry(|| {
+            let is_closed = self.is_closed.read();
+            if *is_closed { Err(io::Error::other("the database is closed")) } else { call() }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redb::StorageBackend;
+
+    use super::*;
+
+    fn open(file: &Arc<File>) -> Backend {
+        Backend::new(Arc::clone(file), Arc::default())
+    }
+
+    #[test]
+    fn pages_span_segments() {
+        let backend = open(&Arc::new(tempfile::tempfile().unwrap()));
+        for len in [SEGMENT_BYTES, SEGMENT_BYTES + PAGE_BYTES, 3 * SEGMENT_BYTES] {
+            backend.set_len(len as u64).unwrap();
+            assert_eq!(backend.len().unwrap(), len as u64);
+        }
+        let mut pages = vec![0; SEGMENT_BYTES + 2 * PAGE_BYTES];
+        fastrand::Rng::with_seed(1).fill(&mut pages);
+        backend.write((SEGMENT_BYTES - PAGE_BYTES) as u64, &pages).unwrap();
+
+        let mut read = vec![0; SEGMENT_BYTES + PAGE_BYTES];
+        backend.read(SEGMENT_BYTES as u64, &mut read).unwrap();
+        assert!(read == pages[PAGE_BYTES..]);
+        assert!(backend.read(PAGE_BYTES as u64, &mut [0; PAGE_BYTES]).is_err(), "never written");
+    }
+
+    #[test]
+    fn header_reaches_the_file_only_in_a_sync() {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        let backend = open(&file);
+        backend.write(0, b"old").unwrap();
+        backend.sync_data().unwrap();
+        backend.write(0, b"new").unwrap();
+        assert!(backend.read_header().unwrap().starts_with(b"new"));
+        assert!(open(&file).read_header().unwrap().starts_with(b"old"));
+        backend.sync_data().unwrap();
+        assert!(open(&file).read_header().unwrap().starts_with(b"new"));
+
+        file.write_all_at(b"N", page_position(0)).unwrap();
+        assert_eq!(backend.read_header().unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn only_transient_errors_are_retried() {
+        let access = FileAccess { is_running: AtomicBool::new(true), ..FileAccess::default() };
+        let mut errors = vec![io::ErrorKind::NotFound, io::ErrorKind::OutOfMemory];
+        let result: io::Result<()> = access.retry(|| Err(errors.pop().unwrap().into()));
+        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+}

@@ -1,0 +1,77 @@
+//! The encoding of a transaction's writes in the log.
+//!
+//! A recording is a sequence of changes. Each is a tag of one byte, and one or two fields. A field
+//! is a big-endian length of four bytes, and that many bytes. Keys lack the prefix of their group,
+//! because a log may be restored under another name.
+//!
+//! | tag | fields | change |
+//! | - | - | - |
+//! | 1 | key, value | puts a row |
+//! | 2 | key | deletes a row |
+//! | 3 | start, end | deletes the rows from `start` to just before `end` |
+//! | 4 | start | deletes the rows from `start` on |
+//!
+//! An upgraded member replays its old log, so the test `format_of_writes_is_stable` pins this.
+
+use std::io;
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+const CLEAR: u8 = 3;
+const CLEAR_FROM: u8 = 4;
+const LENGTH_BYTES: usize = 4;
+
+/// One write of the application.
+#[derive(Clone, Copy)]
+pub(super) enum Change<'a> {
+    Put { key: &'a [u8], value: &'a [u8] },
+    Delete { key: &'a [u8] },
+    Clear { start: &'a [u8], end: Option<&'a [u8]> },
+}
+
+impl<'a> Change<'a> {
+    /// Appends the change to `output`. Returns `false` instead if that would exceed `max_bytes`.
+    pub(super) fn encode(self, output: &mut Vec<u8>, max_bytes: u32) -> bool {
+        let (tag, fields) = match self {
+            Self::Put { key, value } => (PUT, [Some(key), Some(value)]),
+            Self::Delete { key } => (DELETE, [Some(key), None]),
+            Self::Clear { start, end: Some(end) } => (CLEAR, [Some(start), Some(end)]),
+            Self::Clear { start, end: None } => (CLEAR_FROM, [Some(start), None]),
+        };
+        let len: usize = fields.iter().flatten().map(|field| LENGTH_BYTES + field.len()).sum();
+        if output.len() + 1 + len > max_bytes as usize {
+            return false;
+        }
+        output.push(tag);
+        for field in fields.into_iter().flatten() {
+            output.extend_from_slice(&(field.len() as u32).to_be_bytes());
+            output.extend_from_slice(field);
+        }
+        true
+    }
+
+    /// Removes the first change from `input`.
+    pub(super) fn decode(input: &mut &'a [u8]) -> io::Result<Self> {
+        let tag = take(input, 1)?[0];
+        Ok(match tag {
+            PUT => Self::Put { key: take_field(input)?, value: take_field(input)? },
+            DELETE => Self::Delete { key: take_field(input)? },
+            CLEAR => Self::Clear { start: take_field(input)?, end: Some(take_field(input)?) },
+            CLEAR_FROM => Self::Clear { start: take_field(input)?, end: None },
+            _ => return Err(malformed()),
+        })
+    }
+}
+
+fn take_field<'a>(input: &mut &'a [u8]) -> io::Result<&'a [u8]> {
+    let len = take(input, LENGTH_BYTES)?.try_into().expect("the length has four bytes");
+    take(input, u32::from_be_bytes(len) as usize)
+}
+
+fn take<'a>(input: &mut &'a [u8], len: usize) -> io::Result<&'a [u8]> {
+    input.split_off(..len).ok_or_else(malformed)
+}
+
+fn malformed() -> io::Error {
+    io::Error::other("the writes are malformed, or were not recorded by a store of rows")
+}
