@@ -3,6 +3,7 @@
 
 mod bank;
 mod failures;
+mod descriptors;
 mod groups;
 mod notes;
 mod processes;
@@ -13,3 +14,4 @@ mod sqlite;
 mod stores;
 mod support;
 mod versions;
+mod test_app;
