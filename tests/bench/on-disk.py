@@ -4,6 +4,8 @@
 The parts, which all run by default:
   fsync    The throughput of a trivial state machine in memory and on disk, alternately. On disk, the
            leader waits for its own fsync.
+  callers  Three members of the counter example, which reads a row and inserts one: the writes per
+           second of 1, 64 and 1,024 remote callers, and the leader's CPU time per write.
   restart  One member with four times the state: a restart after SIGKILL.
   group    Three members: writes, checkpoints, a restart after SIGKILL, a new member under
            load, and the disk use at rest.
@@ -12,12 +14,14 @@ Requires Linux, and disk space for 12 times the state. Takes 10 minutes; keep th
 """
 
 import argparse
+import collections
 import concurrent.futures
 import itertools
 import json
 import os
 import pathlib
 import random
+import re
 import shutil
 import statistics
 import subprocess
@@ -34,6 +38,7 @@ TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 MIB = 1 << 20
 COMMAND_BYTES = 9 + 1024
 CHUNK = 2048
+CALLERS = [1, 64, 1024]
 ADDRESSES = [f"127.0.0.1:{port}" for port in range(19391, 19395)]
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
 
@@ -217,17 +222,68 @@ def part_fsync(data):
     result("64 writes of 16 bytes in flight", f"{memory:,}/s in memory, {disk:,}/s on disk ({disk / memory - 1:+.0%})")
 
 
-PARTS = {"fsync": part_fsync, "restart": part_restart, "group": part_group}
+def counter_leader():
+    """Returns the term and the index of the last member that has become the leader."""
+    pattern = r"role changed .* to leader \(term (\d+)"
+    return max((int(term), index) for index in processes for term in re.findall(pattern, processes.log(index)))
+
+
+def measure_callers(data, programs):
+    """Starts a group. Yields the callers, their writes per second, and the leader's CPU time per write in us."""
+    peers = ",".join(ADDRESSES[:3])
+
+    def client(*arguments):
+        command = [programs / "counter-client", "counter", peers, *map(str, arguments)]
+        return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
+
+    for index, address in enumerate(ADDRESSES[:3]):
+        command = [programs / "counter-server", data / "run" / str(index), "counter", address, peers]
+        processes.log_file(index).unlink(missing_ok=True)
+        processes.start(index, [*command, f"--on-disk={store}", *(f"--set={pair}" for pair in args.set)])
+    client("add", 1)
+    client("load", "--concurrency", 64, "--seconds", 1)
+    term, leader = counter_leader()
+    for callers in CALLERS:
+        before = processes.cpu_seconds(leader)
+        report = client("load", "--concurrency", callers, "--seconds", 3)
+        cpu_seconds = processes.cpu_seconds(leader) - before
+        assert counter_leader() == (term, leader), "the leader has changed during the measurement"
+        yield callers, report["ops_per_s"], cpu_seconds * 1e6 / report["acked"]
+    processes.stop(*processes)
+    shutil.rmtree(data / "run")
+
+
+def part_callers(data):
+    builds = {"new": args.programs} | ({"old": args.compare} if args.compare else {})
+    samples = collections.defaultdict(list)
+    # The builds take turns, because a machine's speed varies over time.
+    for number, (build, programs) in itertools.product(range(1, 4), builds.items()):
+        for callers, rate, cpu_us in measure_callers(data, programs):
+            log(f"round {number} of 3, {build} build, {callers} callers: {rate:,}/s, {cpu_us:.1f} us")
+            samples[build, callers].append((rate, cpu_us))
+    medians = {case: [statistics.median(column) for column in zip(*rounds)] for case, rounds in samples.items()}
+    for callers in CALLERS:
+        rate, cpu_us = medians["new", callers]
+        text = f"{rate:,}/s, {cpu_us:.1f} us of the leader's CPU per write"
+        if args.compare:
+            old_rate, old_cpu_us = medians["old", callers]
+            text += f"; {rate / old_rate:.2f}x of {old_rate:,}/s, {cpu_us / old_cpu_us:.2f}x of {old_cpu_us:.1f} us"
+        result(f"writes of {callers:,} callers", text)
+
+
+PARTS = {"fsync": part_fsync, "callers": part_callers, "restart": part_restart, "group": part_group}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--only", choices=PARTS, help="run one part")
 parser.add_argument("--store", choices=["rows", "sqlite"], nargs="+", default=["rows"], help="default: rows")
 parser.add_argument("--mib", type=int, default=1024, help="size of the state (default: 1024)")
 parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a node option of the store")
 parser.add_argument("--programs", type=pathlib.Path, help="use the binaries in this directory instead of building them")
+parser.add_argument("--compare", type=pathlib.Path, metavar="DIR", help="in `callers`, alternate with the binaries of an older build")
 args = parser.parse_args()
 if not args.programs:
     subprocess.run("cargo build --release -p jraft-example -p jraft-bench --bins --features sqlite".split(), cwd=ROOT, check=True)
     args.programs = TARGET / "release"
+TARGET.mkdir(exist_ok=True)
 for store, part in itertools.product(args.store, [args.only] if args.only else PARTS):
     # Not in /tmp, which may be a tmpfs, where fsync does nothing.
     data = pathlib.Path(tempfile.mkdtemp(prefix="on-disk.", dir=TARGET))

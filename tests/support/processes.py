@@ -1,6 +1,7 @@
 """Starts and stops the child processes of the Python test and benchmark scripts."""
 
 import collections.abc
+import os
 import pathlib
 import signal
 import subprocess
@@ -67,6 +68,12 @@ class Processes(collections.abc.Mapping):
         for name in names:
             self[name].wait(STOP_TIMEOUT_SECONDS)
             del self._running[name]
+
+    def cpu_seconds(self, name):
+        """Returns the user and system time of all threads of a process so far. Needs Linux."""
+        stat = pathlib.Path(f"/proc/{self[name].pid}/stat").read_text()
+        user_ticks, system_ticks = stat.rpartition(")")[2].split()[11:13]
+        return (int(user_ticks) + int(system_ticks)) / os.sysconf("SC_CLK_TCK")
 
     def log_file(self, name):
         return self._log_dir / f"{self._log_prefix}{name}.log"

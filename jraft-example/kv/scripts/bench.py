@@ -7,11 +7,13 @@ systems:
   etcd        the version in load/go.mod; all clients use the leader, and reads are linearizable
   redis       a primary and two replicas with `appendfsync always`. It does not wait for the
               replicas and has no consensus, so it is an upper bound and not an equivalent
+  kv-old      like `kv`, but the program of `--compare`
 
 A case is OPERATION:CLIENTS[:PIPELINE], where OPERATION is `set` or `get`. Each client picks random
 keys, and waits for the replies to one pipeline before it sends the next. A latency is that of a
 whole pipeline. etcd has no pipelines. Each `set` case starts with new, empty servers. The `get`
-cases share servers that contain every key. Any error or wrong value fails the run.
+cases share servers that contain every key. Any error or wrong value fails the run. On Linux and with
+one shard, the table includes the CPU time per command of the process that leads the shard.
 
 Needs Go, which builds the load generator and etcd, and Redis or Valkey. Keep the machine idle.
 A round of the default cases takes about five minutes on two CPUs.
@@ -19,10 +21,12 @@ A round of the default cases takes about five minutes on two CPUs.
 examples:
   bench.py --rounds 3 --publish
   JRAFT_KV_SHARDS=8 bench.py --systems kv set:64:16
+  bench.py --systems kv --compare old/jraft-kv --rounds 3 set:64
 """
 
 import argparse
 import collections
+import concurrent.futures
 import datetime
 import json
 import os
@@ -32,6 +36,7 @@ import shutil
 import statistics
 import subprocess
 import sys
+import time
 import urllib.request
 from pathlib import Path
 
@@ -47,7 +52,9 @@ SYSTEMS = {
     "kv-cluster": "jraft-kv, cluster",
     "etcd": "etcd",
     "redis": "Redis",
+    "kv-old": "jraft-kv, old",
 }
+DEFAULT_SYSTEMS = [system for system in SYSTEMS if system != "kv-old"]
 CASES = ["set:64", "set:512", "set:64:16", "set:64:256", "get:64", "get:512", "get:64:16"]
 # The goals for writes, as multiples of etcd without pipelining and of Redis with it.
 ETCD_TARGET, REDIS_TARGET = 3, 0.5
@@ -63,7 +70,7 @@ def parse_case(text):
 
 
 def parse_systems(text):
-    if unknown := set(text.split(",")) - set(SYSTEMS):
+    if unknown := set(text.split(",")) - set(DEFAULT_SYSTEMS):
         raise argparse.ArgumentTypeError(f"unknown system: {', '.join(unknown)}")
     return [system for system in SYSTEMS if system in text.split(",")]
 
@@ -130,7 +137,11 @@ def find_programs(options):
         log("building etcd, which takes a minute the first time")
         programs["etcd"] = options.etcd or go_build("etcd", "go.etcd.io/etcd/server/v3")
         cluster.need(programs["etcd"], "omit --etcd to build it")
-    return {system: programs.get(system) or cluster.binary() for system in options.systems}
+    programs = {system: programs.get(system) or cluster.binary() for system in options.systems}
+    if options.compare:
+        cluster.need(options.compare, "pass the path of a jraft-kv program to --compare")
+        programs["kv-old"] = options.compare.resolve()
+    return programs
 
 
 def version(program):
@@ -158,10 +169,39 @@ def run_load(options, system, servers, case):
     return result.stdout
 
 
+def find_shard_leader(system, servers):
+    """Returns the index of the process whose CPU time is reported, or None."""
+    if not system.startswith("kv") or servers.shards > 1 or sys.platform != "linux":
+        return None
+    if not (status := servers.admin("status")):
+        raise Failure("`cluster status` failed")
+    _placement, shard = status["groups"]
+    return servers.peer_ports.index(int(shard["leader"].split(":")[1]))
+
+
+def cpu_share(options, servers, index):
+    """Returns the number of CPUs that a server uses under a load that is just starting."""
+    # The load generator connects first, so its measurement starts and ends a little later.
+    time.sleep(options.warmup + 0.1 * options.seconds)
+    started, before = time.monotonic(), servers.processes.cpu_seconds(index)
+    time.sleep(0.9 * options.seconds)
+    return (servers.processes.cpu_seconds(index) - before) / (time.monotonic() - started)
+
+
+def measure_case(options, system, servers, case):
+    leader = find_shard_leader(system, servers)
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        share = None if leader is None else pool.submit(cpu_share, options, servers, leader)
+        result = json.loads(run_load(options, system, servers, case))
+    if share and result["ops_per_s"]:
+        result["leader_cpu_us"] = share.result() * 1e6 / result["ops_per_s"]
+    return result
+
+
 def measure(options, system, program, cases):
     """Runs the cases on one new set of servers, and yields a result for each."""
     if system.startswith("kv"):
-        servers = cluster.Cluster(shlex.split(options.serve))
+        servers = cluster.Cluster(shlex.split(options.serve), program=program)
     else:
         servers = {"etcd": Etcd, "redis": Redis}[system](program)
     with servers:
@@ -173,7 +213,7 @@ def measure(options, system, program, cases):
             # 128 is etcd's limit for a transaction.
             run_load(options, system, servers, Case("fill", 64, 128))
         for case in cases:
-            result = json.loads(run_load(options, system, servers, case))
+            result = measure_case(options, system, servers, case)
             log(f"{':'.join(map(str, case))} {system}: {result['ops_per_s']:,.0f}/s")
             yield {"system": system, **case._asdict(), **result}
 
@@ -209,10 +249,11 @@ def medians(report):
     for result in report["results"]:
         case = Case(*(result[field] for field in Case._fields))
         cases.setdefault(case, {}).setdefault(result["system"], []).append(result)
-    columns = ["ops_per_s", "p50_us", "p99_us"]
+    columns = ["ops_per_s", "p50_us", "p99_us", "leader_cpu_us"]
     for systems in cases.values():
         for system, rounds in systems.items():
-            systems[system] = {key: statistics.median(it[key] for it in rounds) for key in columns}
+            keys = [key for key in columns if all(key in result for result in rounds)]
+            systems[system] = {key: statistics.median(it[key] for it in rounds) for key in keys}
     return cases
 
 
@@ -235,11 +276,13 @@ def table(report):
         [case.operation.upper(), SYSTEMS[system], str(case.clients), str(case.pipeline)]
         + [f"{result['ops_per_s']:,.0f}"]
         + [f"{result[key] / 1000:.1f} ms" for key in ["p50_us", "p99_us"]]
+        + [f"{result['leader_cpu_us']:.1f} us" if "leader_cpu_us" in result else ""]
         + comparison(case, systems, system)
         for case, systems in medians(report).items()
         for system, result in systems.items()
     ]
-    header = "command, system, clients, pipeline, commands/s, p50, p99, vs etcd, vs Redis, target"
+    header = "command, system, clients, pipeline, commands/s, p50, p99, leader CPU"
+    header += ", vs etcd, vs Redis, target"
     versions = ", ".join(dict.fromkeys(report["versions"].values()))
     return f"{chart.table(header, rows)}\n{versions}; {report['conditions']}"
 
@@ -288,7 +331,8 @@ def main():
         default=default_cases,
         help=f"default: {' '.join(CASES)}",
     )
-    add("--systems", type=parse_systems, default=list(SYSTEMS), metavar="A,B", help="default: all")
+    add("--systems", type=parse_systems, default=DEFAULT_SYSTEMS, metavar="A,B", help="default: all")
+    add("--compare", type=Path, metavar="PROGRAM", help="also measure this older jraft-kv")
     add("--serve", default="", metavar="ARGUMENTS", help="extra arguments for `jraft-kv serve`")
     add("--seconds", type=float, default=4, help="length of each measurement (default: 4)")
     add("--warmup", type=float, default=1, help="seconds of load before it (default: 1)")

@@ -211,8 +211,9 @@ class Servers(contextlib.AbstractContextManager):
 class Cluster(Servers):
     """A jraft-kv cluster, which is ready when all of its replicas are."""
 
-    def __init__(self, serve_arguments=(), password=None, shards=None):
-        self.program, self.serve_arguments, self.password = binary(), serve_arguments, password
+    def __init__(self, serve_arguments=(), password=None, shards=None, program=None):
+        self.program = program or binary()
+        self.serve_arguments, self.password = serve_arguments, password
         self.shards = shards or int(os.environ.get("JRAFT_KV_SHARDS", 1))
 
     def command(self, index):
