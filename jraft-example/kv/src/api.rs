@@ -1,5 +1,5 @@
-//! The operations of a shard. Writes are stored in the Raft log, so their encoding must stay
-//! readable by later versions.
+//! The operations of a shard. Machines of different versions exchange them during an upgrade, so
+//! their encoding must stay readable by later versions.
 #![expect(missing_docs, reason = "fields are named after the arguments of their commands")]
 
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Api for ShardApi {
     type Answer = Answer;
 }
 
-/// The content of a log entry. An empty one releases the sender's reservation of the shard.
+/// The writes that share a log entry. An empty batch releases the sender's reservation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Batch(pub Vec<Write>, pub SenderId);
 

@@ -5,7 +5,8 @@
 //!
 //! 1. [`frontend`] reads it from a connection, with [`resp`] and [`command`].
 //! 2. [`router`] batches it with the commands of other connections, and sends it to its shard.
-//! 3. [`shard`] applies it to the [`keyspace`] on each replica, once a quorum has persisted it.
+//! 3. [`shard`] executes it on the leader's [`keyspace`]. Each replica stores the resulting rows,
+//!    once a quorum has persisted them.
 //!
 //! A [`script`] first runs on one replica, and only the commands that it has called take step 3.
 //!

@@ -11,6 +11,11 @@ pub const MAX_VALUE_BYTES: usize = 4 << 20;
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// How much a read, a transaction or a script may read and write, including an overhead per row.
 pub const MAX_WORK_BYTES: usize = 32 << 20;
+/// How much a transaction or a script may write, including keys and an overhead per row.
+///
+/// A log entry holds 32 MiB. The rest is for the reply, for the earlier commands of the batch, and
+/// for the deletion of expired keys.
+pub const MAX_WRITTEN_BYTES: usize = 16 << 20;
 /// The maximum number of arguments of a command, including its name.
 pub const MAX_ARGUMENTS: usize = 65_536;
 /// The maximum length of an inline command.

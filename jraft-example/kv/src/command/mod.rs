@@ -43,7 +43,7 @@ pub(crate) fn check(request: &[Bytes]) -> Result<&'static Spec, Reply> {
     }
 }
 
-/// Returns the approximate memory of a request. Its encoding in the log is shorter.
+/// Returns the approximate memory of a request. Its encoding as a command is shorter.
 pub(crate) fn size(request: &[Bytes]) -> usize {
     const ARGUMENT_OVERHEAD: usize = 64;
     request.iter().map(|word| word.len() + ARGUMENT_OVERHEAD).sum()

@@ -1,4 +1,4 @@
-//! Executes log entries, and the transactions and scripts in them.
+//! Executes batches of writes, and the transactions and scripts in them.
 
 use std::io;
 
@@ -14,12 +14,12 @@ use crate::resp::{Protocol, Reply};
 /// A batch ends once its replies reach this size. The library stores replies of up to 64 KiB, so
 /// that a retry after a failover can return them.
 const BATCH_REPLY_BYTES: usize = 48 << 10;
-/// A batch ends once it has read and written this much. A short `SETRANGE` can write megabytes.
+/// A batch ends once it has read and written this much, which leaves room in its log entry for the
+/// largest single command. A short `SETRANGE` can write megabytes.
 const BATCH_WORK_BYTES: usize = 2 << 20;
 
 impl Keyspace<'_> {
-    /// Executes a prefix of a batch. Its length is the same on every replica. Returns `None` if
-    /// the batch must wait for other senders.
+    /// Executes a prefix of a batch. Returns `None` if the batch must wait for other senders.
     pub(crate) fn write_batch(
         &mut self,
         Batch(writes, sender): Batch,
@@ -53,7 +53,7 @@ impl Keyspace<'_> {
             };
             reply_bytes += reply.size();
             replies.push(reply);
-            if reply_bytes >= BATCH_REPLY_BYTES || self.work >= BATCH_WORK_BYTES {
+            if reply_bytes >= BATCH_REPLY_BYTES || self.work.max(self.written) >= BATCH_WORK_BYTES {
                 break;
             }
         }

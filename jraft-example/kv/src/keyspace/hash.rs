@@ -1,6 +1,6 @@
 //! Executes the commands on hashes, which have a row for each field.
 
-use std::ops::Bound::Excluded;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -75,18 +75,18 @@ impl Keyspace<'_> {
     }
 
     /// Clears the whole range between the neighbours of a field. A scan steps over each single
-    /// deletion that is still buffered, which differs between replicas and so cannot be limited.
+    /// deletion that is still buffered, and the limit on work cannot count those steps.
     fn delete_field(&mut self, fields: Fields, row_key: &[u8]) -> Result<()> {
-        let start = fields.prefix();
-        let end = Fields { id: fields.id + 1, count: 0 }.prefix();
+        let Range { start, end } = fields.range();
         let before = self.db.range(&start[..]..row_key).next_back().transpose()?;
         let after = self.db.range(row_key..&end[..]).nth(1).transpose()?;
         let neighbours = before.iter().chain(&after);
         let bytes: usize = neighbours.map(|(key, value)| key.len() + value.len()).sum();
 
-        let start = before.map_or(start, |(key, _)| key.into());
+        // The range starts at the lowest key that is greater than the previous one.
+        let start = before.map_or(start, |(key, _)| [&key[..], &[0]].concat());
         let end = after.map_or(end, |(key, _)| key.into());
-        self.db.clear_range::<Vec<u8>>((Excluded(start), Excluded(end)));
+        self.clear_rows(start..end);
         self.add_work(SEEK_WORK + bytes)
     }
 

@@ -12,6 +12,7 @@
 //! can be a number.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_db::rows::{Transaction, View};
@@ -109,6 +110,11 @@ pub(super) struct Fields {
 impl Fields {
     pub(super) fn prefix(self) -> Vec<u8> {
         row_key(FIELDS, self.id, &[])
+    }
+
+    /// Returns the range of the keys that start with [`Self::prefix`].
+    pub(super) fn range(self) -> Range<Vec<u8>> {
+        self.prefix()..row_key(FIELDS, self.id + 1, &[])
     }
 }
 

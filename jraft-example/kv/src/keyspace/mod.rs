@@ -1,4 +1,4 @@
-//! The keys of a shard in its database, and the commands on them. Everything here is deterministic.
+//! The keys of a shard in its database, and the commands on them.
 
 mod batch;
 mod hash;

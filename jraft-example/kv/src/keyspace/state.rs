@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use jraft_db::rows;
@@ -11,12 +12,16 @@ use jraft_db::rows;
 use super::layout::{EXPIRY_INDEX, Fields, Header, ITEMS, Item, Value};
 use super::layout::{hashed_key, row_key, split_row_key};
 use crate::api::{Expiry, Ttl, TtlChange};
-use crate::limits::MAX_WORK_BYTES;
+use crate::limits::{MAX_WORK_BYTES, MAX_WRITTEN_BYTES};
 use crate::resp::Reply;
 
-/// The maximum number of expired keys, and of their bytes, that one log entry deletes.
+/// One log entry deletes at most this many expired keys. It stops earlier after this much work, or
+/// once the deletions take this much of the entry.
 const EXPIRY_BATCH_KEYS: usize = 1000;
 const EXPIRY_BATCH_BYTES: usize = 4 << 20;
+const EXPIRY_BATCH_WRITTEN_BYTES: usize = 1 << 20;
+/// An upper bound on the space of a write in the log, apart from its keys and its value.
+const WRITE_OVERHEAD: usize = 16;
 /// The work of accessing a row, apart from its key and value.
 pub(super) const ROW_OVERHEAD: usize = 64;
 
@@ -29,10 +34,13 @@ pub(crate) struct Keyspace<'db> {
     pub(crate) now: u64,
     /// Whether a key was found that has expired by `now`, but not yet by the time in the header.
     pub(crate) is_outdated: bool,
-    /// The bytes of all rows that were read or written. Equal operations add the same amount on
-    /// every replica.
+    /// The bytes of all rows that were read or written.
     pub(crate) work: usize,
     pub(super) max_work: usize,
+    /// An upper bound on the space that all writes take in the log entry. The test
+    /// `largest_writes_fit_into_one_log_entry` checks the limits on it.
+    pub(super) written: usize,
+    max_written: usize,
     /// The deadlines that a replay has counted from its commit instead of from `now`.
     pub(super) delayed_deadlines: BTreeSet<u64>,
 }
@@ -126,6 +134,8 @@ impl<'db> Keyspace<'db> {
             is_outdated: false,
             work: 0,
             max_work: usize::MAX,
+            written: 0,
+            max_written: usize::MAX,
             delayed_deadlines: BTreeSet::new(),
         })
     }
@@ -144,19 +154,24 @@ impl<'db> Keyspace<'db> {
         Ok(result)
     }
 
-    /// Runs `f` as one write with a limit on its work, and undoes it if it fails.
+    /// Runs `f` as one write with limits on its work and its size, and undoes it if it fails.
     pub(crate) fn atomically(&mut self, f: impl FnOnce(&mut Self) -> Result) -> Result {
         let header = self.header.clone();
         let now = self.now;
         self.max_work = self.work + MAX_WORK_BYTES;
+        self.max_written = self.written + MAX_WRITTEN_BYTES;
 
-        let result = self.db.savepoint(|| f(self));
+        let result = self.db.savepoint(|| {
+            let reply = f(self)?;
+            self.check_written().map(|()| reply)
+        });
         if result.is_err() {
             self.header = header;
         }
 
         self.now = now;
         self.max_work = usize::MAX;
+        self.max_written = usize::MAX;
         self.delayed_deadlines.clear();
         self.header.version += 1;
         result
@@ -166,6 +181,13 @@ impl<'db> Keyspace<'db> {
         self.work += ROW_OVERHEAD + bytes;
         if self.work > self.max_work {
             return Err(Failure::Abort(Reply::too_large("the accessed data", MAX_WORK_BYTES)));
+        }
+        self.check_written()
+    }
+
+    fn check_written(&self) -> Result<()> {
+        if self.written > self.max_written {
+            return Err(Failure::Abort(Reply::too_large("the written data", MAX_WRITTEN_BYTES)));
         }
         Ok(())
     }
@@ -178,7 +200,19 @@ impl<'db> Keyspace<'db> {
 
     pub(super) fn put_row(&mut self, row_key: &[u8], row: &[u8]) {
         self.work += row.len();
+        self.written += WRITE_OVERHEAD + row_key.len() + row.len();
         self.db.put(row_key, row);
+    }
+
+    fn delete_row(&mut self, row_key: &[u8]) {
+        self.written += WRITE_OVERHEAD + row_key.len();
+        self.db.delete(row_key);
+    }
+
+    /// Deletes any number of rows. The log gets only the two ends of the range.
+    pub(super) fn clear_rows(&mut self, range: Range<Vec<u8>>) {
+        self.written += WRITE_OVERHEAD + range.start.len() + range.end.len();
+        self.db.clear_range(range);
     }
 
     pub(super) fn lookup<'a>(&mut self, key: &'a [u8]) -> Result<Lookup<'a>> {
@@ -226,7 +260,7 @@ impl<'db> Keyspace<'db> {
         if let Some(Item { value: Value::Hash(old), .. }) = lookup.stored
             && !matches!(item, Some(Item { value: Value::Hash(new), .. }) if new.id == old.id)
         {
-            self.db.clear_prefix(old.prefix());
+            self.clear_rows(old.range());
         }
         self.store_keeping_fields(lookup, item);
     }
@@ -242,16 +276,16 @@ impl<'db> Keyspace<'db> {
         self.header.count -= u64::from(stored.as_ref().is_some_and(Item::exists));
         match item {
             Some(item) => self.put_row(&row_key, &item.encode()),
-            None => self.db.delete(row_key),
+            None => self.delete_row(&row_key),
         }
     }
 
     fn move_in_expiry_index(&mut self, key: &[u8], from: Option<u64>, to: Option<u64>) {
         if let Some(deadline) = from {
-            self.db.delete(row_key(EXPIRY_INDEX, deadline, key));
+            self.delete_row(&row_key(EXPIRY_INDEX, deadline, key));
         }
         if let Some(deadline) = to {
-            self.db.put(row_key(EXPIRY_INDEX, deadline, key), []);
+            self.put_row(&row_key(EXPIRY_INDEX, deadline, key), &[]);
             if self.header.next_deadline.is_none_or(|next| deadline < next) {
                 self.header.next_deadline = Some(deadline);
             }
@@ -278,7 +312,10 @@ impl<'db> Keyspace<'db> {
         for (deleted, row) in self.db.range(&start[..]..).enumerate() {
             let (row_key, _) = row?;
             let (deadline, key) = split_row_key(EXPIRY_INDEX, &row_key)?;
-            if deadline > now || deleted == EXPIRY_BATCH_KEYS || self.work > EXPIRY_BATCH_BYTES {
+            let is_full = deleted == EXPIRY_BATCH_KEYS
+                || self.work > EXPIRY_BATCH_BYTES
+                || self.written > EXPIRY_BATCH_WRITTEN_BYTES;
+            if deadline > now || is_full {
                 self.header.next_deadline = Some(deadline);
                 // The next scan skips a cleared range in one step, unlike single deletions.
                 self.db.clear_range(&start[..]..&row_key[..]);
@@ -287,7 +324,7 @@ impl<'db> Keyspace<'db> {
             match self.lookup(&key) {
                 Ok(lookup) => self.store(lookup, None),
                 Err(Failure::Io(error)) => return Err(error),
-                // A lookup can otherwise only exceed the limit on work, and none is set here.
+                // A lookup can otherwise only exceed a limit, and none is set here.
                 Err(_) => {}
             }
         }

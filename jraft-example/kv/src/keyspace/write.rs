@@ -238,7 +238,6 @@ fn increment_integer(old: Option<&[u8]>, amount: i64) -> Update {
     Ok((new.to_string().into(), Reply::Integer(new)))
 }
 
-/// IEEE 754 addition and Rust's formatting give the same bytes on every platform.
 fn increment_float(old: Option<&[u8]>, amount: f64) -> Update {
     let old = old.map_or(Some(0.0), parse_float);
     let old = old.ok_or_else(|| Reply::error("value is not a valid float"))?;

@@ -50,7 +50,11 @@ pub(super) struct Writes {
 
 impl Sender<Write> for Writes {
     async fn send(&mut self, batch: &[Queued<Write>], costs: &mut Costs) -> Replies {
-        Ok(record_cost(batch, self.propose(|| operations(batch)).await, costs))
+        Ok(record_cost(
+            batch,
+            self.propose(batch.len(), |len| operations(&batch[..len])).await,
+            costs,
+        ))
     }
 }
 
@@ -59,20 +63,23 @@ impl Writes {
         Self { shard, id: fastrand::u32(1..) }
     }
 
-    /// Returns the replies to a prefix of `writes`. Waits for the reservations of other senders.
-    async fn propose(&self, writes: impl Fn() -> Vec<Write>) -> Vec<Reply> {
+    /// Returns the replies to a prefix of `len` writes. `prefix` returns that many of them. Waits
+    /// for the reservations of other senders.
+    async fn propose(&self, mut len: usize, prefix: impl Fn(usize) -> Vec<Write>) -> Vec<Reply> {
         let started_at = Instant::now();
         while started_at.elapsed() < MAX_WAIT {
-            let mut result = self.shard.propose(Batch(writes(), self.id)).await;
+            let mut result = self.shard.propose(Batch(prefix(len), self.id)).await;
             if let Err(Error::Rejected(Rejection::NoSpace(reason))) = result {
                 let error = Reply::Error(format!("OOM the command was not executed: {reason}"));
-                result = self.propose_deletions(writes(), error).await;
+                result = self.propose_deletions(prefix(len), error).await;
             }
             match result {
                 Ok(Some(replies)) => return replies,
                 // Each attempt adds an entry to the log.
                 Ok(None) => tokio::time::sleep((started_at.elapsed() / 8).min(MAX_BACKOFF)).await,
-                Err(error) => return vec![error_reply(error); writes().len()],
+                // The whole batch was undone. Only the write that has caused that should fail.
+                Err(Error::Command(_)) if len > 1 => len /= 2,
+                Err(error) => return vec![error_reply(error); len],
             }
         }
         Vec::new()
@@ -109,6 +116,9 @@ impl Writes {
 fn error_reply(error: Error) -> Reply {
     match error {
         Error::Rejected(rejection) => not_executed(rejection),
+        Error::Command(error) => {
+            Reply::error(format!("the command failed, and had no effect: {error}"))
+        }
         // Even an evicted reply leaves it open how much of the batch was executed.
         other => Reply::Error(format!("UNKNOWN the write may or may not take effect: {other}")),
     }
@@ -173,7 +183,7 @@ impl Sender<Program> for Programs {
 
         // The programs that need a commit are the last ones.
         let tentative = replies.split_off(replies.len() - writes.len());
-        let results = self.commits.propose(|| writes.clone()).await;
+        let results = self.commits.propose(writes.len(), |len| writes[..len].to_vec()).await;
         self.may_have_reservation = results.len() < tentative.len();
         for (result, reply) in results.into_iter().zip(tentative) {
             let is_committed = result == Reply::Ok;

@@ -1,9 +1,9 @@
 //! Lua scripts.
 //!
-//! A script never runs while a log entry is applied. One replica *evaluates* it on a copy of the
-//! shard, and records its commands as a [`Replay`](crate::api::Replay), which the router then
-//! proposes. So a script need not be deterministic, and one that exceeds a limit has no effect.
-//! The test `hostile_scripts_end_and_leave_replicas_equal` checks this.
+//! A script never runs in `apply`, where it would delay all writes to its shard. One replica
+//! *evaluates* it on a copy of the shard, and records its commands as a
+//! [`Replay`](crate::api::Replay), which the router then proposes. A script that exceeds a limit
+//! has no effect. The test `hostile_scripts_end_and_leave_replicas_equal` checks this.
 //!
 //! The interpreter runs in a child process. Lua 5.1 cannot interrupt its pattern matching, and a
 //! script can overflow its C stack, so a thread could neither be stopped nor survive.

@@ -1,4 +1,4 @@
-//! The persistent formats. If one of these tests fails, existing data has become unreadable.
+//! The stable formats. If one of these tests fails, a cluster cannot be upgraded to this version.
 
 use super::*;
 

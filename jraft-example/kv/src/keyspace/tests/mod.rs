@@ -1,5 +1,6 @@
 //! Tests of a shard on a real database, without processes.
 
+mod entry_size;
 mod formats;
 mod model;
 mod replay;
@@ -9,7 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_core::store::{Call, CallKind, Location, Recording, Store};
 use jraft_db::rows::{self, Rows};
 use tempfile::TempDir;
 
@@ -55,11 +56,27 @@ impl Database {
         Self(Rows::open(&Location::new(dir.path(), "shard".parse().unwrap())).unwrap(), dir)
     }
 
+    /// Records the writes of `f` and then replays them, as a group does.
     fn commit<T>(&self, f: impl FnOnce(&mut Keyspace<'_>) -> io::Result<T>) -> T {
         let db = self.0.begin().unwrap();
-        let result = Keyspace::update(&db, f).unwrap();
-        self.0.commit(db, &MetadataChange::default()).unwrap();
-        result
+        let mut f = Some(f);
+        let mut result = None;
+        let recording = self.0.record(&db, &Call::new(CallKind::Command), &mut || {
+            result = Some(Keyspace::update(&db, f.take().unwrap())?);
+            Ok(())
+        });
+        let writes = match recording.unwrap() {
+            Recording::Writes(writes) => writes,
+            failure => panic!("{failure:?}"),
+        };
+        drop(db);
+
+        if !writes.is_empty() {
+            let db = self.0.begin().unwrap();
+            self.0.replay(&db, &writes).unwrap();
+            self.0.commit(db, b"header").unwrap();
+        }
+        result.unwrap()
     }
 
     fn execute(&self, batch: Vec<Write>) -> Vec<Reply> {

@@ -99,7 +99,7 @@ fn shard_matches_model() {
 #[test]
 fn scan_returns_keys_with_equal_hashes_in_one_page() {
     let database = Database::new();
-    let db = database.0.begin().unwrap();
+    let db = database.rows().fork();
     for (hash, key) in [(0, ""), (0, "a"), (1, "b"), (1, "c"), ((1 << HASH_BITS) - 1, "d")] {
         db.put(row_key(ITEMS, hash, key.as_bytes()), [0; 10]);
     }

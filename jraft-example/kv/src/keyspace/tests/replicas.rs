@@ -24,7 +24,7 @@ impl Replica {
         let builder = RaftGroupService::builder("shard", address).initial_conf(members);
         let builder = builder.runtime(runtime).in_memory().database_dir(dir.path());
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let service = Shard::start(builder).await.unwrap();
+        let service = builder.start_stored::<Shard>().await.unwrap();
         let replica = service.handle().clone();
         service
             .serve_async::<ShardApi, _>(Shard::allow, move |it| Shard::query(replica.clone(), it))
