@@ -45,7 +45,7 @@ impl Sharded for InMemory {
 
 pub(super) struct InRows;
 
-fn read_row(db: &rows::View) -> i64 {
+pub(super) fn read_row(db: &rows::View) -> i64 {
     db.get("sum").unwrap().map_or(0, |row| i64::from_be_bytes(row[..].try_into().unwrap()))
 }
 

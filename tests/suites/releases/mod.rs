@@ -4,21 +4,21 @@
 
 mod apps;
 mod frames;
+mod replication;
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use jraft_cluster::admin::{Admin, InitOptions};
 use jraft_cluster::{Cluster, ClusterBuilder, ClusterClient, Sharded};
-use jraft_core::{AppHandle, LogId, RaftGroupService};
 use jraft_test_support::process;
 use jraft_tests::programs::root;
 use jraft_tests::world::World;
 
 use self::apps::{InMemory, InRows, InSqlite, Sum};
 use self::frames::Recording;
+use self::replication::{follow, record_frames};
 
 const FIRST: &str = "127.0.0.1:8081";
 const SECOND: &str = "127.0.0.1:8082";
@@ -87,14 +87,7 @@ fn calls_recorded_machine() {
 #[test]
 fn installs_snapshot_and_entries_of_recorded_leader() {
     for_each_release(|dir| {
-        let world = World::with_virtual_time();
-        let follower = member(&world, &dir.join("new"), SECOND, SECOND);
-        Recording::load(&dir.join("to-leader")).replay_responses(&world, FIRST);
-        Recording::load(&dir.join("to-follower")).replay_requests(&world, SECOND);
-        world.wait(Duration::from_millis(100));
-        assert_ne!(follower.node().status().snapshot, LogId::NONE);
-        assert_eq!(world.block_on(follower.handle().read_local(|it| it.0)).unwrap(), 111);
-        assert_eq!(world.block_on(follower.handle().read(|it| it.0)).unwrap(), 111);
+        for_each_store(dir, [follow::<InMemory>, follow::<InRows>, follow::<InSqlite>])
     });
 }
 
@@ -105,7 +98,10 @@ fn current_version_is_recorded() {
     let dir = &temp.path().join("release");
     for_each_store(dir, [record_data::<InMemory>, record_data::<InRows>, record_data::<InSqlite>]);
     record_client(dir, &temp.path().join("copy"));
-    record_members(dir, temp.path());
+    for_each_store(
+        dir,
+        [record_frames::<InMemory>, record_frames::<InRows>, record_frames::<InSqlite>],
+    );
     let archive = root().join(concat!("tests/releases/", env!("CARGO_PKG_VERSION"), ".tar.gz"));
     if jraft_tests::env_setting("JRAFT_RECORD_RELEASE").is_some() && !archive.exists() {
         run(Command::new("tar")
@@ -140,43 +136,6 @@ fn record_client(dir: &Path, copy: &Path) {
     let recording = Recording::start(&world, FIRST, BEHIND_FIRST);
     write_json(&dir.join("client.json"), world.block_on(run_client(&world)));
     recording.save(&dir.join("client"));
-}
-
-/// Adds a member, which installs a snapshot, receives entries, forwards a command and reads.
-fn record_members(dir: &Path, data: &Path) {
-    let world = World::with_virtual_time();
-    let to_leader = Recording::start(&world, FIRST, BEHIND_FIRST);
-    let to_follower = Recording::start(&world, SECOND, BEHIND_SECOND);
-    let leader = member(&world, &data.join("1"), FIRST, BEHIND_FIRST);
-    let follower = member(&world, &data.join("2"), SECOND, BEHIND_SECOND);
-    world.block_on(async {
-        leader.handle().propose(1).await.unwrap();
-        leader.node().snapshot().await.unwrap();
-        // A timer compacts the log.
-        world.env().sleep(Duration::from_secs(5)).await;
-        leader.handle().propose(10).await.unwrap();
-        leader.node().add_peer(SECOND.parse().unwrap()).await.unwrap();
-        follower.handle().propose(100).await.unwrap();
-        assert_eq!(follower.handle().read(|it| it.0).await.unwrap(), 111);
-    });
-    world.wait(Duration::from_millis(300));
-    to_leader.save(&dir.join("to-leader"));
-    to_follower.save(&dir.join("to-follower"));
-}
-
-fn member(
-    world: &World,
-    data: &Path,
-    id: &str,
-    listen: &str,
-) -> RaftGroupService<AppHandle<InMemory>> {
-    let builder = RaftGroupService::builder("sum", id)
-        .runtime(&world.runtime().build().unwrap())
-        .listen(listen)
-        .data_dir(data)
-        .configure(|it| it.raft.log_retention_bytes = 0);
-    let builder = if id == FIRST { builder.initial_conf(id) } else { builder };
-    world.block_on(builder.start_app(InMemory::default())).unwrap()
 }
 
 fn machine(world: &World, data: &Path) -> ClusterBuilder {
