@@ -12,7 +12,7 @@ struct Bank;
 impl StoredApp for Bank {
     type Store = Sqlite;
     type Command = (String, i32); // the account and the amount
-    type Reply = Result<i64, String>; // the new balance, or why nothing has changed
+    type Reply = i64; // the new balance
 
     fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         let sql = "CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT CHECK(balance >= 0))";
@@ -23,12 +23,11 @@ impl StoredApp for Bank {
         db: &Transaction,
         _: &ApplyContext,
         (name, amount): Self::Command,
-    ) -> Result<Self::Reply, ApplyError> {
+    ) -> Result<i64, ApplyError> {
+        db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, 0)", [&name])?;
+        // An overdraft violates the constraint. That error undoes the whole command.
         let add = "UPDATE accounts SET balance = balance + ?2 WHERE name = ?1 RETURNING balance";
-        Ok(db.attempt(|| {
-            db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, 0)", [&name])?;
-            db.query_row(add, (&name, amount), |row| row.get(0))
-        })?)
+        Ok(db.query_row(add, (&name, amount), |row| row.get(0))?)
     }
 }
 
@@ -52,5 +51,22 @@ async fn execute(bank: &StoredHandle<Bank>, line: &str) -> Result<i64, Box<dyn E
         return Ok(bank.read(|db| db.query_row(sql, [], |row| row.get(0))).await??);
     }
     let (name, amount) = line.split_once(' ').ok_or("type a name and an amount")?;
-    Ok(bank.propose((name.to_owned(), amount.parse()?)).await??)
+    Ok(bank.propose((name.to_owned(), amount.parse()?)).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Bank;
+
+    #[test]
+    fn overdraft_fails_and_changes_nothing() {
+        let mut bank = jraft_db::test_app::<Bank>();
+        assert_eq!(bank.apply(("ann".into(), 5)).unwrap(), 5);
+
+        let error = bank.apply(("bob".into(), -1)).unwrap_err();
+        assert!(error.to_string().contains("CHECK constraint failed"), "{error}");
+        let sql = "SELECT count(*) FROM accounts";
+        let accounts: i64 = bank.read(|db| db.query_row(sql, [], |row| row.get(0))).unwrap();
+        assert_eq!(accounts, 1);
+    }
 }

@@ -232,6 +232,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let reason = match error {
             Error::Rejected(reason) => return Self::rejected(reason),
+            Error::Command(reason) => return Self::rejected(reason),
             Error::Unknown(status) => status.to_string(),
             other @ Error::ReplyUnavailable { .. } => other.to_string(),
         };

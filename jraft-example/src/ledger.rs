@@ -7,7 +7,7 @@ use jraft_core::store::Store;
 use jraft_core::{ApplyContext, ApplyError, StoredApp};
 use jraft_db::rows::{self, Rows};
 #[cfg(feature = "sqlite")]
-use jraft_db::sqlite::{self, Sqlite, rusqlite::OptionalExtension};
+use jraft_db::sqlite::{self, Sqlite, rusqlite, rusqlite::OptionalExtension};
 
 use crate::counter::Add;
 
@@ -22,8 +22,8 @@ pub trait Table: Store {
     fn put(db: &Self::Transaction, key: u64, value: &[u8]) -> Result<(), ApplyError>;
     /// Returns the row with the highest key.
     fn last(db: &Self::View) -> Result<Option<(u64, Vec<u8>)>, ApplyError>;
-    /// Returns a view that includes the writes of a transaction.
-    fn view_of(db: &Self::Transaction) -> &Self::View;
+    /// Like [`Self::last`], but in a transaction.
+    fn last_in(db: &Self::Transaction) -> Result<Option<(u64, Vec<u8>)>, ApplyError>;
 }
 
 /// The application. The key of a row is the number of the addition, and its value the sum so far.
@@ -36,8 +36,7 @@ impl<S: Table> Ledger<S> {
     /// # Errors
     /// Fails if the database cannot be read.
     pub fn count_and_value(db: &S::View) -> Result<(u64, i64), ApplyError> {
-        let Some((count, value)) = S::last(db)? else { return Ok((0, 0)) };
-        Ok((count, i64::from_be_bytes(value[..].try_into()?)))
+        decode(S::last(db)?)
     }
 }
 
@@ -51,11 +50,17 @@ impl<S: Table> StoredApp for Ledger<S> {
     }
 
     fn apply(db: &S::Transaction, _: &ApplyContext, add: Add) -> Result<Option<i64>, ApplyError> {
-        let (count, value) = Self::count_and_value(S::view_of(db))?;
+        let (count, value) = decode(S::last_in(db)?)?;
         let Some(sum) = value.checked_add(add.delta) else { return Ok(None) };
         S::put(db, count + 1, &sum.to_be_bytes())?;
         Ok(Some(sum))
     }
+}
+
+/// Returns the number of additions and the value of the counter, given the last row.
+fn decode(last_row: Option<(u64, Vec<u8>)>) -> Result<(u64, i64), ApplyError> {
+    let Some((count, value)) = last_row else { return Ok((0, 0)) };
+    Ok((count, i64::from_be_bytes(value[..].try_into()?)))
 }
 
 impl Table for Rows {
@@ -69,8 +74,8 @@ impl Table for Rows {
         Ok(Some((u64::from_be_bytes(key[..].try_into()?), value.into())))
     }
 
-    fn view_of(db: &rows::Transaction) -> &rows::View {
-        db
+    fn last_in(db: &rows::Transaction) -> Result<Option<(u64, Vec<u8>)>, ApplyError> {
+        Self::last(db)
     }
 }
 
@@ -86,12 +91,18 @@ impl Table for Sqlite {
     }
 
     fn last(db: &sqlite::View) -> Result<Option<(u64, Vec<u8>)>, ApplyError> {
-        let sql = "SELECT key, value FROM rows ORDER BY key DESC LIMIT 1";
-        let row = db.query_row(sql, [], |row| Ok((i64::cast_unsigned(row.get(0)?), row.get(1)?)));
-        Ok(row.optional()?)
+        Ok(db.query_row(SELECT_LAST, [], key_and_value).optional()?)
     }
 
-    fn view_of(db: &sqlite::Transaction) -> &sqlite::View {
-        db
+    fn last_in(db: &sqlite::Transaction) -> Result<Option<(u64, Vec<u8>)>, ApplyError> {
+        Ok(db.query_row(SELECT_LAST, [], key_and_value).optional()?)
     }
 }
+
+#[cfg(feature = "sqlite")]
+fn key_and_value(row: &rusqlite::Row<'_>) -> rusqlite::Result<(u64, Vec<u8>)> {
+    Ok((i64::cast_unsigned(row.get(0)?), row.get(1)?))
+}
+
+#[cfg(feature = "sqlite")]
+const SELECT_LAST: &str = "SELECT key, value FROM rows ORDER BY key DESC LIMIT 1";

@@ -244,7 +244,7 @@ async fn write(target: &mut Target, delta: i64, stats: &WorkloadStats) {
             stats.reply_sum.fetch_add(value, Ordering::Relaxed);
             target.record_value(value, delta, stats);
         }
-        Ok(None) | Err(Error::Rejected(_)) => {
+        Ok(None) | Err(Error::Rejected(_) | Error::Command(_)) => {
             stats.failed.fetch_add(1, Ordering::Relaxed);
             real_time::sleep(REJECTION_BACKOFF).await;
         }

@@ -302,7 +302,7 @@ impl Run {
     fn record_failure(&self, error: &Error) {
         let counts = &mut self.results().0;
         match error {
-            Error::Rejected(_) => counts.rejected += 1,
+            Error::Rejected(_) | Error::Command(_) => counts.rejected += 1,
             _ => counts.unknown += 1,
         }
     }
