@@ -104,19 +104,25 @@ mount_disk() { # MEMBER SIZE: mounts a dedicated file system for the member's da
 freeze() { fsfreeze -f "$work_dir/data$1"; } # MEMBER
 thaw() { fsfreeze -u "$work_dir/data$1"; }
 cut_power() { # kills all members, and discards what their file systems have not fsynced
-  local i
   kill -KILL "${pid[@]}"
+  shut_down_disks
+  wait "${pid[@]}"
+  remount_disks
+} 2> >(grep -v Killed >&2)
+shut_down_disks() {
   # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
   python3 -c '
 import fcntl, os, struct, sys
 for path in sys.argv[1:]:
     fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587D, struct.pack("I", 2))
 ' "$work_dir"/data? || abort "cannot shut down a file system"
-  wait "${pid[@]}"
+}
+remount_disks() { # waits until the files are closed
+  local i
   for i in 1 2 3; do
-    umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
+    retry_for 5 umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
   done
-} 2> >(grep -v Killed >&2)
+}
 
 # --- Members. They are not started with `in_namespace`, because `$!` would then be the PID of a
 # subshell instead of the member.

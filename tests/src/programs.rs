@@ -14,8 +14,9 @@ pub fn program(name: &str) -> PathBuf {
     let dir = DIR.get_or_init(|| {
         // Naming a test selects the features of `cargo test --workspace`, whose libraries are then
         // reused.
-        let output =
-            cargo(&["build", "--workspace", "--bins", "--example=sharded_bank", "--test=tidy"]);
+        let targets = ["--bins", "--example=sharded_bank", "--test=tidy"];
+        let command = ["build", "--workspace", "--features=jraft-bench/sqlite"];
+        let output = cargo(&[command, targets].concat());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         profile_dir(&std::env::current_exe().unwrap()).to_owned()
     });

@@ -60,6 +60,21 @@ fn state_on_disk_survives_kills_and_lost_disks() {
     check_kill_loop(&["--on-disk", "--random", "--mode", "wipe", "--groups", "3"], "2");
 }
 
+/// The scenario `faulty-app` in `tests/faults` is the long version of this test, with power losses.
+#[test]
+#[ignore = "upgrades and kills processes for a minute"]
+fn errors_panics_and_broken_releases_leave_equal_databases_and_exact_sums() {
+    for store in ["rows", "sqlite"] {
+        let dir = tempfile::tempdir().unwrap();
+        let arguments = ["run", dir.path().to_str().unwrap(), "--store", store, "--kills", "5"];
+        let output = run("faulty-app", &arguments);
+        if !output.status.success() {
+            let progress = String::from_utf8_lossy(&output.stderr);
+            panic!("{store}: {progress}the logs are in {}", dir.keep().display());
+        }
+    }
+}
+
 /// The leader is repeatedly killed or paused, while remote clients write continuously. They may see
 /// a delay, but no error or unknown outcome.
 ///

@@ -32,9 +32,9 @@ struct Process {
 }
 
 impl Server {
-    /// Creates a server without starting it. `arguments` are passed on its command line, after the
-    /// data directory.
-    pub(super) const fn new(
+    /// Creates a server without starting it. Its command line is
+    /// `executable server DIR ARGUMENTS --exit-on-eof`.
+    pub const fn new(
         peer: PeerId,
         dir: PathBuf,
         executable: PathBuf,
