@@ -356,18 +356,45 @@ type SendResponse<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
 ///     reply.send(Ok(UserMessage::new("demo.Echo", request.body)));
 /// }
 /// ```
-pub struct Replier<T = UserMessage>(Option<SendResponse<T>>);
+pub struct Replier<T = UserMessage> {
+    send: Option<SendResponse<T>>,
+    /// Closed once the caller has stopped waiting. `None` if the transport cannot detect that.
+    caller: Option<oneshot::Sender<()>>,
+}
 
 impl<T> Replier<T> {
     /// Creates a replier that passes the response to the closure `send`. The closure runs on the
     /// thread that uses or drops the replier.
     pub fn new(send: impl FnOnce(Result<T, Status>) + Send + Sync + 'static) -> Self {
-        Self(Some(Box::new(send)))
+        Self { send: Some(Box::new(send)), caller: None }
+    }
+
+    /// Makes [`abandoned`](Self::abandoned) resolve once the receiver of `caller` is dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_caller(mut self, caller: oneshot::Sender<()>) -> Self {
+        self.caller = Some(caller);
+        self
+    }
+
+    /// Waits until the caller has stopped waiting for the response, because its timeout has expired
+    /// or its connection has closed. A handler can then stop any work that has no side effects.
+    ///
+    /// Never resolves for a replier from [`new`](Self::new).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn abandoned(&mut self) {
+        match &mut self.caller {
+            Some(caller) => caller.closed().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Sends the response. An error is sent as SOFAJRaft's `ErrorResponse`.
     pub fn send(mut self, result: Result<T, Status>) {
-        if let Some(send) = self.0.take() {
+        if let Some(send) = self.send.take() {
             send(result);
         }
     }
@@ -378,21 +405,25 @@ impl<T: Send + 'static> Replier<T> {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the response is discarded.
+    /// If the future is dropped, the request is [abandoned](Self::abandoned), and its response is
+    /// discarded.
     #[expect(clippy::missing_panics_doc, reason = "a dropped replier still responds")]
     pub fn channel() -> (Self, BoxFuture<'static, Result<T, Status>>) {
         let (sender, response) = oneshot::channel();
+        let (caller, waiting) = oneshot::channel();
         // The receiver may have been dropped.
-        let reply = Self::new(move |result| drop(sender.send(result)));
-        let response =
-            async move { response.await.expect("a replier responds even when it is dropped") };
+        let reply = Self::new(move |result| drop(sender.send(result))).with_caller(caller);
+        let response = async move {
+            let _waiting = waiting;
+            response.await.expect("a replier responds even when it is dropped")
+        };
         (reply, Box::pin(response))
     }
 }
 
 impl<T> Drop for Replier<T> {
     fn drop(&mut self) {
-        if let Some(send) = self.0.take() {
+        if let Some(send) = self.send.take() {
             let text = "the request was dropped without a response";
             send(Err(Status::new(RaftError::EINTERNAL, text)));
         }

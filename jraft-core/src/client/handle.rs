@@ -192,6 +192,8 @@ impl<P: Api> GroupClient<P> {
     ///   (`ETIMEDOUT`, with the reason in the message).
     /// - [`Error::Unknown`]: the command may have been applied. A member received it, but no
     ///   result arrived before the timeout.
+    /// - [`Error::Command`]: the `apply` of a `StoredApp` has failed, and changed nothing. The
+    ///   error is committed like a reply, so the client does not retry the command.
     /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable) with `ENOENT`: the command was
     ///   applied, but its reply was lost or did not fit into the response, and the group does not
     ///   store it. The replies in one response may fill half of `max_frame_bytes`. Replies of more
@@ -249,7 +251,7 @@ impl<P: Api> GroupClient<P> {
     /// answer cannot be decoded.
     ///
     /// # Cancel safety
-    /// Cancel safe.
+    /// Cancel safe. A member stops running the query once the current attempt has timed out.
     pub async fn query(&self, query: P::Query) -> Result<P::Answer, Rejection> {
         let body = self.shared.encode(query)?;
         self.shared.call(Kind::Query, body).await.and_then(decode).map_err(to_rejection)

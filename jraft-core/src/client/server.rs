@@ -79,8 +79,11 @@ impl<A: Application> RaftGroupService<AppHandle<A>> {
     ///
     /// `query` is called once this member has applied every command that was acknowledged before
     /// the query was sent, so [`read_local`](AppHandle::read_local) is linearizable in it. Its
-    /// future is polled on the event loop, and must not block. It must also limit how long it
-    /// waits: it delays other queries, and is not dropped when the client gives up.
+    /// future is polled on the event loop, and must not block. While it waits, it delays the other
+    /// queries of the same request.
+    ///
+    /// The future is dropped when the client's connection closes, or within five seconds after its
+    /// [attempt](super::Client::timeout) has timed out. That also interrupts a read of a database.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -190,9 +193,12 @@ where
         self.0.max_call_bytes() as usize + 2 * CALL_OVERHEAD
     }
 
-    fn handle(&self, request: UserRequest, reply: Replier) {
+    fn handle(&self, request: UserRequest, mut reply: Replier) {
         let server = Arc::clone(&self.0);
-        let task = async move { reply.send(server.respond(request).await) };
+        let task = async move {
+            let response = server.respond(request, &mut reply).await;
+            reply.send(response);
+        };
         self.0.member.node().inner().event_loop.spawn(task);
     }
 }
@@ -201,7 +207,11 @@ impl<P: Api, F> Server<P, F>
 where
     F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
 {
-    async fn respond(self: &Arc<Self>, request: UserRequest) -> Result<UserMessage, Status> {
+    async fn respond(
+        self: &Arc<Self>,
+        request: UserRequest,
+        replier: &mut Replier,
+    ) -> Result<UserMessage, Status> {
         // A custom transport may not have checked, and a local client does not.
         self.authorize_sender(request.identity.as_deref())?;
         let (header, calls) = self.decode_request(&request)?;
@@ -221,7 +231,7 @@ where
             self.start_in_pool(request.clone(), retry_until).await?
         };
 
-        let results = self.complete_all(started, retry_until).await;
+        let results = self.complete_all(started, retry_until, replier).await;
         Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
     }
 
@@ -298,6 +308,7 @@ where
         &self,
         started: Vec<Started<P::Query>>,
         retry_until: MonoTime,
+        replier: &mut Replier,
     ) -> Vec<CommandResult> {
         let has_queries = started.iter().any(|call| matches!(call, Started::Query(_)));
         // All queries of the request share one barrier.
@@ -338,7 +349,9 @@ where
             && let Some((position, query)) = queries.pop()
         {
             let answer = match &barrier {
-                Ok(index) => self.answer(query, &mut buffer).await.map(|answer| (*index, answer)),
+                Ok(index) => {
+                    self.answer(query, &mut buffer, replier).await.map(|answer| (*index, answer))
+                }
                 Err(error) => Err(error.clone().into()),
             };
             results[position] = match answer {
@@ -353,9 +366,23 @@ where
         results
     }
 
-    async fn answer(&self, query: P::Query, buffer: &mut BytesMut) -> Result<Bytes, Status> {
+    /// Runs a query for as long as the client waits for the response.
+    async fn answer(
+        &self,
+        query: P::Query,
+        buffer: &mut BytesMut,
+        replier: &mut Replier,
+    ) -> Result<Bytes, Status> {
         let answer = async { Ok(encode_reply(buffer, &(self.query)(query).await?)) };
-        AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|_| Err(self.panic_error()))
+        tokio::select! {
+            biased;
+            () = replier.abandoned() => {
+                Err(Status::new(RaftError::ETIMEDOUT, "the client has stopped waiting"))
+            }
+            result = AssertUnwindSafe(answer).catch_unwind() => {
+                result.unwrap_or_else(|_| Err(self.panic_error()))
+            }
+        }
     }
 
     /// Returns the result of a call on which application code has panicked. It is final, because a

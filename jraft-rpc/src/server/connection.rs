@@ -12,7 +12,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, RaftError, Status};
 use parking_lot::Mutex;
 use slog::Level;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::context::Context;
 use super::guests::Guest;
@@ -233,6 +233,7 @@ impl Connection {
     }
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
+    /// Keeps `waiting` until then, or until the connection closes.
     ///
     /// # Errors
     /// Returns the reason to reject an application request: it would exceed its share of this
@@ -242,6 +243,7 @@ impl Connection {
         &self,
         request: &RequestFrame,
         handler: Handler,
+        waiting: Option<oneshot::Receiver<()>>,
     ) -> Result<u64, &'static str> {
         let Context { env, options, limits, .. } = &*self.context;
         // Set a deadline. Without one, a request that never gets a response would count toward the
@@ -265,7 +267,8 @@ impl Connection {
             let is_ordered = handler == Handler::NodeInOrder;
             let position =
                 if is_ordered { Some(state.order.reserve(&request.header)) } else { None };
-            Ok(state.in_flight.add(Request { reply_to, position, bytes, name, deadline }))
+            let request = Request { reply_to, position, bytes, name, deadline, _waiting: waiting };
+            Ok(state.in_flight.add(request))
         })
     }
 

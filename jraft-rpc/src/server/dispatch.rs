@@ -6,6 +6,7 @@ use jraft_spi::identity::Access;
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
 use jraft_spi::{RaftError, Status};
+use tokio::sync::oneshot;
 
 use super::access::{denial_reason, impersonation_reason, max_body_bytes, required_access};
 use super::connection::Connection;
@@ -183,7 +184,8 @@ fn track_request<T: 'static>(
     handler: Handler,
     to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
-    let sequence = match connection.track_request(request, handler) {
+    let (caller, waiting) = (handler == Handler::Application).then(oneshot::channel::<()>).unzip();
+    let sequence = match connection.track_request(request, handler, waiting) {
         Ok(sequence) => sequence,
         Err(reason) => {
             let reply_to = ReplyTo::for_request(request);
@@ -195,11 +197,15 @@ fn track_request<T: 'static>(
     // A strong reference would form a cycle: the node holds the replier, and the connection holds
     // the node.
     let connection = Arc::downgrade(connection);
-    Some(Replier::new(move |result| {
+    let reply = Replier::new(move |result| {
         if let Some(connection) = connection.upgrade() {
             connection.respond(sequence, result.map_or_else(Content::Error, to_content));
         }
-    }))
+    });
+    Some(match caller {
+        Some(caller) => reply.with_caller(caller),
+        None => reply,
+    })
 }
 
 fn handle_user_request(

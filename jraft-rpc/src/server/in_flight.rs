@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use jraft_spi::RuntimeOptions;
 use jraft_spi::env::MonoTime;
+use tokio::sync::oneshot;
 
 use super::order::Position;
 use super::response::ReplyTo;
@@ -55,6 +56,8 @@ pub(super) struct Request {
     pub(super) name: Option<Box<[u8]>>,
     /// When the sender's timeout expires.
     pub(super) deadline: MonoTime,
+    /// Dropping this notifies an application's handler that the request is abandoned.
+    pub(super) _waiting: Option<oneshot::Receiver<()>>,
 }
 
 impl InFlight {
