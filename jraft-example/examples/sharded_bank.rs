@@ -19,9 +19,8 @@ use std::time::Duration;
 use clap::Parser;
 use futures_util::future::join_all;
 use jraft_cluster::cli::{MachineArgs, TlsArgs};
-use jraft_cluster::{BoxError, ClusterClient, Leader, Shard, Sharded};
-use jraft_core::{ApplyContext, ApplyError, StoredApp, StoredHandle, client::Api, store::Stored};
-use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StartError};
+use jraft_cluster::{BoxError, ClusterClient, InDatabase, Leader, Replica, Shard, Sharded};
+use jraft_core::{ApplyContext, ApplyError, StoredApp, client::Api};
 use jraft_db::sqlite::{Sqlite, Transaction, View, rusqlite};
 use serde::{Deserialize, Serialize};
 
@@ -46,43 +45,38 @@ pub(crate) enum Command {
 impl StoredApp for Bank {
     type Store = Sqlite;
     type Command = Command;
-    type Reply = Result<(), String>;
+    type Reply = ();
 
     fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(SCHEMA)?)
     }
 
-    fn apply(
-        db: &Transaction,
-        context: &ApplyContext,
-        command: Command,
-    ) -> Result<Self::Reply, ApplyError> {
-        let id = context.id.fencing_token().cast_signed();
-        Ok(db.attempt(|| execute(db, id, command))?)
-    }
-}
-
-fn execute(db: &Transaction, id: i64, command: Command) -> rusqlite::Result<()> {
-    match command {
-        Command::Transfer { from, to, to_shard, amount } => {
-            add_to_balance(db, &from, -i64::from(amount))?;
-            db.execute("INSERT INTO outbox VALUES(?1, ?2, ?3, ?4)", (to_shard, id, to, amount))?;
-        }
-        Command::Receive { from_shard, credits } => {
-            let advance = "INSERT INTO received VALUES(?1, ?2)
-                           ON CONFLICT DO UPDATE SET last_id = ?2 WHERE last_id < ?2";
-            for (id, name, amount) in credits {
-                let is_new = db.execute(advance, (from_shard, id))? == 1;
-                if is_new {
-                    add_to_balance(db, &name, amount.into())?;
+    // An error, such as the `CHECK` of an overdrawn account, undoes the command and fails its call.
+    fn apply(db: &Transaction, context: &ApplyContext, command: Command) -> Result<(), ApplyError> {
+        match command {
+            Command::Transfer { from, to, to_shard, amount } => {
+                add_to_balance(db, &from, -i64::from(amount))?;
+                let id = context.id.fencing_token().cast_signed();
+                let send = "INSERT INTO outbox VALUES(?1, ?2, ?3, ?4)";
+                db.execute(send, (to_shard, id, to, amount))?;
+            }
+            Command::Receive { from_shard, credits } => {
+                let advance = "INSERT INTO received VALUES(?1, ?2)
+                               ON CONFLICT DO UPDATE SET last_id = ?2 WHERE last_id < ?2";
+                for (id, name, amount) in credits {
+                    let is_new = db.execute(advance, (from_shard, id))? == 1;
+                    if is_new {
+                        add_to_balance(db, &name, amount.into())?;
+                    }
                 }
             }
+            Command::Confirm { to_shard, last_id } => {
+                let delete = "DELETE FROM outbox WHERE shard = ?1 AND id <= ?2";
+                db.execute(delete, (to_shard, last_id))?;
+            }
         }
-        Command::Confirm { to_shard, last_id } => {
-            db.execute("DELETE FROM outbox WHERE shard = ?1 AND id <= ?2", (to_shard, last_id))?;
-        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn add_to_balance(db: &Transaction, name: &str, amount: i64) -> rusqlite::Result<()> {
@@ -93,25 +87,19 @@ fn add_to_balance(db: &Transaction, name: &str, amount: i64) -> rusqlite::Result
 
 impl Api for Bank {
     type Command = Command;
-    type Reply = Result<(), String>;
+    type Reply = ();
     type Query = String; // a pattern for the names of accounts, such as `ann` or `*`
-    type Answer = Result<i64, String>; // the sum of their balances
+    type Answer = i64; // the sum of their balances
 }
 
-type Replica = StoredHandle<Bank>;
-
 impl Sharded for Bank {
-    type App = Stored<Self>;
+    type State = InDatabase;
     type Api = Self;
 
-    async fn start(builder: RaftGroupBuilder) -> Result<RaftGroupService<Replica>, StartError> {
-        builder.start_stored().await
-    }
-
-    async fn query(replica: Replica, pattern: String) -> Result<Result<i64, String>, Rejection> {
+    async fn query(replica: Replica<Self>, pattern: String) -> Result<i64, BoxError> {
         let sql = "SELECT ifnull(sum(balance), 0) FROM accounts WHERE name GLOB ?1";
-        let sum = replica.read_local(|db| db.query_row(sql, [pattern], |row| row.get(0))).await?;
-        Ok(sum.map_err(|error| error.to_string()))
+        let sum = replica.read_local(|db| db.query_row(sql, [pattern], |row| row.get(0))).await??;
+        Ok(sum)
     }
 
     async fn lead(leader: &Leader<Self>) -> Result<(), BoxError> {
@@ -141,8 +129,8 @@ async fn deliver(leader: &Leader<Bank>, to: &Shard<Bank>) -> Result<(), BoxError
     });
     let (last_id, credits) = pending.await?;
 
-    to.propose(Command::Receive { from_shard, credits }).await??;
-    Ok(leader.replica.propose(Command::Confirm { to_shard, last_id }).await??)
+    to.propose(Command::Receive { from_shard, credits }).await?;
+    Ok(leader.replica.propose(Command::Confirm { to_shard, last_id }).await?)
 }
 
 fn read_outbox(db: &View, to_shard: u32) -> rusqlite::Result<Vec<Credit>> {
@@ -158,13 +146,13 @@ pub(crate) async fn transfer(
 ) -> Result<(), BoxError> {
     let to_shard = bank.shard_for(to).number() as u32;
     let command = Command::Transfer { from: from.into(), to: to.into(), to_shard, amount };
-    Ok(bank.shard_for(from).propose(command).await??)
+    Ok(bank.shard_for(from).propose(command).await?)
 }
 
 pub(crate) async fn balance(bank: &ClusterClient<Bank>, pattern: &str) -> Result<i64, BoxError> {
     let mut sum = 0;
     for shard in bank.shards() {
-        sum += shard.query(pattern.into()).await??;
+        sum += shard.query(pattern.into()).await?;
     }
     Ok(sum)
 }

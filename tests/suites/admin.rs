@@ -183,7 +183,7 @@ impl<const VERSION: u32> App for Number<VERSION> {
 
 #[test]
 #[ignore = "builds jraft-admin"]
-fn status_shows_versions_only_while_they_differ() {
+fn status_shows_versions_and_whether_rollback_is_possible() {
     let world = World::with_tcp();
     let [old, new] = world.addresses();
     let admin = Admin { peers: format!("{old},{new}") };
@@ -199,13 +199,16 @@ fn status_shows_versions_only_while_they_differ() {
     let line = |me: &str| status.lines().find(|line| line.starts_with(me)).unwrap().to_owned();
     assert!(line(&old).ends_with("; app version 1"), "{status}");
     assert!(line(&new).ends_with("; app version 2"), "{status}");
+    let pending = "App version 1 is active. A rollback from version 2 is still possible.";
+    assert!(status.contains(pending), "{status}");
 
     block_on(first.shutdown()).unwrap();
     world.until("the port is closed", || TcpStream::connect(&old).is_err());
     let first = block_on(builder(&old, "old").start_app(Number::<2>(0))).unwrap();
-    block_on(first.node().wait_for_leader(Duration::from_secs(30))).unwrap();
+    world.until("the version is raised", || first.handle().common_version() == 2);
     let (_, status, _) = admin.run(&["status"]);
-    assert!(!status.contains("app version"), "{status}");
+    let done = "App version 2 is active. A rollback to an earlier version is no longer possible.";
+    assert!(status.contains(done), "{status}");
     block_on(first.shutdown()).unwrap();
     block_on(second.shutdown()).unwrap();
 }

@@ -15,6 +15,7 @@ mod counter_options;
 mod locks;
 mod members;
 mod releases;
+mod sharded_apps;
 mod sharded_errors;
 mod status_port;
 mod tls;

@@ -200,7 +200,7 @@ impl Load {
                 while !state.0.load(Relaxed) {
                     let to = format!("account{}", state.1.fetch_add(1, Relaxed) % 100);
                     block_on(transfer(&bank, "cash", &to, 1)).unwrap();
-                    block_on(bank.shard_for(&to).query(to)).unwrap().unwrap();
+                    block_on(bank.shard_for(&to).query(to)).unwrap();
                     thread::sleep(Duration::from_millis(20));
                 }
             };

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jraft_cluster::admin::{Admin, InitOptions};
-use jraft_cluster::{Cluster, ClusterBuilder, ClusterClient, Error, Sharded};
+use jraft_cluster::{
+    BoxError, Cluster, ClusterBuilder, ClusterClient, Error, InMemory, Replica, Sharded,
+};
 use jraft_core::client::Api;
 use jraft_core::members::ParseError;
 use jraft_core::rpc::RpcError;
 use jraft_core::storage::StorageError;
-use jraft_core::{
-    App, AppHandle, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StartError, TlsFiles,
-};
+use jraft_core::{App, Rejection, Runtime, TlsFiles};
 use jraft_test_support::certificates::Authority;
 use jraft_tests::world::World;
 use tempfile::TempDir;
@@ -38,16 +38,10 @@ impl Api for Nothing {
 }
 
 impl Sharded for Nothing {
-    type App = Self;
+    type State = InMemory;
     type Api = Self;
 
-    async fn start(
-        builder: RaftGroupBuilder,
-    ) -> Result<RaftGroupService<AppHandle<Self>>, StartError> {
-        builder.start_app(Self::default()).await
-    }
-
-    async fn query(_replica: AppHandle<Self>, (): ()) -> Result<(), Rejection> {
+    async fn query(_replica: Replica<Self>, (): ()) -> Result<(), BoxError> {
         Ok(())
     }
 }

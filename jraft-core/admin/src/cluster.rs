@@ -32,6 +32,9 @@ pub(crate) enum ClusterCommand {
         options: InitArgs,
     },
     /// Show the machines and any problems. Exits with 0 only if it is safe to restart any machine
+    ///
+    /// Also shows the application's versions. Exits with 1 if a migration, `on_time` or `wake_at`
+    /// has failed.
     Status,
     /// Move all replicas off machines, and remove them from the cluster
     ///
@@ -230,10 +233,11 @@ fn status_output(status: &ClusterStatus) -> Output {
 }
 
 fn format_status(status: &ClusterStatus) -> String {
-    let mut rows =
-        vec![["MACHINE", "ZONE", "SHARDS", "LEADS", "STATE", "METADATA"].map(String::from)];
+    let mut rows = vec![
+        ["MACHINE", "ZONE", "SHARDS", "LEADS", "VERSION", "STATE", "METADATA"].map(String::from),
+    ];
     rows.extend(status.machines.iter().map(machine_row));
-    let mut lines = align(&rows, |column| matches!(column, 2 | 3));
+    let mut lines = align(&rows, |column| matches!(column, 2..=4));
 
     // The first group is the placement group.
     let shards = count_of(status.groups.len() - 1, "shard");
@@ -241,13 +245,14 @@ fn format_status(status: &ClusterStatus) -> String {
     let balance = format_balance(status);
     let replacement = format_replacement(status.settings.replace_after);
     lines.push(format!("\n{}: {shards} with {replicas}, {balance}; {replacement}", status.name));
+    lines.push(format!("app version {} is active; {}", status.active_app_version, status.rollback));
 
     lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));
     lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n")
 }
 
-fn machine_row(machine: &MachineStatus) -> [String; 6] {
+fn machine_row(machine: &MachineStatus) -> [String; 7] {
     let health = if !machine.is_up {
         "down"
     } else if machine.not_ready.is_empty() {
@@ -261,6 +266,7 @@ fn machine_row(machine: &MachineStatus) -> [String; 6] {
         or_dash(machine.zone.as_ref()),
         machine.shards.to_string(),
         machine.leaders.to_string(),
+        or_dash(machine.app_version),
         state,
         machine.metadata.clone(),
     ]

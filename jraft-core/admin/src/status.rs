@@ -1,10 +1,8 @@
 //! The commands `status` and `groups`.
 
-use std::collections::BTreeSet;
-
 use jraft_core::PeerId;
 use jraft_core::admin::health::{
-    ClusterHealth, GroupHealth, Listing, MemberHealth, MemberRole, SharedProblem,
+    ClusterHealth, GroupHealth, Listing, MemberHealth, MemberRole, SharedProblem, UpgradeState,
 };
 use serde_json::json;
 
@@ -69,18 +67,26 @@ impl Admin {
 }
 
 pub(crate) fn format_processes(health: &ClusterHealth) -> String {
+    let versions = health.app_versions.filter(UpgradeState::is_relevant);
     let mut rows = vec![["PROCESS", "GROUPS", "LEADERS", "UNHEALTHY", ""].map(str::to_owned)];
     for process in &health.processes {
+        let mut notes = process.warnings.clone();
+        if versions.is_some() {
+            notes.extend(process.app_version.map(|version| format!("app version {version}")));
+        }
         rows.push([
             process.address.to_string(),
             process.groups.to_string(),
             process.leaders.to_string(),
             process.unhealthy.to_string(),
-            process.warnings.join("; "),
+            notes.join("; "),
         ]);
     }
     let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
     let mut text = format!("{}\n\n{table}\n", health.summary);
+    if let Some(versions) = versions {
+        text += &format!("\n{versions}");
+    }
     for SharedProblem { groups, example, problem, .. } in &health.problems {
         let example = if *groups == 1 { example.to_string() } else { format!("such as {example}") };
         text += &format!("\n{} ({example}): {}", count_of(*groups, "group"), problem.cause);
@@ -99,15 +105,17 @@ fn format_members(group: &GroupHealth) -> String {
         text += &format!(" Unhealthy: {}", unhealthy.join(", "));
     }
 
-    let versions: BTreeSet<u32> =
-        group.members.iter().filter_map(|member| member.app_version).collect();
+    let versions = group.app_versions.filter(UpgradeState::is_relevant);
     for member in &group.members {
         text += &format!("\n{}  {}", member.peer, describe_member(member));
-        if versions.len() > 1
+        if versions.is_some()
             && let Some(version) = member.app_version
         {
             text += &format!("; app version {version}");
         }
+    }
+    if let Some(versions) = versions {
+        text += &format!("\n{versions}");
     }
     text
 }

@@ -6,38 +6,54 @@ use std::time::Duration;
 use jraft_core::client::{Api, Request};
 use jraft_core::env::Env;
 use jraft_core::rpc::Identity;
+use jraft_core::store::Stored;
 use jraft_core::task::Application;
-use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, Rejection, StartError};
+use jraft_core::{App, AppHandle, RaftGroupBuilder, RaftGroupService, StartError, StoredApp};
 
 use crate::client::ClusterClient;
 use crate::protocol::is_trusted;
 
-/// Any error of an application's task.
+/// Any error of an application's query or task.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// The handle of one replica of `S`: an [`AppHandle`] for an [`App`], and a
+/// [`StoredHandle`](jraft_core::StoredHandle) for a [`StoredApp`].
+pub type Replica<S> = AppHandle<<<S as Sharded>::State as ShardState<S>>::App>;
+
 /// An application of which each shard runs one instance. The [guide](crate) has an example.
+///
+/// Implement it on the type that implements [`App`] or [`StoredApp`].
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` does not implement `Sharded`",
+    note = "a cluster runs an `App` or a `StoredApp` that also implements `jraft_cluster::Sharded`"
+)]
 pub trait Sharded: Sized + 'static {
-    /// The state machine: an [`App`](jraft_core::App), or [`Stored`](jraft_core::store::Stored) of
-    /// a [`StoredApp`](jraft_core::StoredApp).
-    type App: Application;
+    /// Where a shard keeps its state: [`InMemory`] for an [`App`], and [`InDatabase`] for a
+    /// [`StoredApp`].
+    type State: ShardState<Self>;
     /// The commands and queries of a shard. A client needs only this type.
     type Api: Api<
-            Command = <Self::App as Application>::Command,
-            Reply = <Self::App as Application>::Reply,
+            Command = <<Self::State as ShardState<Self>>::App as Application>::Command,
+            Reply = <<Self::State as ShardState<Self>>::App as Application>::Reply,
         >;
 
-    /// Starts a replica with `builder.start_app(..)` or `builder.start_stored()`. The builder has
-    /// all its settings. Must not block.
-    fn start(
-        builder: RaftGroupBuilder,
-    ) -> impl Future<Output = Result<RaftGroupService<AppHandle<Self::App>>, StartError>> + Send;
-
     /// Answers a query. `replica.read_local` is linearizable here. The future must not block, but
-    /// the closure of a `StoredApp`'s read may.
+    /// the closure of a `StoredApp`'s read may. It is dropped if its caller stops waiting, as in
+    /// [`RaftGroupService::serve_async`].
+    ///
+    /// # Errors
+    /// The caller receives the message of the error. Its type decides whether the query is retried:
+    ///
+    /// - The errors of `replica`, such as a [`Rejection`](jraft_core::Rejection), keep their code.
+    ///   The client retries those that may pass.
+    /// - An [`io::Error`](std::io::Error) is a fault of this machine, so the client tries the other
+    ///   replicas until its timeout.
+    /// - Any other error, such as one of SQL, fails the call at once with
+    ///   [`Rejection::Invalid`](jraft_core::Rejection::Invalid).
     fn query(
-        replica: AppHandle<Self::App>,
+        replica: Replica<Self>,
         query: <Self::Api as Api>::Query,
-    ) -> impl Future<Output = Result<<Self::Api as Api>::Answer, Rejection>> + Send + 'static;
+    ) -> impl Future<Output = Result<<Self::Api as Api>::Answer, BoxError>> + Send + 'static;
 
     /// Checks the access of a client, as in [`RaftGroupService::serve`]. Machines call shards with
     /// their own certificate. Default: machines and administrators may, and without TLS, anyone.
@@ -55,12 +71,64 @@ pub trait Sharded: Sized + 'static {
     }
 }
 
+/// Starts the replicas of `S`. See [`Sharded::State`].
+///
+/// Implement this only if neither [`InMemory`] nor [`InDatabase`] fits, for example for an `App`
+/// without a [`Default`].
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot hold the state of `{S}`",
+    note = "for a `StoredApp`, write `type State = InDatabase;`",
+    note = "for an `App`, write `type State = InMemory;` and implement `Default`"
+)]
+pub trait ShardState<S>: 'static {
+    /// The state machine of a replica.
+    type App: Application;
+
+    /// Starts a replica. The builder has all its settings. Must not block.
+    ///
+    /// # Errors
+    /// The machine retries after an error, and reports it in `cluster status`.
+    fn start(
+        builder: RaftGroupBuilder,
+    ) -> impl Future<Output = Result<RaftGroupService<AppHandle<Self::App>>, StartError>> + Send;
+}
+
+/// The [`Sharded::State`] of an [`App`]. Each shard starts with its [`Default`].
+#[derive(Debug)]
+pub enum InMemory {}
+
+#[diagnostic::do_not_recommend]
+impl<A: App + Default> ShardState<A> for InMemory {
+    type App = A;
+
+    async fn start(
+        builder: RaftGroupBuilder,
+    ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
+        builder.start_app(A::default()).await
+    }
+}
+
+/// The [`Sharded::State`] of a [`StoredApp`]. Each replica has its own database.
+#[derive(Debug)]
+pub enum InDatabase {}
+
+#[diagnostic::do_not_recommend]
+impl<A: StoredApp> ShardState<A> for InDatabase {
+    type App = Stored<A>;
+
+    async fn start(
+        builder: RaftGroupBuilder,
+    ) -> Result<RaftGroupService<AppHandle<Stored<A>>>, StartError> {
+        builder.start_stored::<A>().await
+    }
+}
+
 /// What the task on the leader of a shard works with. See [`Sharded::lead`].
 pub struct Leader<S: Sharded> {
     /// The number of the shard.
     pub shard: usize,
     /// The local replica of the shard.
-    pub replica: AppHandle<S::App>,
+    pub replica: Replica<S>,
     /// Calls any shard.
     pub cluster: ClusterClient<S::Api>,
     pub(crate) env: Env,

@@ -146,7 +146,8 @@ impl<P: Api> Shard<P> {
         self.number
     }
 
-    /// Proposes a command, and returns its reply. Retries never apply it twice.
+    /// Proposes a command, and returns its reply. Retries never apply it twice, and an
+    /// [`Error::Command`] is not retried.
     pub async fn propose(&self, command: P::Command) -> Result<P::Reply, Error> {
         self.observe(self.client().await?.propose(command).await)
     }

@@ -271,6 +271,7 @@ impl From<jraft_core::Error> for Error {
     fn from(error: jraft_core::Error) -> Self {
         match error {
             jraft_core::Error::Rejected(rejection) => rejection.into(),
+            error @ jraft_core::Error::Command(_) => Self::failed(error),
             error => Self::Incomplete(ErrorDetails::from_source(error)),
         }
     }

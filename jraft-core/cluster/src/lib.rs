@@ -16,7 +16,7 @@ pub mod placement;
 mod protocol;
 mod sync;
 
-pub use crate::app::{BoxError, Leader, Sharded};
+pub use crate::app::{BoxError, InDatabase, InMemory, Leader, Replica, ShardState, Sharded};
 pub use crate::client::{ClusterClient, Shard, Topology};
 pub use crate::error::{Error, ErrorDetails, Result};
 pub use crate::machine::{Cluster, ClusterBuilder, describe_metrics};

@@ -99,6 +99,11 @@ pub(crate) struct Report {
     pub(crate) directory_id: u64,
     /// The entry with which it would join.
     pub(crate) machine: Machine,
+    /// The application version of its binary.
+    pub(crate) app_version: u32,
+    /// The highest application version that its shards have reached. It is 0 while the placement
+    /// records the version of the binary as active, because no shard can then be ahead of that.
+    pub(crate) shard_app_version: u32,
     /// Whether it stored any group when it started.
     pub(crate) has_data: bool,
     /// The placement on which it acts, once it is a member.

@@ -25,6 +25,13 @@ pub struct NodeReport {
     pub version: String,
     /// The application's `App::VERSION`.
     pub app_version: u32,
+    /// The application version that the group has reached, according to the entries that this node
+    /// has applied. No older binary can run. 0 for a `StateMachine`, and for a `StoredApp` before
+    /// its first migration.
+    pub active_app_version: u32,
+    /// The errors of a `StoredApp` that no caller may see: those of a migration, and on the leader
+    /// those of `on_time` and `wake_at`. Each is also one of the [`warnings`](Self::warnings).
+    pub app_failures: Vec<String>,
     /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// The node's estimate of the group time at the moment of `wall_ms`. `None` if

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::group_health::{GroupHealth, Membership, Problem, describe_tolerance};
 use super::inventory::Inventory;
+use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct ClusterHealth {
@@ -21,6 +22,7 @@ pub struct ClusterHealth {
     pub leaderless_groups: usize,
     /// The sum over all groups since the previous assessment, if there is one.
     pub commits_per_s: Option<f64>,
+    pub app_versions: Option<UpgradeState>,
     pub processes: Vec<ProcessHealth>,
     /// Each cause once, the most severe first.
     pub problems: Vec<SharedProblem>,
@@ -42,6 +44,8 @@ pub struct ProcessHealth {
     pub unhealthy: usize,
     /// The number of groups that the process still runs, although it was removed from them.
     pub removed: usize,
+    /// The highest application version of its nodes.
+    pub app_version: Option<u32>,
     pub warnings: Vec<String>,
 }
 
@@ -72,12 +76,15 @@ impl ClusterHealth {
         groups.sort_by_key(rank);
 
         let rates = groups.iter().filter_map(|group| group.load.commits_per_s);
+        let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
+        let has_leaders = groups.iter().all(|group| group.leader.is_some());
         let mut health = Self {
             summary: String::new(),
             total_groups: groups.len(),
             unhealthy_groups: groups.iter().filter(|group| !group.problems.is_empty()).count(),
             leaderless_groups: groups.iter().filter(|group| group.leader.is_none()).count(),
             commits_per_s: previous.map(|_| rates.fold(0.0, |sum, rate| sum + rate)),
+            app_versions: UpgradeState::of(nodes, has_leaders),
             processes: assess_processes(inventory, &groups),
             problems: shared_problems(&groups),
             groups,
@@ -148,6 +155,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             leaders: 0,
             unhealthy: 0,
             removed: 0,
+            app_version: None,
             warnings: listing.error().map(|error| error.message().to_owned()).into_iter().collect(),
         };
         processes.insert(address, process);
@@ -169,6 +177,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             process.leaders += usize::from(group.leader.as_ref() == Some(&member.peer));
             process.unhealthy += usize::from(member.unhealthy);
             process.removed += usize::from(member.kind == Membership::Removed);
+            process.app_version = process.app_version.max(member.app_version);
         }
     }
 

@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
+use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupHealth {
@@ -29,6 +30,7 @@ pub struct GroupHealth {
     pub failure_tolerance: Option<u64>,
     pub committed: LogIndex,
     pub load: Load,
+    pub app_versions: Option<UpgradeState>,
     /// The most severe first. Empty if the group is healthy.
     pub problems: Vec<Problem>,
     /// The members in configuration order, then any other nodes with this group name.
@@ -166,6 +168,7 @@ impl GroupHealth {
         let mut problems = subject.group_problems();
         // Operators destroy removed members, so the configuration must be beyond doubt.
         let is_conf_certain = status.is_leader() && problems.is_empty();
+        problems.extend(subject.app_problem());
         let mut members = Vec::new();
         for peer in status.members() {
             let problem = subject.member_problem(peer);
@@ -199,6 +202,7 @@ impl GroupHealth {
             failure_tolerance: view.failure_tolerance.map(|reported| reported.min(spare)),
             committed: status.committed,
             load: Load::default(),
+            app_versions: UpgradeState::of(group.nodes.values(), leader.is_some()),
             problems,
             members,
             metrics: metrics.map(|metrics| (status.id.clone(), metrics.clone())),
@@ -297,6 +301,24 @@ impl Subject<'_> {
         problems
     }
 
+    /// Returns the failures of a migration, of `on_time` or of `wake_at`.
+    fn app_problem(&self) -> Option<Problem> {
+        let failures = &self.view.app_failures;
+        let cause = "the application has failed";
+        (!failures.is_empty())
+            .then(|| Problem::new(Scope::Availability, cause, failures.join("; ")))
+    }
+
+    /// Returns the warnings of `node`. Every member reports a failed migration, so only those of
+    /// one node include the failures of the application.
+    fn warnings_of(&self, node: &NodeReport) -> Vec<String> {
+        let mut warnings = node.warnings.clone();
+        if node.status.id != self.view.status.id {
+            warnings.retain(|warning| !node.app_failures.contains(warning));
+        }
+        warnings
+    }
+
     /// Returns a second leader, if no term shows which of the two is outdated.
     fn other_sofajraft_leader(&self) -> Option<&PeerId> {
         let leader = self.group.nodes.get(self.leader?)?;
@@ -376,7 +398,7 @@ impl Subject<'_> {
             None => MemberRole::Unreachable,
         };
 
-        let mut warnings = report.map(|report| report.warnings.clone()).unwrap_or_default();
+        let mut warnings = report.map(|report| self.warnings_of(report)).unwrap_or_default();
         let reason = match (listing.and_then(Listing::error), problem) {
             (Some(error), _) => Some(error.message()),
             (None, Some(Problem { cause, detail, .. })) if detail.is_empty() => Some(&cause[..]),

@@ -15,6 +15,7 @@ mod replace;
 mod route_table;
 #[cfg(test)]
 mod tests;
+mod upgrade_state;
 
 #[doc(inline)]
 pub use jraft_spi::Cause;
@@ -33,4 +34,5 @@ pub mod health {
     };
     pub use super::inventory::{Group, Inventory, Listing, NodeReportExt};
     pub use super::records::ClusterRecords;
+    pub use super::upgrade_state::UpgradeState;
 }

@@ -283,3 +283,40 @@ fn busiest_healthy_group_comes_first() {
     let health = ClusterHealth::new(&inventory, now, Some(&previous));
     assert_eq!((health.commits_per_s, health.groups[0].group.as_str()), (Some(50.0), "g2"));
 }
+
+#[test]
+fn failed_migration_is_reported_once_and_makes_group_unhealthy() {
+    let mut inventory = healthy_inventory();
+    for peer in ["a:1", "b:1", "c:1"] {
+        let report = node(&mut inventory, "g0", peer);
+        report.app_failures = vec!["no such table".to_owned()];
+        report.warnings = report.app_failures.clone();
+    }
+    assert!(!assess(&inventory).is_healthy());
+    assert_eq!(problems(&inventory), ["1 x the application has failed"]);
+    let members = assess_g0(&inventory).members;
+    let warnings: Vec<_> = members.into_iter().flat_map(|member| member.warnings).collect();
+    assert_eq!(warnings, ["no such table"]);
+}
+
+#[test]
+fn rollback_is_possible_until_any_group_has_raised_its_version() {
+    let can_roll_back = |inventory: &Inventory| assess(inventory).app_versions?.can_roll_back;
+    let mut inventory = healthy_inventory();
+    assert_eq!(assess(&inventory).app_versions, None);
+    for report in inventory.groups.values_mut().flat_map(|group| group.nodes.values_mut()) {
+        report.app_version = 2;
+        report.active_app_version = 1;
+    }
+    assert_eq!(can_roll_back(&inventory), Some(true));
+    assert_eq!(assess(&inventory).processes[0].app_version, Some(2));
+
+    for peer in ["a:1", "b:1", "c:1"] {
+        node(&mut inventory, "g2", peer).status.leader = None;
+    }
+    assert_eq!(can_roll_back(&inventory), None);
+
+    node(&mut inventory, "g1", "b:1").active_app_version = 2;
+    assert_eq!(can_roll_back(&inventory), Some(false));
+    assert_eq!(assess_g0(&inventory).app_versions.unwrap().can_roll_back, Some(true));
+}

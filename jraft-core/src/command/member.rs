@@ -35,7 +35,7 @@ pub(crate) struct AppInfo {
     pub(crate) version: u32,
     /// Whether it is a `StoredApp`, whose commands only the leader evaluates.
     pub(crate) has_store: bool,
-    /// Its failures, for the node's report.
+    /// Its active version and its failures, for the node's report.
     pub(crate) status: Arc<AppStatus>,
 }
 
@@ -47,9 +47,6 @@ pub(crate) struct ForwardingState {
     pub(super) app_info: AppInfo,
     /// See `RaftGroupBuilder::version_limit`.
     version_limit: Option<VersionLimit>,
-    /// The application version that all members run, according to the applied log. An `App` starts
-    /// at 1. A `StoredApp` starts at 0, because its first schema is in the log too.
-    recorded_app_version: AtomicU32,
     /// The highest protocol version that a version entry in the applied log records, or 0.
     recorded_protocol_version: AtomicU32,
     pub(super) hashes: Arc<LocalHashes>,
@@ -65,13 +62,13 @@ pub(crate) struct ForwardingState {
 impl ForwardingState {
     pub(super) fn new(app_info: AppInfo, version_limit: Option<VersionLimit>) -> Arc<Self> {
         let initial_version = if app_info.has_store { 0 } else { 1 };
+        app_info.status.set_active_version(initial_version);
         Arc::new(Self {
             queue: CommandQueue::default(),
             tracker: Tracker::default(),
             clock: Arc::new(LeaderClock::new()),
             app_info,
             version_limit,
-            recorded_app_version: AtomicU32::new(initial_version),
             recorded_protocol_version: AtomicU32::new(0),
             hashes: Arc::default(),
             node: Mutex::new(None),
@@ -97,11 +94,11 @@ impl ForwardingState {
 
     /// Returns the application version that all members run, according to the applied log.
     pub(super) fn recorded_app_version(&self) -> u32 {
-        self.recorded_app_version.load(Ordering::Relaxed)
+        self.app_info.status.active_version()
     }
 
     pub(super) fn set_recorded_app_version(&self, version: u32) {
-        self.recorded_app_version.store(version, Ordering::Relaxed);
+        self.app_info.status.set_active_version(version);
     }
 
     /// Returns the versions that all members run, according to the applied log.

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use jraft_cluster::Sharded;
-use jraft_core::store::Stored;
+use jraft_cluster::{BoxError, InDatabase, Sharded};
 use jraft_core::{ApplyContext, ApplyError, GroupTime, StoredApp, StoredHandle};
-use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Rejection, StartError, Status};
+use jraft_core::{RaftError, Rejection, Status};
 use jraft_db::rows::{self, Rows};
 
 use crate::api::{Answer, Batch, Query, Read, ShardApi, Write};
@@ -48,25 +47,21 @@ impl StoredApp for Shard {
 type Replica = StoredHandle<Shard>;
 
 impl Sharded for Shard {
-    type App = Stored<Self>;
+    type State = InDatabase;
     type Api = ShardApi;
 
-    async fn start(builder: RaftGroupBuilder) -> Result<RaftGroupService<Replica>, StartError> {
-        builder.start_stored().await
-    }
-
-    async fn query(replica: Replica, query: Query) -> Result<Answer, Rejection> {
+    async fn query(replica: Replica, query: Query) -> Result<Answer, BoxError> {
         let now = replica.node().group_time().map(|time| time.0);
         match query {
             // Without an estimate, assume that any key may have expired.
             Query::Read(batch) => {
-                read(&replica, batch, now.unwrap_or(u64::MAX)).await.map(Answer::Read)
+                Ok(Answer::Read(read(&replica, batch, now.unwrap_or(u64::MAX)).await?))
             }
             Query::Evaluate(programs, time_limit) => {
                 let now = now.ok_or_else(|| failed("the replica does not know the group time"))?;
                 let db = replica.read_local(rows::View::fork).await?;
                 let evaluations = script::evaluate(db, now, programs, time_limit).await;
-                evaluations.map(Answer::Evaluate).map_err(failed)
+                Ok(Answer::Evaluate(evaluations.map_err(failed)?))
             }
         }
     }

@@ -1,11 +1,8 @@
 //! One counter for each kind of state. The recordings contain their commands and their state.
 
-use jraft_cluster::Sharded;
-use jraft_core::{App, AppHandle, ApplyContext, ApplyError, StoredApp, client::Api, store::Stored};
-use jraft_core::{RaftGroupBuilder, RaftGroupService, Rejection, StartError};
+use jraft_cluster::{BoxError, InDatabase, Replica, Sharded};
+use jraft_core::{App, ApplyContext, ApplyError, StoredApp, client::Api};
 use jraft_db::{rows, sqlite};
-
-type Started<A> = Result<RaftGroupService<AppHandle<A>>, StartError>;
 
 /// A command is added to the sum, which is also the reply and the answer.
 pub(super) struct Sum;
@@ -31,15 +28,11 @@ impl App for InMemory {
 }
 
 impl Sharded for InMemory {
-    type App = Self;
+    type State = jraft_cluster::InMemory;
     type Api = Sum;
 
-    async fn start(builder: RaftGroupBuilder) -> Started<Self> {
-        builder.start_app(Self::default()).await
-    }
-
-    async fn query(replica: AppHandle<Self>, (): ()) -> Result<i64, Rejection> {
-        replica.read_local(|it| it.0).await
+    async fn query(replica: Replica<Self>, (): ()) -> Result<i64, BoxError> {
+        Ok(replica.read_local(|sum| sum.0).await?)
     }
 }
 
@@ -61,15 +54,11 @@ impl StoredApp for InRows {
 }
 
 impl Sharded for InRows {
-    type App = Stored<Self>;
+    type State = InDatabase;
     type Api = Sum;
 
-    async fn start(builder: RaftGroupBuilder) -> Started<Self::App> {
-        builder.start_stored().await
-    }
-
-    async fn query(replica: AppHandle<Self::App>, (): ()) -> Result<i64, Rejection> {
-        replica.read_local(read_row).await
+    async fn query(replica: Replica<Self>, (): ()) -> Result<i64, BoxError> {
+        Ok(replica.read_local(read_row).await?)
     }
 }
 
@@ -90,16 +79,13 @@ impl StoredApp for InSqlite {
 }
 
 impl Sharded for InSqlite {
-    type App = Stored<Self>;
+    type State = InDatabase;
     type Api = Sum;
 
-    async fn start(builder: RaftGroupBuilder) -> Started<Self::App> {
-        builder.start_stored().await
-    }
-
-    async fn query(replica: AppHandle<Self::App>, (): ()) -> Result<i64, Rejection> {
-        replica
-            .read_local(|db| db.query_row("SELECT n FROM sum", [], |it| it.get(0)).unwrap())
-            .await
+    async fn query(replica: Replica<Self>, (): ()) -> Result<i64, BoxError> {
+        let sql = "SELECT n FROM sum";
+        Ok(replica
+            .read_local(move |db| db.query_row(sql, [], |row| row.get::<_, i64>(0)))
+            .await??)
     }
 }

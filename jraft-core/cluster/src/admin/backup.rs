@@ -35,6 +35,8 @@ pub(super) struct Manifest {
     pub(super) id: u64,
     pub(super) name: String,
     pub(super) first_cluster_id: u32,
+    /// The cluster's active application version at the end of the backup.
+    pub(super) app_version: u32,
     pub(super) shard_count: usize,
     pub(super) shards: Vec<Vec<FileInfo>>,
 }
@@ -110,6 +112,7 @@ impl Admin {
                 id: random_id(&self.directory.env, "backup"),
                 name: placement.name.clone(),
                 first_cluster_id: placement.first_cluster_id,
+                app_version: self.directory.current()?.app_versions.active,
                 shard_count,
                 shards,
             };

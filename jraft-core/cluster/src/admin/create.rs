@@ -80,6 +80,8 @@ impl Admin {
         let needed = options.min_machines.unwrap_or(options.settings.replicas).max(1);
         let reports = self.retry(|| self.waiting_machines(needed)).await?;
         placement.name.clone_from(&reports[0].name);
+        let common_version = reports.iter().map(|report| report.app_version).min();
+        placement.app_versions.allowed = common_version.expect("at least one machine is needed");
         for Report { address, name, machine, has_data, .. } in reports.iter().map(Arc::as_ref) {
             ensure!(
                 *name == placement.name,

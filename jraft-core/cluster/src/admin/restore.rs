@@ -22,7 +22,8 @@ impl Admin {
     /// restore, or after a recovery that found no copy of them.
     ///
     /// # Errors
-    /// Fails without a change if the backup is incomplete or corrupt, or if all shards have data.
+    /// Fails without a change if the backup is incomplete or corrupt, if it has a newer application
+    /// version than a machine, or if all shards have data.
     pub async fn restore(
         &self,
         dir: impl Into<PathBuf>,
@@ -129,6 +130,7 @@ impl Admin {
                 placement.restoring = Some(backup.id);
                 placement.first_cluster_id = backup.first_cluster_id;
                 check_target(&placement, backup)?;
+                placement.app_versions.active = backup.app_version;
                 self.place(&mut placement, &[Group::Placement], Source::Empty)?;
                 let version = placement.version;
                 self.install(placement).await?;
@@ -200,6 +202,14 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
         backup.name,
         cluster.shards.len(),
         cluster.name
+    );
+    ensure!(
+        backup.app_version <= cluster.app_versions.allowed,
+        InvalidInput,
+        "the backup has version {} of the application, but a machine runs version {}: upgrade all \
+         machines first",
+        backup.app_version,
+        cluster.app_versions.allowed
     );
     Ok(())
 }

@@ -19,9 +19,16 @@ pub struct ClusterStatus {
     pub name: String,
     /// The settings of the cluster.
     pub settings: Settings,
+    /// The highest application version that a shard has reached. No older binary can run.
+    pub active_app_version: u32,
+    /// Whether some machines run a newer version than the active one, and can still return to it.
+    pub can_roll_back: bool,
+    /// Explains `can_roll_back`, and names the machines for which an upgrade waits.
+    pub rollback: String,
     /// Whether no replica is moving or needs to move.
     pub is_balanced: bool,
-    /// Why it is not safe to restart a machine. Empty if the cluster is healthy.
+    /// Why it is not safe to restart a machine, and what fails in the application, such as a
+    /// migration. Empty if the cluster is healthy.
     pub problems: Vec<String>,
     /// Risks that a healthy cluster can have, such as a quorum within one zone.
     pub warnings: Vec<String>,
@@ -43,6 +50,8 @@ pub struct MachineStatus {
     pub metadata: String,
     /// Whether it has responded.
     pub is_up: bool,
+    /// The application version of its binary, if it has responded.
+    pub app_version: Option<u32>,
     /// Whether it is being removed.
     pub is_draining: bool,
     /// The number of shards that it stores.
@@ -65,6 +74,8 @@ pub struct GroupStatus {
     pub is_created: bool,
     /// The leader, if a quorum follows one.
     pub leader: Option<Endpoint>,
+    /// The application version that a shard has reached, if a replica has reported one.
+    pub app_version: Option<u32>,
     /// The desired members.
     pub replicas: BTreeSet<Endpoint>,
     /// The machines to which it is moving.
@@ -89,12 +100,27 @@ impl ClusterStatus {
         let mut problems: Vec<_> =
             machines.iter().filter_map(|machine| machine_problem(survey, machine)).collect();
         problems.extend(by_cause(survey, group_problem));
+        problems.extend(by_cause(survey, app_problem));
         let mut warnings = by_cause(survey, group_warning);
         warnings.extend(missing_zones_warning(placement));
+
+        // The placement records a migration only after a delay.
+        let reached = groups.iter().filter_map(|group| group.app_version);
+        let active = reached.fold(placement.app_versions.active, u32::max);
+        let newest = machines.iter().filter_map(|machine| machine.app_version).fold(0, u32::max);
+        let can_roll_back = newest > active;
+        let rollback = if can_roll_back {
+            describe_pending_upgrade(&machines, newest)
+        } else {
+            describe_migration(&groups, active)
+        };
 
         Self {
             name: placement.name.clone(),
             settings: placement.settings,
+            active_app_version: active,
+            can_roll_back,
+            rollback,
             is_balanced: placement.is_balanced(),
             problems,
             warnings,
@@ -103,19 +129,43 @@ impl ClusterStatus {
         }
     }
 
-    /// Returns whether all machines serve, and any one of them can restart without the loss of a
-    /// quorum.
+    /// Returns whether all machines serve, any one of them can restart without the loss of a
+    /// quorum, and the application reports no failure.
     pub const fn is_healthy(&self) -> bool {
         self.problems.is_empty()
     }
 }
 
+/// Explains why a rollback from the version `newest` is possible.
+fn describe_pending_upgrade(machines: &[MachineStatus], newest: u32) -> String {
+    let text = format!("a rollback is possible, because no shard has migrated to version {newest}");
+    let behind = machines.iter().filter(|machine| machine.app_version != Some(newest));
+    let behind = list(behind.map(|machine| &machine.address));
+    if behind.is_empty() { text } else { format!("{text}; the upgrade waits for {behind}") }
+}
+
+/// Explains why a rollback from the version `active` is not possible.
+fn describe_migration(groups: &[GroupStatus], active: u32) -> String {
+    if active <= 1 {
+        return "there is no earlier version to roll back to".into();
+    }
+    let text = format!("a rollback to version {} is no longer possible", active - 1);
+    let is_behind = |group: &&GroupStatus| group.app_version.is_some_and(|own| own < active);
+    let behind: Vec<_> = groups.iter().filter(is_behind).map(|status| status.group).collect();
+    if behind.is_empty() {
+        return format!("{text}, because the shards have migrated");
+    }
+    format!("{text}, because some shards have migrated, although not {}", Group::describe(&behind))
+}
+
 fn group_status(survey: &Survey, group: Group, assignment: &Assignment) -> GroupStatus {
+    let reached = survey.replicas(group).map(|replica| replica.active_app_version).max();
     GroupStatus {
         group,
         name: survey.placement.group_name(group),
         is_created: assignment.is_created(),
         leader: survey.leader(group).map(|leader| leader.status.id.endpoint().clone()),
+        app_version: reached.filter(|version| *version > 0 && group != Group::Placement),
         replicas: assignment.replicas.clone(),
         joining: assignment.joining.clone(),
         leaving: assignment.leaving.clone(),
@@ -134,6 +184,7 @@ fn machine_status(survey: &Survey, groups: &[GroupStatus], address: &Endpoint) -
         zone: machine.zone,
         metadata: machine.metadata,
         is_up: survey.is_up(address),
+        app_version: survey.machines[address].as_ref().ok().map(|report| report.app_version),
         is_draining: machine.is_draining,
         shards: hosted.count(),
         leaders: led.count(),
@@ -191,6 +242,13 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
     let Some(leader) = leader else { return Some("no quorum".into()) };
     let voters = count_voters(leader);
     (voters < settings.replicas).then(|| format!("only {voters} of {} replicas", settings.replicas))
+}
+
+/// Returns what fails in the application of a group. Every replica reports a failed migration, so
+/// only the leader is asked.
+fn app_problem(survey: &Survey, group: Group, _: &Assignment) -> Option<String> {
+    let failures = &survey.leader(group)?.app_failures;
+    (!failures.is_empty()).then(|| failures.join("; "))
 }
 
 /// Returns whether a group is to be bootstrapped by a data directory that no machine reports.

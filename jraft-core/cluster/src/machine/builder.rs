@@ -9,6 +9,7 @@ use std::time::Duration;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::status::MetricsLevel;
+use jraft_core::task::Application;
 use jraft_core::{GroupId, NodeOptions, Runtime};
 use parking_lot::Mutex;
 
@@ -16,7 +17,7 @@ use super::data_dir::{DataDir, Membership};
 use super::host::Host;
 use super::{handlers, lifecycle, monitor, services};
 use crate::admin::{Admin, InitOptions};
-use crate::app::Sharded;
+use crate::app::{ShardState, Sharded};
 use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, OwnMachine, parse_addresses};
 use crate::error::{Error, Result, ensure};
@@ -74,8 +75,9 @@ impl<P> Cluster<P> {
     }
 
     /// Waits until the machine has stopped by itself: it was [drained](Error::Drained) or
-    /// [declared lost](Error::Lost), or its [storage](Error::Storage) has failed. This method is
-    /// cancel safe.
+    /// [declared lost](Error::Lost), its [storage](Error::Storage) has failed, or the cluster has
+    /// migrated beyond the version of its binary ([`Error::InvalidInput`]). This method is cancel
+    /// safe.
     pub async fn stopped(&self) -> Error {
         self.outcome.wait_for(|outcome| outcome?.err()).await
     }
@@ -184,15 +186,16 @@ impl ClusterBuilder {
     /// other starts even if it reaches no machine. Dropping the future stops the machine.
     ///
     /// # Errors
-    /// - [`Error::InvalidInput`] if a setting is invalid, or if the address or the data directory
-    ///   belongs to another machine.
+    /// - [`Error::InvalidInput`] if a setting is invalid, if the address or the data directory
+    ///   belongs to another machine, or if the cluster has migrated beyond the `VERSION` of `S`.
     /// - [`Error::OtherCluster`] if the data directory belongs to another cluster.
     /// - [`Error::Storage`] if the data directory is in use, corrupt or not accessible.
     /// - [`Error::Lost`] if this machine was declared lost.
     /// - [`Error::Failed`] if the port cannot be opened.
     pub async fn start<S: Sharded>(self) -> Result<Cluster<S::Api>> {
         let development_shards = self.development_shards;
-        let (host, membership) = self.open().await?;
+        let app_version = <<S::State as ShardState<S>>::App as Application>::version();
+        let (host, membership) = self.open(app_version).await?;
         handlers::register::<S>(&host)?;
         monitor::register(&host);
 
@@ -213,7 +216,7 @@ impl ClusterBuilder {
     }
 
     #[inline(never)]
-    fn open(self) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
+    fn open(self, app_version: u32) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
         Box::pin(async move {
             let Self { name, machine, options, .. } = self;
             let me = self.me.parse::<Endpoint>()?.validate_port()?;
@@ -251,6 +254,8 @@ impl ClusterBuilder {
                 process_id: random_id(&runtime.env(), "process"),
                 directory_id: data.id,
                 machine: Machine { id: data.id, ..machine },
+                app_version,
+                shard_app_version: 0,
                 has_data: membership.is_some()
                     || !runtime.stored_groups(data.raft()).await?.is_empty(),
                 version: None,

@@ -9,6 +9,7 @@ use jraft_core::admin::CliService;
 use jraft_core::members::Endpoint;
 
 use super::host::{Host, INTERVAL};
+use super::upgrade::raise_versions;
 use crate::error::{Result, list};
 use crate::placement::{Change, Group, PlacementApp, Planner};
 
@@ -16,7 +17,12 @@ const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(host: Arc<Host>, handle: AppHandle<PlacementApp>) {
     let lead = |_term| async {
-        tokio::join!(biased; move_replicas(&host, &handle), move_leaders(&host));
+        tokio::join!(
+            biased;
+            move_replicas(&host, &handle),
+            move_leaders(&host),
+            raise_versions(&host, &handle),
+        );
     };
     tokio::join!(biased; publish(&host, &handle), handle.while_leading(lead));
 }

@@ -116,7 +116,8 @@ impl Host {
 
     pub(super) fn update_report(&self) {
         // The version is read first, so that the report has all replicas which that version starts.
-        let version = self.placement.get().map(|placement| placement.version);
+        let placement = self.placement.get();
+        let version = placement.as_ref().map(|placement| placement.version);
         let nodes = self.replicas.lock().clone();
         let problems = self.reported_problems();
 
@@ -130,7 +131,10 @@ impl Host {
             };
             replicas.insert(*group, state);
         }
+        let active = placement.map_or(0, |placement| placement.app_versions.active);
+        let may_be_ahead = self.report().app_version > active;
         let report = Arc::new(Report {
+            shard_app_version: if may_be_ahead { shard_app_version(&nodes) } else { 0 },
             version,
             peers,
             replicas,
@@ -153,6 +157,12 @@ fn state_of(node: &Node) -> ReplicaState {
     } else {
         ReplicaState::Leaderless
     }
+}
+
+/// Returns the highest application version that the shards among `nodes` have reached.
+fn shard_app_version(nodes: &BTreeMap<Group, Option<Node>>) -> u32 {
+    let shards = nodes.range(Group::Shard(0)..).filter_map(|(_, node)| node.as_ref());
+    shards.map(|node| node.report().active_app_version).max().unwrap_or(0)
 }
 
 fn is_low_on_space(node: &Node) -> bool {

@@ -14,6 +14,7 @@ use super::data_dir::Membership;
 use super::host::{Host, INTERVAL};
 use super::replica;
 use super::services::StartShard;
+use super::upgrade::check_binary;
 use crate::error::{Error, Result, ensure};
 use crate::placement::{Assignment, Change, Machine, Placement};
 use crate::protocol::{Probe, call};
@@ -78,6 +79,7 @@ async fn serve(
         tokio::select! {
             biased;
             () = wait_until_lost(host, id) => Err(Error::Lost),
+            error = wait_until_outdated(host, id) => Err(error),
             result = run_replicas(host, membership, start_shard) => result,
             never = keep_registered(host, id) => never,
         }
@@ -146,6 +148,7 @@ async fn join(host: &Host) -> Result<Membership> {
                 Err(Error::Unavailable("this machine has data, but is not listed".into()))
             }
             Ok(placement) => {
+                check_binary(host, &placement)?;
                 let change = Change::Register(host.me.clone(), report.machine.clone());
                 host.placement_group.change(&placement, change).await
             }
@@ -179,6 +182,16 @@ async fn wait_until_lost(host: &Host, id: u64) {
         placement.filter(|placement| is_lost(host, placement, id))
     };
     host.directory.placement.wait_for(if_lost).await;
+}
+
+/// Resolves once the cluster has migrated beyond the version of this binary. A drained machine
+/// keeps running, so that it deletes its data.
+async fn wait_until_outdated(host: &Host, id: u64) -> Error {
+    let if_outdated = |placement: Option<Arc<Placement>>| {
+        let placement = placement.filter(|placement| is_member(host, placement, id))?;
+        check_binary(host, &placement).err()
+    };
+    host.directory.placement.wait_for(if_outdated).await
 }
 
 /// Updates this machine's zone and metadata in the placement.

@@ -7,6 +7,7 @@
 //! | `replica` | starting and deleting one replica, with the applications in `services` |
 //! | `membership` | how the leader of a group changes its members |
 //! | `controller` | the tasks of the placement group's leader |
+//! | `upgrade` | when the shards raise their application version |
 //! | `handlers`, `monitor` | requests of other processes; readiness and metrics |
 //! | `host`, `data_dir` | the state that these share, in memory and on disk |
 
@@ -20,6 +21,7 @@ mod membership;
 mod monitor;
 mod replica;
 mod services;
+mod upgrade;
 
 pub use self::builder::{Cluster, ClusterBuilder};
 pub use self::monitor::describe_metrics;

@@ -9,6 +9,7 @@ use slog::info;
 use super::host::{Host, INTERVAL};
 use super::membership::{self, NO_HISTORY};
 use super::services::{self, Service, StartShard};
+use super::upgrade::version_limit;
 use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::placement::{Group, Origin, Placement, Source};
 use crate::protocol::{ConfirmRemoval, call};
@@ -144,7 +145,7 @@ async fn start(
     }
     match group {
         Group::Placement => services::start_placement(host, builder).await,
-        Group::Shard(shard) => start_shard(builder, shard).await,
+        Group::Shard(shard) => start_shard(builder.version_limit(version_limit(host)), shard).await,
     }
 }
 

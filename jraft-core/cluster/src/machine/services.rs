@@ -2,19 +2,22 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use jraft_core::env::{BoxFuture, SpawnTarget};
 use jraft_core::task::Application;
-use jraft_core::{AppHandle, Node, RaftGroupBuilder, RaftGroupService};
+use jraft_core::{
+    AppHandle, ApplyError, Node, RaftError, RaftGroupBuilder, RaftGroupService, Rejection, Status,
+};
 use tokio::runtime::Handle;
 
 use super::controller;
 use super::host::Host;
-use crate::app::{Leader, Sharded};
+use crate::app::{BoxError, Leader, ShardState, Sharded};
 use crate::client::ClusterClient;
 use crate::error::Result;
 use crate::placement::PlacementApp;
@@ -57,16 +60,37 @@ pub(super) fn shards<S: Sharded>(host: &Arc<Host>, cluster: &ClusterClient<S::Ap
         let cluster = cluster.clone();
         let tokio = tokio.clone();
         Box::pin(async move {
-            let service = S::start(builder).await?;
+            let service = <S::State as ShardState<S>>::start(builder).await?;
             let replica = service.handle().clone();
             let leader =
                 Leader::<S> { shard, replica: replica.clone(), cluster, env: host.env.clone() };
             service.serve_async::<S::Api, _>(S::allow, move |query| {
-                S::query(replica.clone(), query)
+                S::query(replica.clone(), query).map_err(query_rejection)
             })?;
             Ok(Service::new(service, run_leader_task(host, leader, tokio)))
         })
     })
+}
+
+/// Converts the error of [`Sharded::query`]. Its code decides whether the client retries.
+fn query_rejection(error: BoxError) -> Rejection {
+    if let Some(rejection) = error.downcast_ref::<Rejection>() {
+        return rejection.clone();
+    }
+    match error.downcast_ref::<jraft_core::Error>() {
+        Some(jraft_core::Error::Rejected(rejection)) => return rejection.clone(),
+        Some(error) => return Rejection::Failed(error.status().clone()),
+        None => {}
+    }
+
+    let is_io_error = error.is::<io::Error>();
+    // `ApplyError` adds the causes to the message.
+    let message = format!("the query failed: {}", ApplyError::from(error));
+    if is_io_error {
+        Rejection::Failed(Status::new(RaftError::EIO, message))
+    } else {
+        Rejection::Invalid(Status::new(RaftError::EINVAL, message))
+    }
 }
 
 async fn run_leader_task<S: Sharded>(host: Arc<Host>, leader: Leader<S>, tokio: Option<Handle>) {

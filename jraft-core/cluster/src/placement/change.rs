@@ -29,6 +29,10 @@ pub(crate) enum Change {
     Fill(Group, Assignment),
     /// Reports that the members of a group are the desired replicas of this epoch.
     Settle(Group, u64),
+    /// Reports that all machines run this application version.
+    AllowAppVersion(u32),
+    /// Reports that a shard has reached this application version.
+    ActivateAppVersion(u32),
     /// Applies a change only if the placement still has this version.
     OnlyAt(Version, Box<Self>),
 }
@@ -91,6 +95,14 @@ impl Placement {
                 *old = Assignment { epoch: old.epoch + 1, ..new };
             }
             Change::Settle(group, epoch) => self.settle(group, epoch)?,
+            Change::AllowAppVersion(version) => {
+                self.app_versions.allowed = self.app_versions.allowed.max(version);
+            }
+            Change::ActivateAppVersion(version) => {
+                // A recovery may have continued from a copy that predates the upgrade.
+                self.app_versions.allowed = self.app_versions.allowed.max(version);
+                self.app_versions.active = self.app_versions.active.max(version);
+            }
             Change::OnlyAt(version, change) => {
                 ensure!(version == self.version, Unavailable, "the placement has changed");
                 self.apply(*change)?;

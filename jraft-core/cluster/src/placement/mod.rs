@@ -26,5 +26,7 @@ mod tests;
 
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
-pub use self::state::{Assignment, Group, Machine, Placement, SLOTS, Settings, Version};
+pub use self::state::{
+    AppVersions, Assignment, Group, Machine, Placement, SLOTS, Settings, Version,
+};
 pub(crate) use self::state::{DrainedMachine, MAX_MACHINES, MAX_SHARDS, Origin, Source};

@@ -77,6 +77,21 @@ impl Version {
     }
 }
 
+/// The application version of a cluster, which is the `VERSION` of its `App` or `StoredApp`.
+///
+/// An upgrade first raises `allowed`, and `active` follows once a shard has migrated. If the
+/// migration fails in every shard, `active` stays, so the old binary can return. Neither number
+/// ever decreases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AppVersions {
+    /// The highest version that a shard has reached, or 0 in a new cluster. A machine with an older
+    /// binary refuses to run.
+    pub active: u32,
+    /// The highest version that all machines have run at the same time. No shard migrates further.
+    pub allowed: u32,
+}
+
 /// The machines of a cluster, and their replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
@@ -86,6 +101,8 @@ pub struct Placement {
     pub version: Version,
     /// The settings of the cluster.
     pub settings: Settings,
+    /// The version of the application.
+    pub app_versions: AppVersions,
     /// The machines by their Raft address, including those that are being drained.
     pub machines: BTreeMap<Endpoint, Machine>,
     /// The replicas of the placement group.
@@ -333,6 +350,11 @@ impl Placement {
             self.version.generation.max(self.version.changes) < VERSION_LIMIT,
             InvalidInput,
             "invalid version"
+        );
+        ensure!(
+            self.app_versions.active <= self.app_versions.allowed,
+            InvalidInput,
+            "invalid application version"
         );
         for host in self.groups().flat_map(|(_, assignment)| assignment.hosts()) {
             ensure!(

@@ -163,6 +163,21 @@ fn rejected_change_has_no_effect() {
 }
 
 #[test]
+fn app_versions_never_decrease() {
+    let mut model = Model::new("---", 1, 3);
+    for (change, active, allowed) in [
+        (Change::AllowAppVersion(3), 0, 3),
+        (Change::ActivateAppVersion(2), 2, 3),
+        (Change::AllowAppVersion(1), 2, 3),
+        (Change::ActivateAppVersion(1), 2, 3),
+        (Change::ActivateAppVersion(4), 4, 4),
+    ] {
+        model.app.apply(change).unwrap();
+        assert_eq!(model.placement().app_versions, AppVersions { active, allowed });
+    }
+}
+
+#[test]
 fn slots_of_shards_cover_all_slots() {
     for shards in [1, 3, 1000] {
         let placement =

@@ -22,6 +22,8 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         status,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         app_version: 0,
+        active_app_version: 0,
+        app_failures: Vec::new(),
         wall_ms: 0,
         group_time_ms: None,
         leader_age_ms: 0,

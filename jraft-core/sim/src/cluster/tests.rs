@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use jraft_cluster::admin::{InitOptions, Recovery};
-use jraft_cluster::{BoxError, ClusterClient, Error, Sharded};
+use jraft_cluster::{BoxError, ClusterClient, Error, InMemory, Replica, Sharded};
 use jraft_core::client::Api;
-use jraft_core::{
-    App, AppHandle, ApplyContext, LogId, RaftGroupBuilder, RaftGroupService, Rejection, StartError,
-};
+use jraft_core::{App, ApplyContext, LogId};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
@@ -43,17 +41,11 @@ impl Api for Ledger {
 }
 
 impl Sharded for Ledger {
-    type App = Self;
+    type State = InMemory;
     type Api = Self;
 
-    async fn start(
-        builder: RaftGroupBuilder,
-    ) -> Result<RaftGroupService<AppHandle<Self>>, StartError> {
-        builder.start_app(Self::default()).await
-    }
-
-    async fn query(replica: AppHandle<Self>, (): ()) -> Result<BTreeSet<u64>, Rejection> {
-        replica.read_local(|ledger| ledger.0.clone()).await
+    async fn query(replica: Replica<Self>, (): ()) -> Result<BTreeSet<u64>, BoxError> {
+        Ok(replica.read_local(|ledger| ledger.0.clone()).await?)
     }
 }
 

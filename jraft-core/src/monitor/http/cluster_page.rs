@@ -4,7 +4,7 @@
 use jraft_spi::GroupId;
 use maud::{Markup, html};
 
-use super::page::{document, format_count};
+use super::page::{app_versions, document, format_count};
 use crate::admin::health::{
     ClusterHealth, GroupHealth, MemberHealth, MemberRole, Membership, ProcessHealth, SharedProblem,
 };
@@ -27,6 +27,7 @@ pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) 
     let body = html! {
         h1 { "All groups" }
         p #summary aria-live="polite" .bad[!cluster.is_healthy()] { (cluster.summary) }
+        (app_versions(cluster.app_versions))
         dl.numbers {
             div { dt { "Groups" } dd { (count(cluster.total_groups)) } }
             div { dt { "Unhealthy" } dd { (count(cluster.unhealthy_groups)) } }
@@ -67,6 +68,7 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
             thead { tr {
                 th scope="col" { "Address" }
                 @for name in ["Groups", "Leaders", "Unhealthy"] { th.number scope="col" { (name) } }
+                th.number scope="col" { "App version" }
             } }
             tbody { @for process in processes {
                 tr.bad[process.unhealthy > 0] {
@@ -74,8 +76,9 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
                     @for number in [process.groups, process.leaders, process.unhealthy] {
                         td.number { (count(number)) }
                     }
+                    td.number { @if let Some(version) = process.app_version { (version) } }
                 }
-                @for warning in &process.warnings { tr { td.warning colspan="4" { (warning) } } }
+                @for warning in &process.warnings { tr { td.warning colspan="5" { (warning) } } }
             } }
         }
     }

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::admin::health::{GroupHealth, Load, MemberHealth, MemberRole, format_duration};
+use crate::admin::health::{
+    GroupHealth, Load, MemberHealth, MemberRole, UpgradeState, format_duration,
+};
 use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -33,6 +35,7 @@ pub(super) fn render(
     let body = html! {
         h1 { (group.group) }
         p #summary aria-live="polite" .bad[!group.problems.is_empty()] { (group.summary) }
+        (app_versions(group.app_versions))
         (member_table(&group.members))
         (load_cards(&group.load, history))
         @if !diagnoses.is_empty() {
@@ -47,6 +50,11 @@ pub(super) fn render(
     document(&format!("{}: {}", group.group, group.summary), html! {}, body, auto_refresh)
 }
 
+pub(super) fn app_versions(versions: Option<UpgradeState>) -> Markup {
+    let relevant = versions.filter(UpgradeState::is_relevant);
+    html! { @if let Some(versions) = relevant { p { (versions.to_string()) } } }
+}
+
 /// Cells of class `wide` are hidden on narrow screens.
 fn member_table(members: &[MemberHealth]) -> Markup {
     html! {
@@ -59,6 +67,7 @@ fn member_table(members: &[MemberHealth]) -> Markup {
                 th.number.wide scope="col" { "Round trip" }
                 th.number.wide scope="col" { "Fsync p99" }
                 th.wide scope="col" { "Version" }
+                th.number scope="col" { "App version" }
             } }
             tbody { @for member in members { (member_rows(member)) } }
         }
@@ -87,8 +96,9 @@ fn member_rows(member: &MemberHealth) -> Markup {
             td.number.wide { (micros(round_trip)) }
             td.number.wide { (micros(member.fsync_p99_us)) }
             td.wide { (member.version.as_deref().unwrap_or_default()) }
+            td.number { @if let Some(version) = member.app_version { (version) } }
         }
-        @for warning in &member.warnings { tr { td.warning colspan="7" { (warning) } } }
+        @for warning in &member.warnings { tr { td.warning colspan="8" { (warning) } } }
     }
 }
 

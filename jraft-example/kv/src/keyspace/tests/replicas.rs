@@ -4,7 +4,7 @@ use jraft_cluster::Sharded;
 use jraft_core::admin::CliService;
 use jraft_core::client::{Client, GroupClient};
 use jraft_core::memory::Network;
-use jraft_core::{RaftGroupService, Runtime, StoredHandle, block_on};
+use jraft_core::{RaftGroupService, Rejection, Runtime, StoredHandle, block_on};
 use tokio::task::block_in_place;
 
 use super::*;
@@ -24,11 +24,13 @@ impl Replica {
         let builder = RaftGroupService::builder("shard", address).initial_conf(members);
         let builder = builder.runtime(runtime).in_memory().database_dir(dir.path());
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-        let service = Shard::start(builder).await.unwrap();
+        let service = builder.start_stored::<Shard>().await.unwrap();
         let replica = service.handle().clone();
-        service
-            .serve_async::<ShardApi, _>(Shard::allow, move |it| Shard::query(replica.clone(), it))
-            .unwrap();
+        let answer = move |query| {
+            let answer = Shard::query(replica.clone(), query);
+            async { answer.await.map_err(|error| *error.downcast::<Rejection>().unwrap()) }
+        };
+        service.serve_async::<ShardApi, _>(Shard::allow, answer).unwrap();
         let client = Client::new(runtime, address).unwrap().discovery(false);
         Self { service, client: client.group("shard").unwrap(), _dir: dir }
     }
