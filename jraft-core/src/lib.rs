@@ -255,10 +255,12 @@ pub mod task {
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod sim {
-    pub use crate::app::{StandaloneApp, decode_replicated, encode_command, required_version};
+    pub use crate::app::{
+        StandaloneApp, command_error_in, decode_replicated, encode_command, required_version,
+    };
     pub use crate::command::{
         ClientInterceptor, ProposalCallback, RawHandle, RawProposal, apply_standalone, state_hash,
-        writes_in,
+        time_in, writes_in,
     };
     pub use crate::node::{Inspector, NodeView, PeerProgress};
     pub use crate::state_machine::{

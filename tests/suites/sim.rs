@@ -30,7 +30,12 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 52] = [
+const FAULTS: [&str; 57] = [
+    "command failed",
+    "migration failed",
+    "round ended early",
+    "round on full disk",
+    "stall in evaluate",
     "remote client on bolt",
     "database lost",
     "database refused",
@@ -444,8 +449,8 @@ fn crash_points_match_source() {
 
 #[test]
 fn plans_can_lower_every_threshold() {
-    let listed = jraft_sim::plan::options::THRESHOLDS.map(|(name, _)| name.to_owned());
+    let listed = jraft_sim::plan::options::threshold_names();
     let named = string_suffixes_in_source("threshold(\"");
     assert!(named.len() >= 20, "{named:?}");
-    assert_eq!(named.iter().find(|name| !listed.contains(name)), None);
+    assert_eq!(named.iter().find(|name| !listed.contains(&name.as_str())), None);
 }

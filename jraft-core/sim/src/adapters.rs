@@ -7,12 +7,15 @@ use bytes::Bytes;
 use jraft_core::admin::StateHash;
 use jraft_core::env::BoxFuture;
 use jraft_core::sim::{
-    ForwardingStateMachine, StandaloneApp, encode_command, required_version, state_hash,
+    ForwardingStateMachine, StandaloneApp, command_error_in, encode_command, required_version,
+    state_hash,
 };
 use jraft_core::task::Application;
 use jraft_core::{App, AppHandle, GroupTime, StateMachine};
 
-use crate::app::checker::{AppHash, AppSpec, AppUnderTest, ClientFn, CommandGenerator, hash_bytes};
+use crate::app::checker::{
+    AppHash, AppKind, AppSpec, AppUnderTest, ClientFn, CommandGenerator, hash_bytes,
+};
 use crate::file::SimFile;
 use crate::rng::SimRng;
 use crate::value::Value;
@@ -69,7 +72,7 @@ pub(crate) fn typed_spec<A: Application>(
         Clients::Run(client_fn) => (None, Some(client_fn)),
     };
     AppSpec {
-        is_on_disk: false,
+        kind: AppKind::InMemory,
         init: Box::new(move |open_file| init(open_file, client_fn.clone())),
         command_generator: generate.map(|generate| -> CommandGenerator {
             Box::new(move |rng| match encode_command::<A>(&generate(rng)) {
@@ -84,11 +87,19 @@ pub(crate) fn typed_spec<A: Application>(
             _ => Ok(1),
         },
         previous: None,
-        display: |bytes| match Value::decode(bytes) {
-            Ok(value) => value.to_string(),
-            Err(_) => format!("\"{}\"", bytes.escape_ascii()),
-        },
+        display,
         version: A::version(),
+    }
+}
+
+/// Formats an encoded command, or a reply or the error in its place.
+fn display(bytes: &[u8]) -> String {
+    if let Some(error) = command_error_in(bytes) {
+        return format!("error: {error}");
+    }
+    match Value::decode(bytes) {
+        Ok(value) => value.to_string(),
+        Err(_) => format!("\"{}\"", bytes.escape_ascii()),
     }
 }
 
@@ -220,17 +231,12 @@ impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
     }
 
     fn convert_reply(&self, reply: &Bytes) -> Result<Bytes, String> {
-        convert_reply::<Old>(reply)
+        let error = |error: &dyn std::error::Error| {
+            format!("reply divergence: the old version cannot decode the new reply ({error})")
+        };
+        let reply: Old::Reply = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
+        Ok(rmp_serde::to_vec_named(&reply).map_err(|cause| error(&cause))?.into())
     }
-}
-
-/// Converts a reply of the new version to the version `Old`.
-pub(crate) fn convert_reply<Old: Application>(reply: &Bytes) -> Result<Bytes, String> {
-    let error = |error: &dyn std::error::Error| {
-        format!("reply divergence: the old version cannot decode the new reply ({error})")
-    };
-    let reply: Old::Reply = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
-    Ok(rmp_serde::to_vec_named(&reply).map_err(|cause| error(&cause))?.into())
 }
 
 /// Builds the simulator's description of a `StateMachine`. The argument of `init` opens its file.
@@ -241,7 +247,7 @@ pub(crate) fn machine_spec<M: StateMachine>(
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     AppSpec {
-        is_on_disk: false,
+        kind: AppKind::InMemory,
         init: Box::new(move |open_file| {
             Box::new(MachineAdapter {
                 machine: Box::new(init(open_file)),

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use jraft_core::sim::RawHandle;
+use jraft_core::sim::{RawHandle, time_in};
 use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{GroupId, Node};
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -47,6 +47,8 @@ pub struct SimGroup {
     pub timeline: Timeline,
     /// Tracks the client requests. Present only if the nodes forward proposals to their leader.
     pub request_tracker: Option<RequestTracker>,
+    /// Whether the leader evaluates commands. See [`Plan::is_evaluated`].
+    pub(crate) is_evaluated: bool,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
     /// The last member whose data was erased.
@@ -56,6 +58,8 @@ pub struct SimGroup {
     /// The stalls that have blocked a callback.
     pub(crate) fault_counts: Mutex<FaultCounts>,
     is_only_group: bool,
+    /// The duration of the fault phase, with which a run begins.
+    fault_phase_nanos: u64,
     nodes: Mutex<Vec<Option<RegisteredNode>>>,
 }
 
@@ -142,11 +146,13 @@ impl SimGroup {
             history: History::default(),
             timeline: if plan.groups > 1 { timeline.of_group(number) } else { timeline.clone() },
             request_tracker: plan.forwarding.then(|| RequestTracker::new(plan.limits_memory())),
+            is_evaluated: plan.is_evaluated(),
             app_checker: OnceLock::new(),
             last_wiped: Mutex::new(None),
             membership_requests: Arc::default(),
             fault_counts: Mutex::default(),
             is_only_group: plan.groups == 1,
+            fault_phase_nanos: plan.fault_ms * 1_000_000,
             nodes: Mutex::new((0..plan.nodes).map(|_| None).collect()),
         })
     }
@@ -163,11 +169,34 @@ impl SimGroup {
 
     /// Passes an event to the checks. A violation ends the run.
     pub fn observe(&self, observation: &Observation<'_>) {
+        // An entry without writes advances the group time, but does not reach the state machine.
+        if self.is_evaluated
+            && let Observation::Appends { entries, .. } = observation
+            && let Some(requests) = &self.request_tracker
+            && let Some(time) = entries.iter().filter_map(|entry| time_in(&entry.data)).max()
+        {
+            requests.record_group_time(time);
+        }
+
         let mut checker = self.checker.lock();
         checker.facts.now = self.executor.now();
         if let Err(error) = checker.observe(observation) {
             self.fail(error);
         }
+    }
+
+    /// Returns whether the first phase of the run has not ended yet.
+    pub(crate) fn is_in_fault_phase(&self) -> bool {
+        self.executor.now() < self.fault_phase_nanos
+    }
+
+    /// Returns the argument of `RaftGroupBuilder::version_limit`. It holds the simulator's own
+    /// state machine at version 1 for the first half of the fault phase.
+    pub(crate) fn version_limit(&self) -> impl Fn() -> u32 + Send + Sync + use<> {
+        let has_app = self.app_checker.get().is_some();
+        let held_until = if has_app { 0 } else { self.fault_phase_nanos / 2 };
+        let executor = Arc::clone(&self.executor);
+        move || if executor.now() < held_until { 1 } else { u32::MAX }
     }
 
     // Starting and stopping members.

@@ -62,7 +62,8 @@
 //!
 //! [`Sim::client`] runs your own client code instead, such as request handlers and retry loops.
 //!
-//! [`Sim::stored`] runs a `StoredApp` on its real database.
+//! [`Sim::stored`] runs a `StoredApp` on its real database. Only the leader runs its code, so that
+//! code may be nondeterministic, fail and panic.
 //!
 //! [`ClusterSim`] runs a sharded application on a whole cluster.
 //!
@@ -79,9 +80,10 @@
 //! | The state machine reads the clock, entropy or the environment. | `SystemTime::now()` |
 //! | Members diverge in state or replies after the same commands. | `HashMap` iteration order |
 //! | A member diverges after loading a snapshot. | a `#[serde(skip)]` field that affects results |
-//! | The state machine panics or fails. | an index out of bounds, or a violated SQL constraint |
+//! | The state machine panics or fails. | an index out of bounds |
 //! | An invariant given to [`Sim::always`] is violated. | a negative balance |
 //! | Two versions disagree ([`Sim::upgrade`]). | a new field without a new `App::VERSION` |
+//! | Members replay the same writes differently ([`Sim::stored`]). | a SQL function with state |
 //! | A database is inconsistent after a crash ([`Sim::on_disk`]). | a position stored separately |
 //! | Client code panics ([`Sim::client`]). | a payment retried without an ID is applied twice |
 //! | A command is lost or duplicated, or a read is stale. | a bug in jraft |

@@ -32,9 +32,11 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let plan: plan::Plan = text.parse()?;
-        // `Sim` runs only groups whose members forward commands to the leader, so its plans must
-        // enable forwarding.
-        if plan.forwarding { Ok(Self(plan)) } else { Err("missing line \"forwarding\"".to_owned()) }
+        // Only a `StateMachine` on disk runs in a plain group.
+        if !plan.forwarding && !plan.on_disk {
+            return Err("missing line \"forwarding\"".to_owned());
+        }
+        Ok(Self(plan))
     }
 }
 

@@ -10,7 +10,7 @@ use jraft_core::store::Store;
 use jraft_core::{App, AppHandle, StateMachine, StoredApp, StoredHandle};
 
 use crate::adapters::{Clients, Invariant, app_spec, machine_spec, previous_app_spec};
-use crate::app::checker::AppSpec;
+use crate::app::checker::{AppKind, AppSpec};
 use crate::app::stats::AppStats;
 use crate::failure::{Failure, test_name};
 use crate::file::SimFile;
@@ -230,6 +230,15 @@ impl<V: 'static> Sim<V> {
     /// exported and compared after each, so keep it small. [`always`](Self::always) receives a
     /// view.
     ///
+    /// As in production, only the leader runs the application, and all members replay its writes.
+    /// The application may therefore be nondeterministic, and a command may fail or panic without
+    /// failing the test. `cargo test -- --show-output` lists the most frequent replies and errors.
+    /// The test fails if members have different databases after the same entry, or if the first
+    /// migration fails.
+    ///
+    /// A failure is reproducible only if the application takes no input from the system clock or
+    /// from entropy. `evaluation_timeout_ms` does not apply, so an endless query hangs the test.
+    ///
     /// ```ignore
     /// Sim::stored::<Bank>(|rng| (rng.choose(&["ann", "bob"]).to_owned(), rng.below(9) as i32 - 4))
     ///     .always("no debts", |db| !db.prepare(DEBTS).unwrap().exists([]).unwrap())
@@ -243,7 +252,8 @@ impl<V: 'static> Sim<V> {
         })
     }
 
-    /// Like [`Sim::client`], for a [`StoredApp`].
+    /// Like [`Sim::client`], for a [`StoredApp`]. A command that fails or panics returns
+    /// [`Error::Command`](jraft_core::Error::Command).
     pub fn stored_client<
         A: StoredApp<Store: Store<View = V>>,
         F: Future<Output = ()> + Send + 'static,
@@ -255,8 +265,12 @@ impl<V: 'static> Sim<V> {
         Self::with_spec_builder(|invariants| stored_spec::<A>(Clients::Run(run), invariants))
     }
 
-    /// Like [`Sim::upgrade`], for a [`StoredApp`]. Until its migration, `A` must write exactly the
-    /// rows that `Old` writes.
+    /// Like [`Sim::upgrade`], for a [`StoredApp`].
+    ///
+    /// `A` may behave differently from `Old`. If both have the same `VERSION`, this simulates the
+    /// rollout of a fix. Otherwise the group migrates once all members run `A`. That migration may
+    /// fail, and the group must then keep serving the old version. The members that run `A` check
+    /// the invariants with both schemas.
     pub fn stored_upgrade<Old: StoredApp, A: StoredApp<Store: Store<View = V>>>(
         old_generate: impl Fn(&mut SimRng) -> Old::Command + Send + Sync + 'static,
         generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
@@ -286,7 +300,8 @@ impl<M: StateMachine> Sim<M> {
     ///
     /// `open` is called at each start of a member, with the file as the last crash has left it. An
     /// embedded database can run on that file if it has a pluggable storage backend, such as redb's
-    /// `StorageBackend`. It must not use threads or the clock. Each batch has at most one command.
+    /// `StorageBackend`. It must not use threads or the clock. Each batch has one command. Clients
+    /// propose to the leader, as in a group that `RaftGroupBuilder::start` has started.
     ///
     /// In addition to the checks of [`Sim::machine`], the test fails if, after a crash:
     ///
@@ -309,7 +324,7 @@ impl<M: StateMachine> Sim<M> {
         generate: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
         Self::with_spec_builder(|invariants| AppSpec {
-            is_on_disk: true,
+            kind: AppKind::OnDisk,
             ..machine_spec(move |open_file| open(open_file()), generate, invariants)
         })
     }
@@ -421,7 +436,11 @@ fn generate_plan(spec: &AppSpec, seed: u64) -> plan::Plan {
         AppSpec { command_generator: None, .. } => custom_client_plan(seed),
         _ => app_plan(seed),
     };
-    if spec.is_on_disk { on_disk_plan(plan) } else { plan }
+    match spec.kind {
+        AppKind::InMemory => plan,
+        AppKind::OnDisk => plan::Plan { forwarding: false, ..on_disk_plan(plan) },
+        AppKind::Stored => on_disk_plan(plan),
+    }
 }
 
 /// Prints the statistics, which `cargo test -- --show-output` displays.

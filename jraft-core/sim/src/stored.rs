@@ -8,13 +8,14 @@ use std::io::{self, BufRead, Write};
 use std::sync::Arc;
 
 use jraft_core::sim::{ForwardingStateMachine, StandaloneApp};
-use jraft_core::store::{Location, MetadataChange, Store, Stored, ViewOf};
+use jraft_core::store::{Call, Location, Recording, Store, Stored, ViewOf};
 use jraft_core::{ApplyError, GroupTime, StoredApp};
 use jraft_tripwire::exempt;
 use tempfile::TempDir;
 
 use crate::adapters::{AppClientFn, Clients, Invariant, check_invariants, client_fn, typed_spec};
-use crate::app::checker::{AppHash, AppSpec, AppUnderTest, ClientFn, hash_bytes};
+use crate::app::checker::{AppHash, AppKind, AppSpec, AppUnderTest, ClientFn, hash_bytes};
+use crate::executor::panics;
 use crate::file::SimFile;
 
 /// Builds the simulator's description of a `StoredApp`.
@@ -30,12 +31,12 @@ pub(crate) fn stored_spec<A: StoredApp>(
         let app = StandaloneApp::<Stored<A>>::stored(
             location,
             Box::new(move |location| {
-                Ok(Arc::new(exempt(|| SimStore::<A::Store>::restore(location, &file))?))
+                Ok(Arc::new(exempt(|| SimStore::restore(A::open(location)?, &file))?))
             }),
         );
         Box::new(StoredAdapter { app, invariants: Arc::clone(&invariants), client, _dir: dir })
     });
-    AppSpec { is_on_disk: true, ..spec }
+    AppSpec { kind: AppKind::Stored, ..spec }
 }
 
 /// Creates a directory for a real database. An fsync in `/dev/shm` costs nothing.
@@ -69,12 +70,9 @@ impl<A: StoredApp> AppUnderTest for StoredAdapter<A> {
             check_invariants(&self.invariants, view)?;
             export::<A::Store>(view).map_err(|error| format!("the export must succeed ({error})"))
         };
-        let hash = hash_bytes(&self.app.read(check).map_err(|error| error.to_string())??);
+        let export = exempt(|| self.app.read(check)).map_err(|error| error.to_string())??;
+        let hash = hash_bytes(&export);
         Ok(AppHash { exact: hash, without_order: hash })
-    }
-
-    fn convert_reply(&self, reply: &bytes::Bytes) -> Result<bytes::Bytes, String> {
-        crate::adapters::convert_reply::<Stored<A>>(reply)
     }
 }
 
@@ -87,20 +85,24 @@ fn export<S: Store>(view: &S::View) -> io::Result<Vec<u8>> {
 struct SimStore<S> {
     /// `None` only in the destructor.
     store: Option<S>,
-    /// For each image: its length, its hash, the metadata as MessagePack, and the export.
+    /// For each image: its length, its hash, the store's header as MessagePack, and the export.
     file: SimFile,
 }
 
 impl<S: Store> SimStore<S> {
-    fn restore(location: &Location, file: &SimFile) -> io::Result<Self> {
-        let store = S::open(location)?;
+    /// Fills the empty `store` with the last intact image in `file`.
+    fn restore(store: S, file: &SimFile) -> io::Result<Self> {
         let mut bytes = vec![0; file.size()? as usize];
         file.read(0, &mut bytes)?;
         let mut rest = &bytes[..];
         if let Some(mut image) = std::iter::from_fn(|| take_image(&mut rest)).last() {
-            let put = rmp_serde::from_read(&mut image).map_err(io::Error::other)?;
-            store.import(&mut image)?;
-            store.commit(store.begin()?, &MetadataChange { delete: 0..0, put })?;
+            let header: Option<Vec<u8>> =
+                rmp_serde::from_read(&mut image).map_err(io::Error::other)?;
+            // The library discards data that has no header.
+            if let Some(header) = header {
+                store.import(&mut image)?;
+                store.commit(store.begin()?, &header)?;
+            }
         }
         file.set_len((bytes.len() - rest.len()) as u64)?;
         file.sync_data()?;
@@ -109,22 +111,14 @@ impl<S: Store> SimStore<S> {
 
     /// Calls the real store, which may use the clock and threads.
     fn call<T>(&self, call: impl FnOnce(&S) -> T) -> T {
-        exempt(|| call(self.real()))
-    }
-
-    const fn real(&self) -> &S {
-        self.store.as_ref().expect("only the destructor takes the store")
+        exempt(|| call(self.store.as_ref().expect("only the destructor takes the store")))
     }
 
     fn append_image(&self) -> io::Result<()> {
-        let mut metadata = Vec::<(u64, _)>::new();
-        while let Some(entry) = self.metadata(metadata.last().map_or(0, |(key, _)| key + 1))? {
-            metadata.push(entry);
-        }
-        let mut image = rmp_serde::to_vec(&metadata).map_err(io::Error::other)?;
+        let mut image = rmp_serde::to_vec(&self.header()?).map_err(io::Error::other)?;
         image.extend(export::<S>(&self.view()?)?);
-        let header = [image.len() as u64, hash_bytes(&image)].map(u64::to_be_bytes);
-        self.file.write(self.file.size()?, &[header.as_flattened(), &image].concat())
+        let prefix = [image.len() as u64, hash_bytes(&image)].map(u64::to_be_bytes);
+        self.file.write(self.file.size()?, &[prefix.as_flattened(), &image].concat())
     }
 }
 
@@ -152,13 +146,30 @@ impl<S: Store> Store for SimStore<S> {
         self.call(S::begin)
     }
 
-    fn commit(&self, transaction: S::Transaction, metadata: &MetadataChange) -> io::Result<()> {
-        self.call(|store| store.commit(transaction, metadata))?;
+    /// The application may panic, and may use the clock or entropy.
+    fn record(
+        &self,
+        transaction: &S::Transaction,
+        call: &Call,
+        run: &mut dyn FnMut() -> Result<(), ApplyError>,
+    ) -> io::Result<Recording> {
+        // A limit in real time would make the run depend on the speed of the host.
+        let mut call = *call;
+        call.timeout = None;
+        self.call(|store| store.record(transaction, &call, &mut || panics::ignore(&mut *run)))
+    }
+
+    fn replay(&self, transaction: &S::Transaction, writes: &[u8]) -> io::Result<()> {
+        self.call(|store| store.replay(transaction, writes))
+    }
+
+    fn commit(&self, transaction: S::Transaction, header: &[u8]) -> io::Result<()> {
+        self.call(|store| store.commit(transaction, header))?;
         self.append_image()
     }
 
-    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
-        self.call(|store| store.metadata(min_key))
+    fn header(&self) -> io::Result<Option<Vec<u8>>> {
+        self.call(S::header)
     }
 
     fn view(&self) -> io::Result<S::View> {
@@ -181,23 +192,6 @@ impl<S: Store> Store for SimStore<S> {
     fn clear(&self) -> io::Result<()> {
         self.call(S::clear)?;
         self.append_image()
-    }
-
-    fn before_entry(&self, transaction: &S::Transaction) -> io::Result<()> {
-        self.call(|store| store.before_entry(transaction))
-    }
-
-    fn check_conversion(&self, transaction: &S::Transaction) -> io::Result<()> {
-        self.call(|store| store.check_conversion(transaction))
-    }
-
-    fn run_migration(
-        &self,
-        transaction: &S::Transaction,
-        migration: &dyn Fn() -> Result<(), ApplyError>,
-    ) -> Result<(), ApplyError> {
-        // A migration is application code, so it is not exempt.
-        self.real().run_migration(transaction, migration)
     }
 }
 

@@ -6,7 +6,7 @@ mod total;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, LogIndex, Position, StateMachine, SyncState};
+use jraft_core::{ApplyError, Entries, Position, StateMachine, SyncState};
 use jraft_sim::{Sim, SimFile, SimRng};
 
 use self::total::Total;

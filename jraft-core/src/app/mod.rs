@@ -25,7 +25,9 @@ use serde::de::DeserializeOwned;
 
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]
-pub use self::standalone::{StandaloneApp, decode_replicated, encode_command, required_version};
+pub use self::standalone::{
+    StandaloneApp, command_error_in, decode_replicated, encode_command, required_version,
+};
 #[cfg(feature = "wal")]
 pub use self::stored::{
     Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,

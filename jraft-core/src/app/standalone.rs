@@ -1,15 +1,16 @@
 //! Runs an application without a node, for the simulator.
 
-use jraft_spi::{RaftError, Status};
-use serde::de::DeserializeOwned;
+use jraft_spi::{LogIndex, RaftError, Status};
+use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::codec::{decode_strictly, encode_command_into};
+use super::codec::{decode_reply, decode_strictly, encode_command_into};
 use super::machine::AppMachine;
 use super::read::Reader;
 #[cfg(feature = "wal")]
 use super::stored::machine::{OpenStore, StoredMachine};
 use super::{App, AppHandle, Application};
 use crate::command::RawHandle;
+use crate::error::Error;
 use crate::state_machine::{ForwardingStateMachine, GroupTime};
 
 /// An application and its state machine, not attached to a node.
@@ -86,6 +87,14 @@ pub fn encode_command<A: Application>(cmd: &A::Command) -> Result<Vec<u8>, Statu
 /// Returns a message if `bytes` cannot be decoded.
 pub fn decode_replicated<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     decode_strictly(bytes).map_err(|error| error.to_string())
+}
+
+/// Returns the message of the command's error, if an encoded reply is one.
+pub fn command_error_in(reply: &[u8]) -> Option<String> {
+    match decode_reply::<IgnoredAny>(reply, LogIndex::ZERO) {
+        Err(Error::Command(error)) => Some(error.message().to_owned()),
+        _ => None,
+    }
 }
 
 /// Returns the application version that an encoded command requires.

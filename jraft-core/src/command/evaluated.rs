@@ -122,6 +122,12 @@ pub fn writes_in(payload: &Bytes) -> Option<Bytes> {
     EvaluatedEntry::decode(payload).ok()?.writes().cloned()
 }
 
+/// Returns the group time in the payload of an entry, for the simulator's checks of the log.
+#[cfg(feature = "sim")]
+pub fn time_in(payload: &Bytes) -> Option<GroupTime> {
+    EvaluatedEntry::decode(payload).ok()?.envelope.time
+}
+
 #[cfg(test)]
 mod tests {
     use jraft_spi::RaftError;

@@ -79,7 +79,7 @@ pub(crate) use self::dedup::request_id::RandomIds;
 pub use self::dedup::request_id::RequestId;
 pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
 #[cfg(feature = "sim")]
-pub use self::evaluated::writes_in;
+pub use self::evaluated::{time_in, writes_in};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};

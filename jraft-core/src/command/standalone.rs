@@ -11,7 +11,7 @@ use crate::state_machine::{
     Positions, Slot, StateMachine,
 };
 
-/// Applies a batch with at most one command, and returns the reply. A state machine on disk stores
+/// Applies a batch with one command, and returns the reply. A state machine on disk stores
 /// `position` with the batch.
 ///
 /// # Errors
@@ -19,12 +19,10 @@ use crate::state_machine::{
 pub fn apply_standalone(
     machine: &mut dyn ForwardingStateMachine,
     context: ApplyContext,
-    command: Option<Bytes>,
+    command: Bytes,
     position: Position,
 ) -> Result<Bytes, ApplyError> {
-    machine.on_version(&context);
-    let has_command = command.is_some();
-    let entry = [LogEntry::data(context.id, command.unwrap_or_default())];
+    let entry = [LogEntry::data(context.id, command)];
     // The slot receives the state machine's reply.
     let mut slots = [Slot::default()];
     // In a log, a command follows an envelope, which is the forwarding layer's header. This command
@@ -37,10 +35,6 @@ pub fn apply_standalone(
     let mut entries =
         Entries::new(&entry, &mut slots, &positions, &mut on_commit, &is_past_shutdown_deadline);
 
-    if !has_command {
-        machine.on_apply(&mut entries.empty_batch())?;
-        return Ok(Bytes::new());
-    }
     machine.on_apply(&mut entries.without_envelopes(commands))?;
     Ok(take_reply(&mut slots[0])?)
 }

@@ -196,14 +196,6 @@ impl<'a> Entries<'a> {
         self.positions.stored.set(position);
     }
 
-    /// Returns an empty batch with the position of the next entry. Does not advance `self`.
-    #[cfg(feature = "sim")]
-    pub(crate) fn empty_batch(&mut self) -> Entries<'_> {
-        let position_id = self.entries.first().map(|entry| entry.id);
-        let batch = Entries::new(&[], &mut [], self.positions, &mut *self.on_commit, &|| false);
-        Entries { position_id, ..batch }
-    }
-
     /// Returns the slots of the remaining entries. A caller that handles entries through their
     /// slots must then call [`Self::skip_applied`] to advance past them.
     pub(crate) fn slots(&mut self) -> &mut [Slot] {

@@ -8,6 +8,9 @@
 //! instance of the old version comparable with the reference instance (`rolling_upgrade`): the new
 //! version loads the old instance's state, and the old version decodes the reference instance's
 //! reply.
+//!
+//! A `StoredApp` need not be deterministic, and has no reference instance. Its members must have
+//! equal databases after each entry, so the first member to replay an entry takes that role.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,9 +20,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jraft_core::env::BoxFuture;
-use jraft_core::sim::{ForwardingStateMachine, RawHandle, apply_standalone};
+use jraft_core::sim::{
+    EntryWrites, Evaluator, ForwardingStateMachine, RawHandle, apply_standalone,
+};
 use jraft_core::{ApplyContext, GroupTime, LogIndex, Position};
 use jraft_storage::sim_disk::SimDisk;
+use jraft_tripwire::exempt;
 use parking_lot::Mutex;
 
 use super::stats::AppStats;
@@ -36,6 +42,14 @@ pub type ClientFn = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Se
 pub trait AppUnderTest: Send {
     /// Returns the state machine.
     fn machine(&mut self) -> &mut dyn ForwardingStateMachine;
+
+    /// Returns the evaluator of a `StoredApp`.
+    ///
+    /// # Panics
+    /// Panics for any other application.
+    fn evaluator(&mut self) -> &mut dyn Evaluator {
+        self.machine().evaluator().expect("only a `StoredApp` may run in an evaluated group")
+    }
 
     /// Returns the group time at which the state machine next asks to be woken. The group time is a
     /// clock that is replicated through the log.
@@ -92,12 +106,23 @@ pub type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
 /// Creates an instance of an application. Only one that is on disk opens its file.
 pub type InitFn = Box<dyn Fn(&dyn Fn() -> SimFile) -> Box<dyn AppUnderTest> + Send + Sync>;
 
+/// Where an application keeps its state, which determines the kind of its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AppKind {
+    /// In memory. Members forward commands to the leader.
+    InMemory,
+    /// A `StateMachine` with its own file, in a plain group.
+    OnDisk,
+    /// A `StoredApp`. Members forward commands to the leader, which evaluates them.
+    Stored,
+}
+
 /// Describes an application to the simulator.
 pub struct AppSpec {
     /// Creates an instance.
     pub init: InitFn,
-    /// Whether the application keeps its state in a file.
-    pub is_on_disk: bool,
+    /// Where the application keeps its state.
+    pub kind: AppKind,
     /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::client_fn`].
     pub command_generator: Option<CommandGenerator>,
     /// Formats a command or a reply for display.
@@ -114,7 +139,7 @@ impl AppSpec {
     /// Creates an instance in its initial state, which belongs to no node.
     fn new_instance(&self) -> Result<Box<dyn AppUnderTest>, String> {
         let mut app = (self.init)(&|| SimFile::open(&SimDisk::new(/* seed */ 0)));
-        match (open(&mut *app)?, self.is_on_disk) {
+        match (open(&mut *app)?, self.kind == AppKind::OnDisk) {
             (Some(Position::NONE), true) | (None, false) => Ok(app),
             (Some(_), false) => Err("a state machine on disk needs `Sim::on_disk`".to_owned()),
             (_, true) => Err("`on_open` must return `Position::NONE` for an empty file".to_owned()),
@@ -136,16 +161,12 @@ pub enum Step {
     Time(ApplyContext),
     /// A batch with one command, and the position that a state machine on disk stores with it.
     Command(ApplyContext, Bytes, Position),
-    /// An empty batch, with which a state machine on disk stores a time or version update.
-    EmptyBatch(ApplyContext, Position),
 }
 
 impl Step {
     const fn context(&self) -> &ApplyContext {
         match self {
-            Self::Time(context) | Self::Command(context, ..) | Self::EmptyBatch(context, _) => {
-                context
-            }
+            Self::Time(context) | Self::Command(context, ..) => context,
         }
     }
 
@@ -155,7 +176,6 @@ impl Step {
 }
 
 /// The result of a step.
-#[derive(Clone, Debug)]
 struct Outcome {
     reply: Bytes,
     state: AppHash,
@@ -173,13 +193,28 @@ pub struct AppChecker {
 }
 
 /// The reference instance and its results.
+#[derive(Default)]
 struct ReferenceInstance {
-    /// The instance. `None` while it executes a step.
+    /// The instance. `None` while it executes a step, and for a `StoredApp`.
     app: Option<Box<dyn AppUnderTest>>,
     steps: Vec<Step>,
-    outcomes: BTreeMap<StepKey, Outcome>,
+    /// The state after each step.
+    states: BTreeMap<StepKey, AppHash>,
+    /// The reply to each command.
+    replies: BTreeMap<LogIndex, Bytes>,
+    /// The last result of `wake_at`.
+    wake_at: Option<GroupTime>,
     /// The number of steps whose group time had reached the time requested by `wake_at`.
     wakeups: u64,
+}
+
+impl ReferenceInstance {
+    /// Records the result of the step `key`, whose group time is `time`.
+    fn record(&mut self, key: StepKey, time: GroupTime, state: AppHash, reply: Option<Bytes>) {
+        self.wakeups += u64::from(self.wake_at.take_if(|wake_at| *wake_at <= time).is_some());
+        self.states.insert(key, state);
+        self.replies.extend(reply.map(|reply| (key.index, reply)));
+    }
 }
 
 /// The maximum number of characters of a state that a violation message shows.
@@ -203,9 +238,9 @@ impl AppChecker {
     /// # Errors
     /// Returns a message if the application cannot be opened.
     pub fn new(spec: &Arc<AppSpec>) -> Result<Self, String> {
-        let app = Some(spec.new_instance()?);
-        let reference =
-            ReferenceInstance { app, steps: Vec::new(), outcomes: BTreeMap::new(), wakeups: 0 };
+        let app = if spec.kind == AppKind::Stored { None } else { Some(spec.new_instance()?) };
+        let wake_at = app.as_ref().and_then(|app| app.wake_at());
+        let reference = ReferenceInstance { app, wake_at, ..ReferenceInstance::default() };
         Ok(Self {
             spec: Arc::clone(spec),
             reference: Mutex::new(reference),
@@ -241,9 +276,9 @@ impl AppChecker {
         self.upgrades.lock().len()
     }
 
-    /// Returns the next wakeup time of the reference instance.
+    /// Returns the next wakeup time that the application has requested.
     pub fn wake_at(&self) -> Option<GroupTime> {
-        self.reference.lock().app.as_ref().and_then(|app| app.wake_at())
+        self.reference.lock().wake_at
     }
 
     /// Counts a completed execution of the test's client code.
@@ -258,9 +293,8 @@ impl AppChecker {
             self.spec.command_generator.is_none().then(|| self.sessions.load(Ordering::Relaxed));
         let mut stats =
             AppStats { groups: 1, wakeups: reference.wakeups, sessions, ..AppStats::default() };
-        let commands = reference.steps.iter().filter(|step| matches!(step, Step::Command(..)));
-        for outcome in commands.filter_map(|command| reference.outcomes.get(&command.key())) {
-            stats.record_reply(&(self.spec.display)(&outcome.reply));
+        for reply in reference.replies.values() {
+            stats.record_reply(&(self.spec.display)(reply));
         }
         stats
     }
@@ -276,12 +310,12 @@ impl AppChecker {
         step: &Step,
     ) -> Result<(Bytes, AppState), String> {
         let add_context = |error: String| format!("{error}, {}", self.describe(step));
-        let outcome = execute(app, step, &self.spec).map_err(add_context)?;
+        let outcome = execute(app, step).map_err(add_context)?;
         let expected = self.reference_outcome(step).map_err(add_context)?;
         let expected_reply = match step {
             Step::Command(..) if self.spec.previous.is_none() => expected.reply.clone(),
             Step::Command(..) => app.convert_reply(&expected.reply).map_err(add_context)?,
-            Step::Time(_) | Step::EmptyBatch(..) => Bytes::new(),
+            Step::Time(_) => Bytes::new(),
         };
 
         // Replies that differ in their bytes still count as equal if they are displayed the same,
@@ -301,6 +335,38 @@ impl AppChecker {
         let app_state =
             AppState { last_index: step.context().id.index.0, hash: expected.state.exact };
         Ok((expected.reply, app_state))
+    }
+
+    /// Replays an entry on `app`, which is a `StoredApp`, and returns the hash of its database.
+    /// `reply` is that of the entry's command, if it has one.
+    ///
+    /// # Errors
+    /// Returns a description of the violation if the replay fails, an invariant does not hold, or
+    /// the database differs from that of the first member that replayed the entry.
+    pub fn replay_writes(
+        &self,
+        app: &mut dyn AppUnderTest,
+        entry: EntryWrites,
+        reply: Option<&[u8]>,
+    ) -> Result<u64, String> {
+        let key = StepKey { index: entry.context.id.index, is_batch: true };
+        let time = entry.context.time;
+        exempt(|| app.evaluator().replay(&[entry]))
+            .map_err(|error| format!("state machine error: {error}"))?;
+        let state = check_state(app)?;
+
+        let mut reference = self.reference.lock();
+        if !reference.states.contains_key(&key) {
+            reference.record(key, time, state, reply.map(Bytes::copy_from_slice));
+        }
+        // Only the leader has a wakeup time.
+        reference.wake_at = app.wake_at().or(reference.wake_at);
+        if reference.states[&key] != state {
+            let violation = "state divergence: two members replayed the same writes but have \
+                             different databases; check that all SQL functions are deterministic";
+            return Err(violation.to_owned());
+        }
+        Ok(state.exact)
     }
 
     /// Checks a state loaded from a snapshot against the reference state after all steps at index
@@ -330,11 +396,15 @@ impl AppChecker {
     }
 
     fn check_state_at(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
-        let state = check_state(app)?;
         // A batch is the final step at its index.
         let last_step = StepKey { index: last, is_batch: true };
         let expected =
-            self.reference.lock().outcomes.range(..=last_step).next_back().map(|(key, _)| *key);
+            self.reference.lock().states.range(..=last_step).next_back().map(|(key, _)| *key);
+        // Before its first migration, a database lacks the tables that the invariants read.
+        if expected.is_none() && self.spec.kind == AppKind::Stored {
+            return Ok(());
+        }
+        let state = check_state(app)?;
         expected.map_or(Ok(()), |key| self.compare_state(app, state, key))
     }
 
@@ -343,8 +413,9 @@ impl AppChecker {
     fn reference_outcome(&self, step: &Step) -> Result<Outcome, String> {
         let mut app = {
             let mut reference = self.reference.lock();
-            if let Some(expected) = reference.outcomes.get(&step.key()) {
-                return Ok(expected.clone());
+            if let Some(&state) = reference.states.get(&step.key()) {
+                let reply = reference.replies.get(&step.key().index).cloned().unwrap_or_default();
+                return Ok(Outcome { reply, state });
             }
             if reference.steps.last().is_some_and(|last| last.key() > step.key()) {
                 return Err(
@@ -356,13 +427,13 @@ impl AppChecker {
             reference.app.take().ok_or("a state machine was called from within another")?
         };
 
-        let is_wakeup_due = app.wake_at().is_some_and(|wakeup| wakeup <= step.context().time);
-        let outcome = execute(&mut *app, step, &self.spec)?;
+        let outcome = execute(&mut *app, step)?;
+        let reply = matches!(step, Step::Command(..)).then(|| outcome.reply.clone());
 
         let mut reference = self.reference.lock();
-        reference.wakeups += u64::from(is_wakeup_due);
+        reference.record(step.key(), step.context().time, outcome.state, reply);
+        reference.wake_at = app.wake_at();
         reference.app = Some(app);
-        reference.outcomes.insert(step.key(), outcome.clone());
         Ok(outcome)
     }
 
@@ -373,7 +444,7 @@ impl AppChecker {
         state: AppHash,
         key: StepKey,
     ) -> Result<(), String> {
-        let expected = self.reference.lock().outcomes[&key].state;
+        let expected = self.reference.lock().states[&key];
         let is_same = expected.exact == state.exact
             || expected.without_order == state.without_order && app.has_hash_sets();
         if is_same {
@@ -402,7 +473,7 @@ impl AppChecker {
         let steps = self.reference.lock().steps.clone();
         let mut app = self.spec.new_instance().ok()?;
         for step in steps.iter().take_while(|step| step.key() <= last) {
-            execute(&mut *app, step, &self.spec).ok()?;
+            execute(&mut *app, step).ok()?;
         }
         Some(app)
     }
@@ -410,8 +481,8 @@ impl AppChecker {
     /// Describes `step` for a violation message.
     pub fn describe(&self, step: &Step) -> String {
         match step {
-            Step::Time(context) | Step::EmptyBatch(context, _) => {
-                format!("after the time or version update in entry {}", context.id.index)
+            Step::Time(context) => {
+                format!("after the time update in entry {}", context.id.index)
             }
             Step::Command(context, command, _) => {
                 let command = (self.spec.display)(command);
@@ -433,15 +504,12 @@ fn open(app: &mut dyn AppUnderTest) -> Result<Option<Position>, String> {
 }
 
 /// Executes `step` on `app`, and checks the invariants.
-fn execute(app: &mut dyn AppUnderTest, step: &Step, spec: &AppSpec) -> Result<Outcome, String> {
+fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let wakeup = app.wake_at();
     // `apply_standalone` passes one command directly to the state machine, without a node.
     let result = catch_unwind(AssertUnwindSafe(|| match step {
         Step::Command(context, command, position) => {
-            apply_standalone(app.machine(), *context, Some(command.clone()), *position)
-        }
-        Step::EmptyBatch(context, position) => {
-            apply_standalone(app.machine(), *context, /* command */ None, *position)
+            apply_standalone(app.machine(), *context, command.clone(), *position)
         }
         Step::Time(context) => {
             app.machine().on_time(context);
@@ -465,10 +533,6 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step, spec: &AppSpec) -> Result<Ou
         }
     };
 
-    if spec.is_on_disk && matches!(step, Step::Time(_)) {
-        // The changes are not complete until the next batch has stored them.
-        return Ok(Outcome { reply, state: AppHash::default() });
-    }
     if let (Step::Time(context), Some(wakeup)) = (step, wakeup)
         && wakeup <= context.time
         && app.wake_at() == Some(wakeup)

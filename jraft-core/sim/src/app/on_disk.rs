@@ -1,12 +1,20 @@
 //! Runs an [`App`] in memory as usual, or as a state machine on disk that stores the encoded state
-//! with each batch. Scenarios that define their own `App` can thus cover both kinds.
+//! with each transaction. Scenarios that define their own `App` can thus cover both kinds.
+//!
+//! On disk, the leader evaluates each command on a copy of the state, and the command itself serves
+//! as its writes. Such an `App` gets no wakeups.
+
+use std::io;
 
 use bytes::Bytes;
-use jraft_core::sim::{ForwardingStateMachine, RawHandle, StandaloneApp, required_version};
+use jraft_core::sim::{
+    EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RawHandle,
+    RoundEvaluator, StandaloneApp, apply_standalone, required_version,
+};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, LogIndex, Node, Position,
-    RaftGroupBuilder, RaftGroupService, StateMachine, SyncState,
+    App, AppHandle, ApplyError, Entries, Node, Position, RaftGroupBuilder, RaftGroupService,
+    StateMachine, SyncState,
 };
 
 use crate::storage::database::{Connection, Contents};
@@ -65,9 +73,12 @@ struct OnDiskApp<A: App> {
 }
 
 impl<A: App> OnDiskApp<A> {
+    fn encode_state(&self) -> Result<Vec<u8>, ApplyError> {
+        Ok(self.app.read(|app| rmp_serde::to_vec_named(app))??)
+    }
+
     fn commit(&self, position: Position) -> Result<(), ApplyError> {
-        let state = self.app.read(|app| rmp_serde::to_vec_named(app))??;
-        self.database.commit(position, state.into());
+        self.database.commit(position, self.encode_state()?.into());
         Ok(())
     }
 }
@@ -78,12 +89,11 @@ impl<A: App> StateMachine for OnDiskApp<A> {
     }
 
     fn on_sync(&mut self) -> SyncState {
-        self.database.sync(checkpoint)
+        self.database.sync()
     }
 
-    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.app.machine().on_apply(entries)?;
-        self.commit(entries.position())
+    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
+        unreachable!("the entries of a state machine with an evaluator go to that evaluator")
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
@@ -98,11 +108,48 @@ impl<A: App> StateMachine for OnDiskApp<A> {
 }
 
 impl<A: App> ForwardingStateMachine for OnDiskApp<A> {
-    fn on_time(&mut self, context: &ApplyContext) {
-        self.app.machine().on_time(context);
-    }
-
-    fn wake_at(&self) -> Option<GroupTime> {
-        self.app.wake_at()
+    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
+        Some(self)
     }
 }
+
+impl<A: App> Evaluator for OnDiskApp<A> {
+    fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
+        let state = self.encode_state().map_err(|error| io::Error::other(error.to_string()))?;
+        let copy: A = rmp_serde::from_slice(&state).map_err(io::Error::other)?;
+        Ok(Box::new(AppRound(StandaloneApp::new(copy))))
+    }
+
+    fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {
+        for EntryWrites { context, position, writes } in entries {
+            if writes[..] != MIGRATION_WRITES {
+                apply_standalone(self.app.machine(), *context, writes.clone(), *position)?;
+            }
+        }
+        self.commit(entries[entries.len() - 1].position)?;
+        Ok(entries.len())
+    }
+}
+
+/// A round on a copy of the state.
+struct AppRound<A: App>(StandaloneApp<A>);
+
+impl<A: App> RoundEvaluator for AppRound<A> {
+    fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
+        let bytes = Bytes::copy_from_slice(command);
+        let reply = apply_standalone(self.0.machine(), context.entry, bytes, Position::NONE)
+            .map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Evaluation { writes: command.to_vec(), reply, ends_round: false })
+    }
+
+    fn time(&mut self, _: &EvaluationContext) -> io::Result<Evaluation> {
+        Ok(Evaluation::default())
+    }
+
+    fn migrate(&mut self, _: &EvaluationContext, _: u32) -> io::Result<Result<Vec<u8>, String>> {
+        Ok(Ok(MIGRATION_WRITES.to_vec()))
+    }
+}
+
+/// The writes of a migration, which changes nothing. No MessagePack value starts with this byte.
+const MIGRATION_WRITES: [u8; 1] = [0xc1];

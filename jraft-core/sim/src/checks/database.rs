@@ -1,5 +1,5 @@
 //! Invariants `database_behind_log`, `full_snapshot` and `lost_database`, which concern state
-//! machines on disk, and the part of `state_machine_safety` that forbids repeating `on_time`.
+//! machines on disk, and the part of `state_machine_safety` that forbids repeating a time update.
 
 use std::collections::BTreeSet;
 

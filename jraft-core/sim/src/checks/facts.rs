@@ -84,6 +84,8 @@ pub struct Facts {
     pub assumes_no_power_loss: bool,
     /// Whether the state machines are on disk.
     pub is_on_disk: bool,
+    /// Whether the leader evaluates commands, so that the log carries their writes.
+    pub is_evaluated: bool,
     /// Whether the clients of the group rarely submit a command.
     pub is_quiet: bool,
     /// The peer ID of each node.
@@ -139,6 +141,7 @@ impl Facts {
             options,
             assumes_no_power_loss: false,
             is_on_disk: false,
+            is_evaluated: false,
             is_quiet: false,
             peers,
             confs,

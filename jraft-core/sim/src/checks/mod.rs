@@ -15,6 +15,7 @@ pub mod coverage;
 pub mod database;
 pub mod disk_log;
 pub mod election_safety;
+pub mod evaluation;
 pub mod facts;
 pub mod failure;
 pub mod fresh_leader;
@@ -322,6 +323,7 @@ fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
         Box::new(commit_rule::CommitRule),
         Box::new(completeness::Completeness::new(nodes)),
         Box::new(machine_safety::MachineSafety),
+        Box::new(evaluation::Replays::default()),
         Box::new(group_time::GroupTimes::new(nodes)),
         Box::new(time_rate::TimeRate::default()),
         Box::new(bounds::Bounds::default()),

@@ -23,6 +23,8 @@ use crate::failure::{report_dir, test_name};
 /// With an even seed, the machines and clients use the real bolt transport on simulated TCP
 /// connections. With an odd seed, they exchange messages without encoding them, which is faster.
 ///
+/// A command of a `StoredApp` may fail. A panic fails the test, even if the library catches it.
+///
 /// The guide of `jraft-cluster` has an example. Use [`Sim`](crate::Sim) as well: only it checks
 /// that the state machine is deterministic, and makes a database lose its unsynced transactions.
 #[must_use = "call `run`"]

@@ -435,6 +435,8 @@ fn options() -> NodeOptions {
     options.raft.log_retention_bytes = 0;
     options.runtime.wal_segment_bytes = 256 << 10;
     options.runtime.min_free_disk_bytes = 0;
+    // A store measures this in real time, which must not affect a run.
+    options.evaluation_timeout_ms = 3_600_000;
     options
 }
 

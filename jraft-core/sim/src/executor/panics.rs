@@ -20,6 +20,14 @@ pub fn take() -> Option<String> {
     PANIC.take()
 }
 
+/// Runs `call` without recording the panics that it catches.
+pub fn ignore<T>(call: impl FnOnce() -> T) -> T {
+    let earlier = PANIC.take();
+    let result = call();
+    PANIC.set(earlier);
+    result
+}
+
 /// Installs the process-wide panic hook, once.
 pub fn install_hook() {
     static ONCE: Once = Once::new();

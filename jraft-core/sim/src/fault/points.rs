@@ -94,10 +94,14 @@ pub const SNAPSHOT_POINTS: [&str; 12] = [
 /// The crash points of a checkpoint that only state machines on disk reach.
 pub const SYNC_POINTS: [&str; 2] = ["before database sync", "after database sync"];
 
+/// The crash points that only a leader that evaluates commands reaches.
+pub const ROUND_POINTS: [&str; 5] =
+    ["before queue", "after queue", "before evaluate", "after evaluate", "after evaluation"];
+
 /// The crash point that follows the removal of a member's log, and precedes that of its snapshots.
 pub const REMOVAL_POINT: &str = "group removed";
 
 /// Returns all crash points.
 pub fn all_crash_points() -> impl Iterator<Item = &'static str> {
-    CRASH_POINTS.into_iter().chain(SYNC_POINTS).chain([REMOVAL_POINT])
+    CRASH_POINTS.into_iter().chain(SYNC_POINTS).chain(ROUND_POINTS).chain([REMOVAL_POINT])
 }

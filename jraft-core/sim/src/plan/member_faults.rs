@@ -44,7 +44,7 @@ pub(super) fn generate_member_fault(plan: &Plan, rng: &mut SimRng, may_lose_data
     } else {
         Action::RestartMember(node, group, outage)
     };
-    let callback = if rng.chance(300) { Callback::Apply } else { rng.choose(&Callback::ALL) };
+    let callback = if rng.chance(300) { Callback::Apply } else { rng.choose(&Callback::COMMON) };
     let duration = rng.choose(&[Some(outage), Some(3_000_000), Some(20_000_000), None]);
     let stall = Action::StallCallback(node, group, callback, duration);
     let boot = (100_000 + outage, Action::Boot(node));

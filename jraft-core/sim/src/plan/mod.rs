@@ -175,7 +175,7 @@ pub enum Action {
 pub enum Callback {
     /// `on_open`.
     Open,
-    /// `on_apply`, before it commits its transaction.
+    /// `on_apply` or the replay of writes, before it commits its transaction.
     Apply,
     /// `on_snapshot_save`.
     Capture,
@@ -189,10 +189,13 @@ pub enum Callback {
     Completion,
     /// The closure of a read.
     Read,
+    /// The evaluation of a command, a time update or a migration on the leader.
+    Evaluate,
 }
 
 impl Callback {
-    const ALL: [Self; 8] = [
+    /// The callbacks of every group, which are all but [`Self::Evaluate`].
+    const COMMON: [Self; 8] = [
         Self::Open,
         Self::Apply,
         Self::Capture,
@@ -214,6 +217,7 @@ impl Callback {
             Self::Sync => "sync",
             Self::Completion => "completion",
             Self::Read => "read",
+            Self::Evaluate => "evaluate",
         }
     }
 
@@ -228,6 +232,7 @@ impl Callback {
             Self::Sync => "stall in sync",
             Self::Completion => "stall in completion",
             Self::Read => "stall in read",
+            Self::Evaluate => "stall in evaluate",
         }
     }
 }
@@ -378,7 +383,8 @@ pub struct Plan {
     pub disk: DiskLatency,
     /// Whether nodes save snapshots and compact their logs.
     pub snapshots: bool,
-    /// Whether the state machines keep their state in a database.
+    /// Whether the state machines keep their state in a database. With `forwarding`, the leader
+    /// then evaluates commands, as for a `StoredApp`.
     pub on_disk: bool,
     /// The log segment size in bytes.
     pub segment_bytes: u64,
@@ -389,7 +395,7 @@ pub struct Plan {
     /// Options for single nodes, as node, name and value.
     pub node_overrides: Vec<(usize, String, String)>,
     /// Values that replace thresholds of the library, as name and value. See
-    /// [`options::THRESHOLDS`].
+    /// [`options::threshold_names`].
     pub thresholds: Vec<(String, u64)>,
     /// Whether a process exits as soon as a member fails. A supervisor then restarts it.
     pub exit_on_error: bool,
@@ -482,6 +488,11 @@ impl Plan {
             _ => true,
         };
         self.events.iter().all(keeps_unsynced_data)
+    }
+
+    /// Returns whether only the leader runs commands, and the log carries their writes.
+    pub(crate) const fn is_evaluated(&self) -> bool {
+        self.forwarding && self.on_disk
     }
 
     /// Returns whether the group with this number is one of the [quiet ones](Self::quiet_groups).

@@ -2,10 +2,11 @@
 //!
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
+use super::options::{QUEUE_THRESHOLD, ROUND_THRESHOLDS};
 use super::snapshots::add_snapshots;
 use super::steps::{add_with_restart, random_data_loss_time, random_fault_time};
-use super::{Action, CrashMode, Event, Plan};
-use crate::fault::points::{SNAPSHOT_POINTS, SYNC_POINTS};
+use super::{Action, Callback, CrashMode, Event, Plan};
+use crate::fault::points::{ROUND_POINTS, SNAPSHOT_POINTS, SYNC_POINTS};
 use crate::rng::SimRng;
 
 /// Moves the state to disk in a third of the plans that have snapshots and fsync. The other plans
@@ -48,7 +49,44 @@ pub fn move_state_to_disk(plan: &mut Plan) {
             plan.events.push(Event { at, action });
         }
     }
+    if plan.is_evaluated() {
+        let rng = &mut SimRng::new(plan.seed, "rounds");
+        limit_rounds(plan, rng);
+        add_round_faults(plan, rng);
+    }
     plan.events.sort_by_key(|event| event.at);
+}
+
+/// Makes the rounds or the queue of the leader small in about half of the plans.
+fn limit_rounds(plan: &mut Plan, rng: &mut SimRng) {
+    let mut lowered: Vec<_> = ROUND_THRESHOLDS.into_iter().filter(|_| rng.chance(250)).collect();
+    // With short rounds, a long queue would outlast the time in which the group must recover.
+    if !lowered.is_empty() || rng.chance(200) {
+        lowered.push(QUEUE_THRESHOLD);
+    }
+    for (name, values) in lowered {
+        plan.thresholds.push((name.to_owned(), rng.choose(values)));
+    }
+}
+
+/// Stalls evaluations, and crashes nodes during a round.
+fn add_round_faults(plan: &mut Plan, rng: &mut SimRng) {
+    for _ in 0..rng.choose(&[0, 2, 6]) {
+        let at = random_fault_time(plan, rng);
+        if rng.chance(300) {
+            let node = rng.index(plan.nodes);
+            add_crash(plan, rng, at, node, &ROUND_POINTS);
+            continue;
+        }
+        // These outlast the time limit of a round, of a client, and of a forwarded batch.
+        let micros = rng.choose(&[60_000, 600_000, 1_500_000]);
+        let group = rng.index(plan.groups);
+        // Any node may be the leader.
+        for node in 0..plan.nodes {
+            let action = Action::StallCallback(node, group, Callback::Evaluate, Some(micros));
+            plan.events.push(Event { at, action });
+        }
+    }
 }
 
 /// Returns whether a quorum stays intact, and its leader can repair a member. The group time also

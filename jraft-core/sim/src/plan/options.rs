@@ -5,9 +5,9 @@ use jraft_core::NodeOptions;
 
 use super::Plan;
 
-/// The thresholds that a plan can replace, each with values that a small run reaches. The first
-/// three are settings of the runtime, and the others are constants of the library.
-pub const THRESHOLDS: [(&str, &[u64]); 25] = [
+/// The thresholds that concern any plan, each with values that a small run reaches. The first three
+/// are settings of the runtime, and the others are constants of the library.
+pub(super) const THRESHOLDS: [(&str, &[u64]); 25] = [
     ("log_memory_bytes", &[16_000, 64_000]),
     ("snapshot_transfers", &[1, 4]),
     ("snapshot_bytes_per_sec", &[50_000]),
@@ -35,6 +35,19 @@ pub const THRESHOLDS: [(&str, &[u64]); 25] = [
     ("sync_bytes", &[2_000]),
     ("wal_batch_bytes", &[2_000]),
 ];
+
+/// The thresholds that limit a round of a leader that evaluates commands.
+pub(super) const ROUND_THRESHOLDS: [(&str, &[u64]); 2] =
+    [("proposals_per_round", &[1, 3, 16]), ("round_bytes", &[300, 2_000])];
+
+/// The threshold that limits the queue of such a leader.
+pub(super) const QUEUE_THRESHOLD: (&str, &[u64]) = ("queued_proposal_bytes", &[1_000, 20_000]);
+
+/// Returns the names of all thresholds that a plan can replace.
+pub fn threshold_names() -> Vec<&'static str> {
+    let thresholds = THRESHOLDS.into_iter().chain(ROUND_THRESHOLDS).chain([QUEUE_THRESHOLD]);
+    thresholds.map(|(name, _)| name).collect()
+}
 
 /// The capacity of the library's deduplication table and of its session table in a simulation.
 pub(crate) const DEDUP_CAPACITY: usize = 200;

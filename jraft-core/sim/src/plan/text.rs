@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::DATA_DIR_PARTS;
-use super::options::THRESHOLDS;
+use super::options::threshold_names;
 use super::{Action, Callback, CrashMode, Damage, Event, Plan, Shortage, Workload};
 use crate::executor::scheduler::Policy;
 use crate::net::links::NetProfile;
@@ -224,7 +224,8 @@ impl<'a> Words<'a> {
     fn stall(&mut self) -> Result<Action, String> {
         let node = self.value()?;
         let group = self.value()?;
-        let callback = self.one_of(&Callback::ALL, Callback::keyword)?;
+        let callbacks = [&Callback::COMMON[..], &[Callback::Evaluate]].concat();
+        let callback = self.one_of(&callbacks, Callback::keyword)?;
         let micros = if self.peek() == Some("forever") {
             self.word()?;
             None
@@ -503,7 +504,7 @@ impl Plan {
                 self.node_overrides.push((words.value()?, words.value()?, words.rest()));
             }
             "threshold" => {
-                let (name, _) = words.one_of(&THRESHOLDS, |(name, _)| name)?;
+                let name = words.one_of(&threshold_names(), |name| name)?;
                 self.thresholds.push((name.to_owned(), words.value()?));
             }
             "exit-on-error" => self.exit_on_error = true,

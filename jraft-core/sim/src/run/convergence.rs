@@ -14,6 +14,8 @@ use crate::world::World;
 const NANOS_PER_REQUEST: u64 = 5_000_000;
 /// An upper bound for the size of an entry without its padding, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
+/// What the evaluation adds to that: the reply, and the writes in place of the command.
+const EVALUATION_OVERHEAD_BYTES: u64 = 96;
 
 /// Runs until all groups have converged. Returns `false` after a violation, or if they need more
 /// than `timeout` nanoseconds in addition to the time for their lag.
@@ -40,7 +42,8 @@ pub fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
 pub(crate) fn catch_up_nanos(world: &World) -> u64 {
     let plan = world.plan();
     let options = &world.options().raft;
-    let entry_bytes = ENTRY_OVERHEAD_BYTES + plan.load.payload;
+    let evaluation_bytes = if plan.is_evaluated() { EVALUATION_OVERHEAD_BYTES } else { 0 };
+    let entry_bytes = ENTRY_OVERHEAD_BYTES + evaluation_bytes + plan.load.payload;
     let entries_per_body = u64::from(options.max_body_size) / entry_bytes;
     let entries_per_request = entries_per_body.clamp(1, options.max_entries_size.into());
 

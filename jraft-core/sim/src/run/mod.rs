@@ -17,7 +17,7 @@ use std::time::Duration;
 use jraft_core::LogIndex;
 
 use self::convergence::{await_convergence, check_same_state};
-use super::app::checker::{AppChecker, AppSpec};
+use super::app::checker::{AppChecker, AppKind, AppSpec};
 use super::app::stats::AppStats;
 use super::fault::armed::FaultCounts;
 use super::fault::transfer;
@@ -78,8 +78,11 @@ pub fn run(plan: &Plan, with_timeline: bool) -> Result<Report, String> {
 /// # Errors
 /// Returns an error if the plan is invalid, for example because it sets an unknown option.
 pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<Report, String> {
-    if plan.on_disk != spec.is_on_disk {
-        return Err("the line `on-disk` belongs in the plans of `Sim::on_disk` only".to_owned());
+    if plan.on_disk == (spec.kind == AppKind::InMemory) {
+        return Err("a plan must have the line `on-disk` exactly if the state is on disk".into());
+    }
+    if plan.forwarding == (spec.kind == AppKind::OnDisk) {
+        return Err("a plan must have the line `forwarding`, except for `Sim::on_disk`".into());
     }
     if plan.groups > 1 {
         return Err("an application is tested with one group".to_owned());

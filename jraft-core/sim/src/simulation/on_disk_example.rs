@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, LogIndex, Position, StateMachine, SyncState};
+use jraft_core::{ApplyError, Entries, Position, StateMachine, SyncState};
 use jraft_sim::SimFile;
 
 /// The sum of all commands. The file holds the position, followed by the sum.

@@ -1,11 +1,10 @@
 //! The database of a state machine on disk. It provides only what the library may assume: a crash
 //! loses any suffix of the transactions that were not synced, independently of the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use jraft_core::{LogIndex, Position, SyncState};
+use jraft_core::{Position, SyncState};
 use parking_lot::Mutex;
 
 use crate::executor::{Executor, ProcessId};
@@ -35,7 +34,6 @@ struct Storage<S> {
     synced_count: usize,
     /// The durable contents before each sync, oldest first.
     stale_copies: Vec<Contents<S>>,
-    replies: BTreeMap<LogIndex, Bytes>,
     /// The contents that match the data directory, if the current ones may not.
     remedy: Option<Contents<S>>,
     /// The contents of the volume that is not mounted, until anything is written in its place.
@@ -47,7 +45,6 @@ struct Storage<S> {
 struct Volume<S> {
     durable: Contents<S>,
     unsynced: VecDeque<Contents<S>>,
-    replies: BTreeMap<LogIndex, Bytes>,
 }
 
 impl<S: Clone + Default> SimDatabase<S> {
@@ -58,7 +55,6 @@ impl<S: Clone + Default> SimDatabase<S> {
             unsynced: VecDeque::new(),
             synced_count: 0,
             stale_copies: Vec::new(),
-            replies: BTreeMap::new(),
             remedy: None,
             unmounted: None,
             rng: SimRng::new(seed, name),
@@ -87,11 +83,8 @@ impl<S: Clone + Default> SimDatabase<S> {
     /// Hides the contents until [`Self::remount`], as if the database's volume were not mounted.
     pub fn unmount(&self) {
         let mut storage = self.0.lock();
-        let volume = Volume {
-            durable: storage.durable.clone(),
-            unsynced: storage.unsynced.clone(),
-            replies: storage.replies.clone(),
-        };
+        let volume =
+            Volume { durable: storage.durable.clone(), unsynced: storage.unsynced.clone() };
         storage.replace(Contents::default());
         storage.unmounted = Some(volume);
     }
@@ -107,7 +100,6 @@ impl<S: Clone + Default> SimDatabase<S> {
         if let Some(volume) = storage.unmounted.take() {
             storage.durable = volume.durable;
             storage.unsynced = volume.unsynced;
-            storage.replies = volume.replies;
         }
     }
 
@@ -160,9 +152,7 @@ impl<S: Clone> Storage<S> {
     /// Keeps the first `count` unsynced transactions, and returns the resulting contents.
     fn truncate(&mut self, count: usize) -> Contents<S> {
         self.unsynced.truncate(count);
-        let contents = self.unsynced.back().unwrap_or(&self.durable).clone();
-        self.replies.retain(|index, _| *index <= contents.position.id().index);
-        contents
+        self.unsynced.back().unwrap_or(&self.durable).clone()
     }
 
     /// Persists the first `count` transactions of all time.
@@ -228,27 +218,13 @@ impl<S: Clone + Default + Send + 'static> Connection<S> {
         self.commit(Position::NONE, S::default());
     }
 
-    /// Adds a reply to the transaction that is committed next.
-    pub fn store_reply(&self, index: LogIndex, reply: Bytes) {
-        self.write(|storage| drop(storage.replies.insert(index, reply)));
-    }
-
-    /// Returns the reply to the command at `index`.
-    pub fn stored_reply(&self, index: LogIndex) -> Option<Bytes> {
-        self.database.0.lock().replies.get(&index).cloned()
-    }
-
-    /// Returns a closure that persists the transactions so far, and no later one. It also deletes
-    /// the replies up to `checkpoint`.
-    pub fn sync(&self, checkpoint: LogIndex) -> SyncState {
+    /// Returns a closure that persists the transactions so far, and no later one.
+    pub fn sync(&self) -> SyncState {
         let storage = self.database.0.lock();
         let connection = self.clone();
         let count = storage.synced_count + storage.unsynced.len();
         SyncState::new(move || {
-            connection.write(|storage| {
-                storage.sync(count);
-                storage.replies = storage.replies.split_off(&checkpoint.next());
-            });
+            connection.write(|storage| storage.sync(count));
             Ok(())
         })
     }

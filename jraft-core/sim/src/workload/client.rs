@@ -261,7 +261,9 @@ impl Client {
     async fn perform(&mut self, key: u64, call: Call) -> bool {
         // Adding 0 reads a counter.
         let is_read = matches!(call, Call::Read | Call::Add(0));
-        if call == Call::AppRead || self.load.read_index && is_read {
+        // The log of an application must have only its own commands.
+        let has_app = self.group.app_checker.get().is_some();
+        if call == Call::AppRead || is_read && (self.load.read_index || has_app) {
             return self.read(key, call).await;
         }
         let group = Arc::clone(&self.group);
@@ -278,8 +280,7 @@ impl Client {
             return false;
         };
         let (sender, receiver) = oneshot::channel();
-        // `load.payload` is the number of padding bytes to add to the command.
-        let command = Command { number, key, call }.encode(self.load.payload);
+        let command = self.encode_command(Command { number, key, call });
         // Sending fails if the client has timed out and dropped the receiver.
         let on_outcome = |outcome| drop(sender.send(outcome));
         let pid = self.group.executor.pid(self.target);
@@ -309,6 +310,15 @@ impl Client {
             self.switch_target();
         }
         has_succeeded
+    }
+
+    /// Encodes `command`, followed by a command of the application under test or by padding.
+    pub(super) fn encode_command(&mut self, command: Command) -> Bytes {
+        let spec = self.group.app_checker.get().map(|checker| checker.spec_of(self.target));
+        match spec.and_then(|spec| spec.command_generator.as_ref()) {
+            Some(generate) => command.encode_with_app_command(&generate(&mut self.command_rng)),
+            None => command.encode(self.load.payload),
+        }
     }
 
     /// Switches to the leader known to the current target, or to a random node. In a group that

@@ -36,6 +36,8 @@ pub enum Output {
     App(u64),
     /// The index of the last command that the application has applied.
     AppliedIndex(u64),
+    /// The command has failed on the leader that evaluated it, and has had no effect.
+    Failed,
 }
 
 impl Output {
@@ -50,6 +52,7 @@ impl Output {
             Self::Total(total) => (4, total),
             Self::App(hash) => (5, hash),
             Self::AppliedIndex(last) => (6, last),
+            Self::Failed => (7, 0),
         };
         [number, kind, value].iter().flat_map(|word| word.to_le_bytes()).collect()
     }
@@ -75,6 +78,7 @@ impl Output {
             4 => Self::Total(value),
             5 => Self::App(value),
             6 => Self::AppliedIndex(value),
+            7 => Self::Failed,
             _ => return None,
         };
         Some((number, output))
@@ -180,7 +184,9 @@ mod tests {
     fn output_round_trips() {
         let outputs =
             [Output::Written, Output::Value(None), Output::Value(Some(0)), Output::Swapped(true)];
-        for output in outputs.into_iter().chain([Output::Swapped(false), Output::Total(7)]) {
+        for output in
+            outputs.into_iter().chain([Output::Swapped(false), Output::Total(7), Output::Failed])
+        {
             assert_eq!(Output::decode(&output.encode(9)), Some((9, output)));
         }
         assert_eq!(Output::decode(b"short"), None);

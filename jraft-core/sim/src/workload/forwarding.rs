@@ -86,14 +86,6 @@ impl Client {
         true
     }
 
-    fn encode_command(&mut self, command: Command) -> Bytes {
-        let spec = self.group.app_checker.get().map(|checker| checker.spec_of(self.target));
-        match spec.and_then(|spec| spec.command_generator.as_ref()) {
-            Some(generate) => command.encode_with_app_command(&generate(&mut self.command_rng)),
-            None => command.encode(self.load.payload),
-        }
-    }
-
     /// Records that the last call failed, and switches to the next member in round-robin order,
     /// preferring members that know a leader.
     pub(crate) fn switch_to_next_member(&mut self) {

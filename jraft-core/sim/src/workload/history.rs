@@ -264,6 +264,11 @@ impl History {
     /// budget.
     pub fn check(&self, requests: Option<&RequestTracker>) -> Result<(), String> {
         let mut ops = self.ops.lock().clone();
+        for op in &mut ops {
+            if let Some(Completion::Returned { response: Output::Failed, .. }) = op.completion {
+                op.completion = Some(Completion::Failed);
+            }
+        }
         if let Some(requests) = requests {
             resolve_unknown(&mut ops, requests);
         }
@@ -286,7 +291,7 @@ impl History {
 
         // The commands and reads of the application under test must have log positions that are
         // consistent with their real-time order.
-        let logged_operation = |(number, op): (u64, &Op)| op.logged_operation(number, requests?);
+        let logged_operation = |(number, op): (u64, &Op)| op.logged_operation(number, requests);
         check_order((0..).zip(&ops).filter_map(logged_operation).collect())
     }
 
@@ -350,7 +355,7 @@ impl Op {
             Output::Written => RegisterResponse::Written,
             Output::Value(value) => RegisterResponse::Value(value),
             Output::Swapped(swapped) => RegisterResponse::Swapped(swapped),
-            Output::Total(_) | Output::App(_) | Output::AppliedIndex(_) => {
+            Output::Total(_) | Output::App(_) | Output::AppliedIndex(_) | Output::Failed => {
                 unreachable!("not a register output")
             }
         };
@@ -373,14 +378,18 @@ impl Op {
     /// Converts a command (`App`) or a read (`AppRead`) of the application under test, adding its
     /// log position: the index at which the command was applied, or the last applied index that the
     /// read observed. Returns `None` for other operations, and if there is no such index.
-    fn logged_operation(&self, number: u64, requests: &RequestTracker) -> Option<LoggedOperation> {
+    fn logged_operation(
+        &self,
+        number: u64,
+        requests: Option<&RequestTracker>,
+    ) -> Option<LoggedOperation> {
         let completion = match self.completion {
             Some(Completion::Returned { at, response }) => Some((at, response)),
             _ => None,
         };
         let index = match (self.call, completion) {
-            (Call::AppRead, Some((_, Output::AppliedIndex(last)))) => last,
-            (Call::App, _) => requests.applied_entry_id(number)?.index.0,
+            (Call::App | Call::AppRead, Some((_, Output::AppliedIndex(last)))) => last,
+            (Call::App, _) => requests?.applied_entry_id(number)?.index.0,
             _ => return None,
         };
         Some(LoggedOperation {

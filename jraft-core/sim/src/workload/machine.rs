@@ -1,18 +1,21 @@
 //! The state machine of simulated members, which optionally runs the application under test.
 
+mod evaluation;
 mod on_disk;
+mod replay;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use jraft_core::sim::ForwardingStateMachine;
+use jraft_core::sim::{Evaluator, ForwardingStateMachine};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::LogEntry;
 use jraft_core::{
     ApplyContext, ApplyError, Entries, Entry, GroupTime, LogId, LogIndex, Position, StateMachine,
-    SyncState,
+    Status, SyncState, Term,
 };
+use jraft_tripwire::exempt;
 use parking_lot::Mutex;
 
 use super::command::{COMMAND_BYTES, Call, Command, Output};
@@ -37,10 +40,6 @@ pub struct SimStateMachine {
     app: Option<Box<dyn AppUnderTest>>,
     /// Present if the state is on disk.
     database: Option<Connection<MachineState>>,
-    /// The argument of the last `on_time`, until a transaction has stored its changes.
-    unstored_time: Option<ApplyContext>,
-    /// The argument of the last `on_time` or `on_version`, which an empty batch refers to.
-    last_update: Option<ApplyContext>,
     /// Whether a sync of the database has failed in this process.
     has_sync_failed: Arc<AtomicBool>,
     /// The index of the last loaded snapshot.
@@ -66,8 +65,6 @@ impl SimStateMachine {
             machine_state: MachineState::default(),
             app,
             database,
-            unstored_time: None,
-            last_update: None,
             has_sync_failed: Arc::default(),
             loaded_snapshot_index: None,
             writer: Arc::default(),
@@ -80,6 +77,7 @@ impl SimStateMachine {
     pub fn versions(&self) -> (u32, RequiredVersionFn) {
         match self.group.app_checker.get().map(|checker| checker.spec_of(self.pid.node)) {
             Some(spec) => (spec.version, spec.required_version),
+            None if self.group.is_evaluated => (evaluation::VERSION, |_| Ok(1)),
             None => (1, |_| Ok(1)),
         }
     }
@@ -161,20 +159,27 @@ impl SimStateMachine {
         Ok(Some(app_reply))
     }
 
-    /// Encodes the reply to the command with the sequence number `number`. Appends `app_reply` only
-    /// if the test runs the application's own client code. A test that uses a command generator
-    /// does not receive `app_reply`.
-    fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
-        let has_own_clients = self
-            .group
-            .app_checker
-            .get()
-            .is_some_and(|app_checker| app_checker.spec().command_generator.is_none());
-        match app_reply {
-            Some(app_reply) if has_own_clients => {
-                [output.encode(number), app_reply].concat().into()
-            }
-            _ => output.encode(number),
+    /// Returns the application under test if it is a `StoredApp`.
+    fn stored_app(&mut self) -> Option<&mut Box<dyn AppUnderTest>> {
+        self.app.as_mut().filter(|_| self.group.is_evaluated)
+    }
+
+    /// Fails or panics if the plan has scheduled that.
+    fn inject_fault(&self) -> Result<(), ApplyError> {
+        let injected_fault = self.armed_faults.lock().on_apply();
+        match injected_fault {
+            Some(StateMachineFault::Panic) => panic!("{INJECTED_PANIC}"),
+            Some(StateMachineFault::Error) => Err(ApplyError::new("injected error")),
+            None => Ok(()),
+        }
+    }
+
+    /// Reports to the checks that the state is the result of the entry `fingerprint`.
+    fn observe_applied(&self, fingerprint: Fingerprint) {
+        if self.group.executor.is_alive(self.pid) {
+            let node = self.pid.node;
+            let state_hash = self.machine_state.hash();
+            self.group.observe(&Observation::Applies { node, fingerprint, state_hash });
         }
     }
 
@@ -189,10 +194,9 @@ impl SimStateMachine {
         }
     }
 
-    /// Advances the alarm to the new group time, and reports that time to the invariant checks.
-    /// `request` is the number of the entry's command, if the time is delivered with one.
-    fn advance_time(&mut self, at: LogId, time: GroupTime, request: Option<u64>) {
-        self.machine_state.alarm.advance_time(time);
+    /// Reports the group time at the entry `at` to the checks. `request` is the number of the
+    /// entry's command, if the time is delivered with one.
+    fn observe_time(&self, at: LogId, time: GroupTime, request: Option<u64>) {
         if self.group.executor.is_alive(self.pid) {
             let requests = self.group.request_tracker.as_ref();
             let sent_at = requests.and_then(|requests| requests.sent_at(request?));
@@ -212,42 +216,51 @@ impl SimStateMachine {
         if command.call == Call::App {
             let app_command = entry.data().slice(COMMAND_BYTES..);
             app_reply = self.step_app(&Step::Command(context, app_command, position))?;
-        } else if self.database.is_some() {
-            self.step_app(&Step::EmptyBatch(context, position))?;
         }
-        let output = match &app_reply {
-            Some(app_reply) => Output::App(hash_bytes(app_reply)),
-            None => self.machine_state.execute(&command),
-        };
-        self.machine_state.commands_hash =
-            self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
-        if self.group.executor.is_alive(self.pid) {
-            let node = self.pid.node;
-            let state_hash = self.machine_state.hash();
-            self.group.observe(&Observation::Applies { node, fingerprint, state_hash });
-        }
-
         let forwards_proposals = self.group.request_tracker.is_some();
+        // In a plain group, the history learns the index of a command only from its output.
+        let output = match &app_reply {
+            Some(app_reply) if forwards_proposals => Output::App(hash_bytes(app_reply)),
+            _ => self.machine_state.execute(&command),
+        };
+        self.machine_state.add_to_history(fingerprint);
+        self.observe_applied(fingerprint);
+
         if !forwards_proposals {
             entry.reply((command.number, output));
             return Ok(());
         }
         self.record_applied(command.number, entry.id(), output);
-        self.advance_time(entry.id(), context.time, Some(command.number));
+        self.machine_state.alarm.advance_time(context.time);
+        self.observe_time(entry.id(), context.time, Some(command.number));
         if matches!(command.call, Call::Add(1..)) {
             self.machine_state.alarm.set(context.time);
         }
 
-        let reply = if Command::is_remote(entry.data()) {
-            output.encode_remote(command.number)
-        } else {
-            self.reply(command.number, output, app_reply)
-        };
-        if let Some(database) = &self.database {
-            database.store_reply(entry.id().index, reply.clone());
-        }
+        let reply = encode_reply(&self.group, entry.data(), command.number, output, app_reply);
         entry.reply(reply);
         Ok(())
+    }
+}
+
+/// Encodes the reply to the encoded `command`, which has the sequence number `number`. Appends
+/// `app_reply` only if the test runs the application's own client code. A test that uses a command
+/// generator does not receive `app_reply`.
+fn encode_reply(
+    group: &SimGroup,
+    command: &[u8],
+    number: u64,
+    output: Output,
+    app_reply: Option<Bytes>,
+) -> Bytes {
+    if Command::is_remote(command) {
+        return output.encode_remote(number);
+    }
+    let has_own_clients =
+        group.app_checker.get().is_some_and(|checker| checker.spec().command_generator.is_none());
+    match app_reply {
+        Some(app_reply) if has_own_clients => [output.encode(number), app_reply].concat().into(),
+        _ => output.encode(number),
     }
 }
 
@@ -260,27 +273,17 @@ impl StateMachine for SimStateMachine {
     }
 
     fn on_sync(&mut self) -> SyncState {
-        self.sync_database(checkpoint)
+        self.sync_database()
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        let injected_fault = self.armed_faults.lock().on_apply();
-        match injected_fault {
-            Some(StateMachineFault::Panic) => panic!("{INJECTED_PANIC}"),
-            Some(StateMachineFault::Error) => return Err(ApplyError::new("injected error")),
-            None => {}
-        }
+        self.inject_fault()?;
 
         let has_app_database = self.app.is_some() && self.database.is_some();
         let is_on_disk = self.database.is_some();
         let position = |entries: &mut Entries<'_>| {
             if is_on_disk { entries.position() } else { Position::NONE }
         };
-        if let Some(context) = self.last_update
-            && entries.len() == 0
-        {
-            self.step_app(&Step::EmptyBatch(context, position(entries)))?;
-        }
         while let Some(entry) = entries.next() {
             self.apply_entry(entry, position(entries))?;
             // The application commits a transaction for each entry.
@@ -293,8 +296,20 @@ impl StateMachine for SimStateMachine {
         Ok(())
     }
 
+    /// Only the leader's instance of a `StoredApp` asks for wakeups.
+    fn on_leader_start(&mut self, term: Term) {
+        if let Some(app) = self.stored_app() {
+            exempt(|| app.machine().on_leader_start(term));
+        }
+    }
+
+    fn on_leader_stop(&mut self, reason: &Status) {
+        if let Some(app) = self.stored_app() {
+            app.machine().on_leader_stop(reason);
+        }
+    }
+
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        self.check_time_is_stored("on_snapshot_save");
         self.group.block_if_stalled(self.pid, Callback::Capture);
         let machine_state = self.machine_state.clone();
         let stall = self.stall_point(Callback::Save);
@@ -349,31 +364,24 @@ impl StateMachine for SimStateMachine {
 
 impl ForwardingStateMachine for SimStateMachine {
     fn on_time(&mut self, context: &ApplyContext) {
-        self.check_time_is_stored("on_time");
         if let Some(requests) = &self.group.request_tracker {
             requests.record_group_time(context.time);
         }
-        self.advance_time(context.id, context.time, /* request */ None);
+        self.machine_state.alarm.advance_time(context.time);
+        self.observe_time(context.id, context.time, /* request */ None);
         // Ignore the error: `step_app` has already reported any violation to the executor.
         let _ = self.step_app(&Step::Time(*context));
-        if self.database.is_some() {
-            self.machine_state.time_updates += 1;
-            self.unstored_time = Some(*context);
-            self.last_update = Some(*context);
-        } else {
-            self.publish(&self.machine_state);
-        }
+        self.publish(&self.machine_state);
     }
 
     fn on_version(&mut self, context: &ApplyContext) {
-        self.last_update = Some(*context);
         if let Some(app) = &mut self.app {
             app.machine().on_version(context);
         }
     }
 
-    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
-        self.find_reply(index)
+    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
+        if self.group.is_evaluated { Some(self) } else { None }
     }
 
     fn wake_at(&self) -> Option<GroupTime> {

@@ -36,12 +36,10 @@ struct TrackerState {
     last_attempt_number: u64,
     /// The time of the last snapshot load, by node.
     snapshot_loaded_at: BTreeMap<usize, u64>,
-    /// The entries whose replies a database could not provide after a restart.
-    missing_replies: BTreeSet<LogIndex>,
     /// The time since which the group has been healthy. From then on, a member must be able to
     /// determine the outcome of every new attempt.
     healthy_since: Option<u64>,
-    /// The highest group time that a state machine has received.
+    /// The highest group time that a state machine may have received.
     max_group_time: GroupTime,
     /// The last applied call of each instance of a member, by node and [`Attempt::instance`].
     last_applied: BTreeMap<(usize, u64), AppliedCall>,
@@ -83,6 +81,11 @@ struct Request {
     output: Option<(Output, u64)>,
     /// The log index and output that the first successful attempt returned.
     reply: Option<(LogIndex, Output)>,
+    /// The indexes for which a leader has evaluated the request with [`Output::Failed`]. Such an
+    /// entry has no writes, so no state machine reports whether it has committed.
+    failed_at: BTreeSet<LogIndex>,
+    /// Whether a client has received [`Output::Failed`].
+    has_returned_failure: bool,
 }
 
 /// One submission of a request to a member.
@@ -160,6 +163,9 @@ impl RequestTracker {
                 "at_most_once: request {request} is applied at {first} and at {at}"
             ));
         }
+        if tracked.has_returned_failure {
+            return Err(format!("same_reply: request {request} failed, but is applied at {at}"));
+        }
         tracked.check_not_applied_if_rejected(request)?;
         match tracked.candidates[..] {
             // With several candidates, it is not known which call was applied.
@@ -168,6 +174,11 @@ impl RequestTracker {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Records that a leader has evaluated a request for the index `at`, and that it has failed.
+    pub fn record_failed_evaluation(&self, request: u64, at: LogIndex) {
+        self.0.lock().by_number.entry(request).or_default().failed_at.insert(at);
     }
 
     /// Returns the output of a request and the time at which it was first applied, or `None` if it
@@ -222,6 +233,9 @@ impl RequestTracker {
                  {actual:?}"
             ));
         }
+        if output == Output::Failed {
+            return tracked.record_failure(request, Some(at));
+        }
         match tracked.applied_entry.filter(|applied| applied.index != at) {
             Some(applied) => Err(format!(
                 "same_reply: request {request} returned index {at}, but was applied at {applied}"
@@ -230,20 +244,17 @@ impl RequestTracker {
         }
     }
 
-    /// Records that `stored_reply` has no reply to the entry at `index`.
-    pub fn record_missing_reply(&self, index: LogIndex) {
-        self.0.lock().missing_replies.insert(index);
-    }
-
     /// Checks the report that `request` was applied at index `at`, but that its reply is gone.
     ///
     /// # Errors
-    /// Returns a violation unless that is true, and a database lacked the reply
-    /// (`same_reply`).
+    /// Returns a violation unless that is true, and memory is short (`same_reply`).
     pub fn check_missing_reply(&self, request: u64, at: LogIndex) -> CheckResult {
-        let applied = self.applied_entry_id(request).map(|entry| entry.index);
         let state = self.0.lock();
-        if applied == Some(at) && (state.is_memory_limited || state.missing_replies.contains(&at)) {
+        let is_at_index = state.by_number.get(&request).is_some_and(|tracked| {
+            tracked.applied_entry.is_some_and(|entry| entry.index == at)
+                || tracked.failed_at.contains(&at)
+        });
+        if is_at_index && state.is_memory_limited {
             return Ok(());
         }
         Err(format!("same_reply: the reply to request {request} at index {at} was evicted"))
@@ -285,13 +296,13 @@ impl RequestTracker {
         ))
     }
 
-    /// Records that a state machine received the group time `time`.
+    /// Records that a state machine may have received the group time `time`.
     pub fn record_group_time(&self, time: GroupTime) {
         let state = &mut *self.0.lock();
         state.max_group_time = state.max_group_time.max(time);
     }
 
-    /// Returns the highest group time that a state machine has received.
+    /// Returns the highest group time that a state machine may have received.
     pub fn max_group_time(&self) -> GroupTime {
         self.0.lock().max_group_time
     }
@@ -338,6 +349,9 @@ impl RequestTracker {
     pub fn record_remote_reply(&self, request: u64, output: Output) -> CheckResult {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
+        if output == Output::Failed {
+            return tracked.record_failure(request, /* at */ None);
+        }
         let actual = tracked.output.map(|(actual, _)| actual);
         if actual != Some(output) {
             return Err(format!(
@@ -412,6 +426,20 @@ impl TrackerState {
 }
 
 impl Request {
+    /// Records that a client has received [`Output::Failed`], for the index `at` if it knows one.
+    fn record_failure(&mut self, request: u64, at: Option<LogIndex>) -> CheckResult {
+        self.has_returned_failure = true;
+        if let Some(applied) = self.applied_entry {
+            return Err(format!(
+                "same_reply: request {request} failed, but is applied at {applied}"
+            ));
+        }
+        if !self.failed_at.iter().any(|index| at.is_none_or(|at| at == *index)) {
+            return Err(format!("same_reply: request {request} failed in no such evaluation"));
+        }
+        Ok(())
+    }
+
     fn check_not_applied_if_rejected(&self, request: u64) -> CheckResult {
         match self.applied_entry {
             Some(at) if self.attempts > 0 && self.rejections == self.attempts => {
@@ -467,6 +495,24 @@ mod tests {
         assert_violates(requests.record_rejection(second).map(drop), "rejection");
         assert_eq!(requests.record_rejection(requests.begin(8, None, PID, 0)), Ok(true));
         assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "rejection");
+    }
+
+    #[test]
+    fn failure_must_be_evaluated_and_have_no_effect() {
+        let requests = RequestTracker::default();
+        let fail = |request, index| {
+            let attempt = requests.begin(request, None, PID, 0);
+            requests.record_failed_evaluation(request, LogIndex(3));
+            requests.record_reply(attempt, LogIndex(index), Output::Failed)
+        };
+        assert_violates(fail(6, 4), "same_reply");
+        fail(7, 3).unwrap();
+        assert_violates(requests.record_apply(7, log_id(5), Output::Written, 9), "same_reply");
+
+        // The entry with the failure did not commit.
+        requests.record_failed_evaluation(8, LogIndex(6));
+        requests.record_apply(8, log_id(6), Output::Written, 9).unwrap();
+        assert_violates(requests.record_remote_reply(8, Output::Failed), "same_reply");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use jraft_core::snapshot::SnapshotWriter;
 
 use super::command::{Call, Command, Output, decode_words};
 use crate::app::checker::AppState;
+use crate::checks::disk_log::Fingerprint;
 use crate::rng::Digest;
 
 /// The replicated state.
@@ -22,8 +23,8 @@ pub struct MachineState {
     pub alarm: Alarm,
     /// The state of the application under test.
     pub app_state: AppState,
-    /// The number of calls of `on_time`, if the state is on disk.
-    pub(super) time_updates: u64,
+    /// The version of the last migration. Stays 0 unless the leader evaluates commands.
+    pub(super) version: u64,
 }
 
 /// A timer that runs on group time, the clock that the group replicates through its log.
@@ -45,8 +46,13 @@ impl Alarm {
         self.deadline > 0
     }
 
+    /// Returns whether the alarm fires at `time`.
+    pub(super) const fn is_due(self, time: GroupTime) -> bool {
+        self.is_set() && self.deadline <= time.0
+    }
+
     pub(super) const fn advance_time(&mut self, time: GroupTime) {
-        if self.is_set() && self.deadline <= time.0 {
+        if self.is_due(time) {
             self.deadline = 0;
             self.fire_count += 1;
         }
@@ -68,6 +74,11 @@ impl MachineState {
             Call::AppRead => Some(Output::AppliedIndex(self.app_state.last_index)),
             _ => None,
         }
+    }
+
+    /// Adds an entry to the hash of the applied commands.
+    pub(super) const fn add_to_history(&mut self, entry: Fingerprint) {
+        self.commands_hash = self.commands_hash.rotate_left(7) ^ entry.hash;
     }
 
     pub(super) fn execute(&mut self, command: &Command) -> Output {
@@ -133,7 +144,7 @@ impl MachineState {
         let optional = [
             [alarm.deadline, alarm.fire_count],
             [app_state.last_index, app_state.hash],
-            [self.time_updates, 0],
+            [self.version, 0],
         ];
         let count = optional.iter().rposition(|pair| *pair != [0, 0]).map_or(0, |last| last + 1);
         words.extend(optional[..count].as_flattened());
@@ -151,14 +162,14 @@ impl MachineState {
         let [commands_hash] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
         let [_, deadline, fire_count] = decode_words(&bytes).unwrap_or_default();
         let [_, _, _, last_index, app_hash] = decode_words(&bytes).unwrap_or_default();
-        let [_, _, _, _, _, time_updates] = decode_words(&bytes).unwrap_or_default();
+        let [_, _, _, _, _, version] = decode_words(&bytes).unwrap_or_default();
         let machine_state = Self {
             registers: decode_map(&read(REGISTERS)?),
             counters: decode_map(&read(COUNTERS)?),
             commands_hash,
             alarm: Alarm { deadline, fire_count },
             app_state: AppState { last_index, hash: app_hash },
-            time_updates,
+            version,
         };
         if read(PADDING)? == machine_state.padding() {
             Ok(machine_state)
@@ -194,7 +205,7 @@ mod tests {
             commands_hash: 0x1234_5678_9abc_def3,
             alarm: Alarm { deadline: 9, fire_count: 1 },
             app_state: AppState { last_index: 5, hash: 6 },
-            time_updates: 7,
+            version: 7,
         };
         files.insert(REGISTERS, encode_map(&machine_state.registers));
         files.insert(COUNTERS, encode_map(&machine_state.counters));

@@ -53,10 +53,12 @@ impl Budgets {
         let uncharged_bytes = plan.threshold("memory_charge_bytes", 16 << 10);
         let batch_bytes = u64::from(raft.max_body_size) * 2 + uncharged_bytes;
         let memory_bytes = plan.threshold("log_memory_bytes", 512 << 20);
+        // A leader that evaluates commands appends its whole queue, which has the same limit.
+        let buffers = if plan.is_evaluated() { 2 } else { 1 };
         Self {
             next_measurement: 0,
             max_live_bytes: dir_bytes + allowance + groups * group_bytes,
-            max_memory_bytes: 2 * memory_bytes + groups * batch_bytes,
+            max_memory_bytes: buffers * (2 * memory_bytes + groups * batch_bytes),
             live_bytes: vec![0; plan.nodes],
             peak_live_bytes: 0,
             peak_growth: 0,

@@ -206,7 +206,8 @@ impl World {
             .initial_conf(self.initial_conf_of(pid.node))
             .options(options.expect("`World::new` has checked the options"))
             .runtime(&process.runtime)
-            .log_engine(&process.engine);
+            .log_engine(&process.engine)
+            .version_limit(group.version_limit());
         if self.groups.len() > 1 {
             builder = builder.logger(group.timeline.logger(&self.executor, pid.node));
         }

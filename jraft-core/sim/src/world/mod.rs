@@ -169,6 +169,7 @@ fn initial_facts(
     let mut facts = Facts::new(options.clone(), peers.to_vec(), trackers.collect());
     facts.has_inaccurate_clock = plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
     facts.is_on_disk = plan.on_disk;
+    facts.is_evaluated = plan.is_evaluated();
     facts.is_quiet = plan.is_quiet(number);
     facts.confs = Confs::new(initial_conf(plan, peers));
     facts

@@ -6,19 +6,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use jraft_core::{ApplyError, LogIndex, Position, SyncState};
+use jraft_core::{ApplyError, Position, SyncState};
 
 use super::{MachineState, SimStateMachine};
-use crate::app::checker::hash_bytes;
 use crate::checks::Observation;
 use crate::plan::Callback;
-use crate::rng::KeyedRng;
 use crate::storage::database::{Connection, Contents};
-use crate::workload::command::Output;
-
-/// The key of the random stream that selects the missing replies. The value is arbitrary.
-const MISSING_REPLIES: u64 = 0x4e91;
 
 impl SimStateMachine {
     /// Continues from what the last crash has left in the database.
@@ -59,8 +52,7 @@ impl SimStateMachine {
     }
 
     /// Ends a transaction: stores the state with `position`, and shows it to readers.
-    pub(super) fn commit(&mut self, position: Position) {
-        self.unstored_time = None;
+    pub(super) fn commit(&self, position: Position) {
         if let Some(database) = &self.database
             && self.group.executor.is_alive(self.pid)
         {
@@ -72,24 +64,11 @@ impl SimStateMachine {
         self.publish(&self.machine_state);
     }
 
-    /// Checks that a transaction has stored the changes of the last `on_time` (`stored_time`).
-    pub(super) fn check_time_is_stored(&self, method: &str) {
-        if let Some(context) = &self.unstored_time
-            && self.group.executor.is_alive(self.pid)
-        {
-            self.fail(&format!(
-                "stored_time: `{method}` follows `on_time` at entry {}",
-                context.id
-            ));
-        }
-    }
-
     /// Returns the closure of `on_sync`. After a failure, later syncs succeed without effect, like
     /// an fsync after the kernel has dropped the dirty pages.
-    pub(super) fn sync_database(&mut self, checkpoint: LogIndex) -> SyncState {
-        self.check_time_is_stored("on_sync");
+    pub(super) fn sync_database(&mut self) -> SyncState {
         let app_sync = self.app.as_mut().map(|app| app.machine().on_sync());
-        let sync = self.database.as_ref().map(|database| database.sync(checkpoint));
+        let sync = self.database.as_ref().map(Connection::sync);
         let armed_faults = Arc::clone(&self.armed_faults);
         let has_failed = Arc::clone(&self.has_sync_failed);
         let stall = self.stall_point(Callback::Sync);
@@ -109,36 +88,8 @@ impl SimStateMachine {
         })
     }
 
-    /// Returns the stored reply to the command at `index`. Some nodes store no replies, or only
-    /// half of them.
-    pub(super) fn find_reply(&mut self, index: LogIndex) -> Option<Bytes> {
-        let reply = self.database.as_ref()?.stored_reply(index);
-        let is_stored = match self.app.as_mut().map(|app| app.machine().stored_reply(index)) {
-            Some(app_reply) => {
-                let actual = app_reply.map(|app_reply| Output::App(hash_bytes(&app_reply)));
-                let expected = reply.as_ref().and_then(|reply| Output::decode(reply));
-                if actual.zip(expected).is_some_and(|(actual, (_, expected))| actual != expected) {
-                    self.fail(&format!(
-                        "reply divergence: `stored_reply` differs from the reply to entry {index}"
-                    ));
-                }
-                actual.is_some()
-            }
-            None => {
-                let key = KeyedRng::new(self.group.seed, MISSING_REPLIES);
-                let key = key.with(self.pid.node as u64);
-                key.chance(700) || key.chance(850) && key.with(index.0).chance(500)
-            }
-        };
-        let reply = reply.filter(|_| is_stored);
-        if let (None, Some(requests)) = (&reply, &self.group.request_tracker) {
-            requests.record_missing_reply(index);
-        }
-        reply
-    }
-
     /// Reports a violation, and returns it as an error.
-    fn fail(&self, violation: &str) -> ApplyError {
+    pub(super) fn fail(&self, violation: &str) -> ApplyError {
         self.group.fail(format!("{violation} (node {})", self.pid.node));
         ApplyError::new(violation.to_owned())
     }
