@@ -237,7 +237,7 @@ pub mod storage {
 #[cfg(feature = "wal")]
 pub mod store {
     pub use crate::app::{
-        Call, CallKind, Interrupt, Recording, Store, Stored, TestApp, TransactionOf, ViewOf,
+        Backup, Call, CallKind, Interrupt, Recording, Store, Stored, TestApp, TransactionOf, ViewOf,
     };
     pub use crate::service::{DiskSpace, Location};
 }

@@ -28,7 +28,7 @@ pub use self::handle::{AppHandle, AppProposal};
 pub use self::standalone::{StandaloneApp, decode_replicated, encode_command, required_version};
 #[cfg(feature = "wal")]
 pub use self::stored::{
-    Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
+    Backup, Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
     TransactionOf, ViewOf,
 };
 use crate::command::Requirements;

@@ -40,6 +40,20 @@ pub(super) fn encode(
     bytes
 }
 
+/// Returns the file of a group that has `app_version`, and has applied no command.
+#[cfg(feature = "wal")]
+pub(crate) fn initial_library_state(app_version: u32) -> Vec<u8> {
+    let protocol_version = jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
+    let versions = SupportedVersions { protocol_version, app_version };
+    encode(GroupTime(0), versions, &DedupTable::default(), &SessionTable::default())
+}
+
+/// Returns the application version that `snapshot` records.
+#[cfg(feature = "wal")]
+pub(crate) fn app_version_of(snapshot: &SnapshotReader) -> Result<u32, ApplyError> {
+    Ok(load(snapshot, crate::state_machine::LIBRARY_STATE_FILE)?.versions.app_version)
+}
+
 pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
     // The file is missing from a backup of a group that was started with `start`.
     if !snapshot.names().any(|name| name == file) {

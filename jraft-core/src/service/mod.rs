@@ -3,6 +3,8 @@
 //! This is the only module that selects concrete storage and transport implementations.
 
 pub(crate) mod admin;
+#[cfg(feature = "wal")]
+pub(crate) mod backup_dir;
 mod block_on;
 mod builder;
 mod engine;

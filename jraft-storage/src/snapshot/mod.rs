@@ -101,6 +101,17 @@ impl FileSnapshotStorage {
         }
     }
 
+    /// Opens the snapshot directory `dir`, which need not be in a store, and verifies its files.
+    ///
+    /// # Errors
+    /// Fails if `dir` cannot be read, is corrupt, is a checkpoint, or contains other snapshots.
+    pub fn open_backup(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
+        Ok(Arc::new(FileSnapshot::open(disk, dir)?))
+    }
+
     /// Creates the store of a group in the data directory `data_dir`. `locate` returns the store's
     /// directory once the group exists. That directory is created with the first snapshot, so that
     /// a new group needs no file and no fsync.

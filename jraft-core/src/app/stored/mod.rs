@@ -1,5 +1,6 @@
 //! Typed state in a database: an application whose commands run in the transactions of a `Store`.
 
+mod backup;
 mod evaluation;
 pub(super) mod machine;
 mod space;
@@ -13,6 +14,7 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::backup::Backup;
 pub use self::store::{Call, CallKind, Recording, Store};
 pub use self::test_app::TestApp;
 pub use super::read::Interrupt;
