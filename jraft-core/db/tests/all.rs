@@ -8,5 +8,6 @@ mod redb_store;
 mod rows;
 mod simulation;
 mod sqlite;
+mod sqlite_files;
 mod stores;
 mod support;

@@ -43,6 +43,7 @@
 
 mod connection;
 mod dump;
+mod files;
 mod rules;
 
 use std::fs::File;
@@ -61,6 +62,7 @@ use rusqlite::config::DbConfig;
 
 pub use self::connection::Connection;
 use self::connection::{BUSY_TIMEOUT, Pool, io_error};
+pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::rules::reject;
 use crate::files::{DirLock, remove_if_exists};
 

@@ -1,0 +1,347 @@
+//! Converts an ordinary SQLite file to the backup of a group, and a backup to such a file.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+
+use jraft_core::store::Backup;
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension};
+
+use super::dump;
+
+/// The size of the buffers, and thus the interval between two reports of progress.
+const BUFFER_BYTES: usize = 128 << 10;
+/// The suffix of a file that [`backup_to_file`] has not completed.
+const PARTIAL_SUFFIX: &str = ".partial";
+
+type Prepare = dyn Fn(&Connection) -> rusqlite::Result<()> + Send + Sync;
+type OnProgress = dyn Fn(u64, u64) + Send + Sync;
+
+/// The optional callbacks of [`file_to_backup`] and [`backup_to_file`]. By default there are none.
+#[derive(Default)]
+pub struct FileOptions {
+    prepare: Option<Box<Prepare>>,
+    on_progress: Option<Box<OnProgress>>,
+}
+
+impl FileOptions {
+    /// Calls `prepare` on the connection to the file, before anything is read or written.
+    ///
+    /// This is needed if the schema uses the application's own SQL functions or collations, for
+    /// example in an index. Pass the same function as to
+    /// [`Sqlite::open_with`](super::Sqlite::open_with).
+    #[must_use]
+    pub fn prepare(
+        mut self,
+        prepare: impl Fn(&Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
+    ) -> Self {
+        self.prepare = Some(Box::new(prepare));
+        self
+    }
+
+    /// Calls `on_progress` with the bytes that have been copied and the expected total, about every
+    /// 128 KiB. The first call follows the verification of the source.
+    ///
+    /// In [`file_to_backup`], the total is an estimate. It is never below the first argument.
+    #[must_use]
+    pub fn on_progress(mut self, on_progress: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
+        self.on_progress = Some(Box::new(on_progress));
+        self
+    }
+
+    fn connect(&self, file: &Path, access: OpenFlags) -> io::Result<Connection> {
+        // SQLite gives some relative paths another meaning, such as `:memory:` and `file:name`.
+        let file = std::path::absolute(file)?;
+        let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let db = Connection::open_with_flags(file, flags).map_err(sql_error)?;
+        if let Some(prepare) = &self.prepare {
+            prepare(&db).map_err(sql_error)?;
+        }
+        Ok(db)
+    }
+}
+
+impl fmt::Debug for FileOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FileOptions").finish_non_exhaustive()
+    }
+}
+
+/// Creates a backup from an SQLite file, so that the file can become the initial state of a group.
+///
+/// `version` is the number of [migrations](jraft_core::StoredApp::migrate) that the file already
+/// has, at least 1. The group runs only the later ones. Copy the new directory `backup` to each
+/// member, and start all of them with [`recover_from`](jraft_core::RaftGroupBuilder::recover_from).
+///
+/// The file is verified and read in one transaction, and is not changed. Another program may be
+/// using it, but its later writes are not in the backup. Unless the file is in WAL mode, that
+/// program cannot commit during the call. Memory use does not depend on the size of the file.
+///
+/// # Errors
+/// Fails if `backup` exists, if `version` is 0, and on an I/O error. Also fails if the file:
+///
+/// - is not an SQLite database, or is corrupt;
+/// - has a row that violates a foreign key, or a foreign key that is `INITIALLY DEFERRED`;
+/// - has a virtual table, such as a full-text index;
+/// - uses the row ID 2⁶³ − 1, after which SQLite chooses row IDs at random;
+/// - has a table or another object whose name starts with `jraft_`;
+/// - needs a function or a collation that [`FileOptions::prepare`] does not add.
+///
+/// An error leaves no new directory. A crash may leave one, which a restore rejects.
+///
+/// # Examples
+/// ```no_run
+/// use jraft_core::RaftGroupService;
+/// use jraft_db::sqlite::{FileOptions, file_to_backup};
+///
+/// file_to_backup("notes.sqlite", "initial", /* version */ 3, &FileOptions::default())?;
+///
+/// // On each member:
+/// let builder = RaftGroupService::builder("notes", "10.0.0.1:8081")
+///     .initial_conf("10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081")
+///     .data_dir("data")
+///     .recover_from("initial");
+/// # Ok::<(), std::io::Error>(())
+/// ```
+pub fn file_to_backup(
+    file: impl AsRef<Path>,
+    backup: impl AsRef<Path>,
+    version: u32,
+    options: &FileOptions,
+) -> io::Result<()> {
+    let file = file.as_ref();
+    Backup::create(backup.as_ref(), version, |output| export_file(file, output, options))
+        .map_err(|error| conversion_error(file, "a backup", &error))
+}
+
+/// Creates an ordinary SQLite file from a backup, and returns its application version.
+///
+/// `backup` is a directory `snapshot_N` of a group, a directory `shard-N` in the backup of a
+/// cluster, or the result of [`file_to_backup`]. Its checksums are verified first. The file gets
+/// the schema and all rows with their row IDs, and none of the library's own data. Memory use does
+/// not depend on the size of the backup.
+///
+/// # Errors
+/// Fails if `file` or a journal of that name exists, and on an I/O error. Also fails if the backup:
+///
+/// - is incomplete or corrupt;
+/// - was saved by another store, by an `App` or by a `StateMachine`;
+/// - needs a function or a collation that [`FileOptions::prepare`] does not add.
+///
+/// The file gets its name only once it is complete. A crash may leave `<file>.partial`, which must
+/// be deleted before the next attempt.
+pub fn backup_to_file(
+    backup: impl AsRef<Path>,
+    file: impl AsRef<Path>,
+    options: &FileOptions,
+) -> io::Result<u32> {
+    let backup = backup.as_ref();
+    create_file(backup, file.as_ref(), options)
+        .map_err(|error| conversion_error(backup, "an SQLite file", &error))
+}
+
+fn export_file(file: &Path, output: &mut dyn Write, options: &FileOptions) -> io::Result<()> {
+    // Only SQLite may open the file: closing a descriptor releases all locks of this process on it.
+    let metadata = fs::metadata(file)?;
+    if !metadata.is_file() || metadata.len() == 0 {
+        return Err(invalid_input("it is not an SQLite database".to_owned()));
+    }
+    let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    db.execute_batch("BEGIN").map_err(sql_error)?;
+    // The check of the pages would need the module of each virtual table, so it comes second.
+    for find_problem in [schema_problem, corruption, foreign_key_problem, row_id_problem] {
+        if let Some(problem) = find_problem(&db).map_err(sql_error)? {
+            return Err(invalid_input(problem));
+        }
+    }
+
+    let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+    let total: i64 = db.query_row(size, [], |row| row.get(0)).map_err(sql_error)?;
+    let output = Progress::new(output, total.cast_unsigned(), options);
+    let mut output = BufWriter::with_capacity(BUFFER_BYTES, output);
+    dump::export(&db, &mut output)?;
+    output.flush()
+}
+
+/// Describes the first object that a replicated database cannot have.
+fn schema_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
+    let virtual_tables = "SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
+    if let Some(table) = first_text(db, virtual_tables)? {
+        return Ok(Some(format!(
+            "{table} is a virtual table, which cannot be replicated: drop it in a copy of the file"
+        )));
+    }
+    // Such a key is checked at the commit, when the command that violates it is already in the log.
+    let deferred_keys = "SELECT name FROM sqlite_schema
+                         WHERE type = 'table' AND sql LIKE '%deferrable%initially%deferred%'";
+    if let Some(table) = first_text(db, deferred_keys)? {
+        return Ok(Some(format!(
+            "table {table} has a deferred foreign key, which cannot be replicated: remove \
+             `INITIALLY DEFERRED` in a copy of the file"
+        )));
+    }
+    let reserved_names = "SELECT name FROM sqlite_schema WHERE lower(name) GLOB 'jraft_*'";
+    Ok(first_text(db, reserved_names)?.map(|name| {
+        format!(
+            "the name {name} is reserved for the library: rename that object. If the file is the \
+             database of a member, back up its group instead"
+        )
+    }))
+}
+
+fn corruption(db: &Connection) -> rusqlite::Result<Option<String>> {
+    let report = first_text(db, "PRAGMA integrity_check(1)")?;
+    Ok(report.filter(|report| report != "ok").map(|report| format!("it is corrupt: {report}")))
+}
+
+fn foreign_key_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
+    let describe = |row: &rusqlite::Row<'_>| {
+        let table: String = row.get(0)?;
+        let parent: String = row.get(2)?;
+        Ok(format!(
+            "a row of table {table} violates its foreign key to table {parent}: `PRAGMA \
+             foreign_key_check` lists all such rows"
+        ))
+    };
+    db.query_row("PRAGMA foreign_key_check", [], describe).optional()
+}
+
+/// Describes the first table that uses the highest row ID.
+fn row_id_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
+    // A column can hide each of the three names of the row ID.
+    let mut tables = db.prepare(
+        "SELECT list.name, min(alias.column1)
+         FROM pragma_table_list AS list, (VALUES ('rowid'), ('_rowid_'), ('oid')) AS alias
+         WHERE list.schema = 'main' AND list.type = 'table' AND NOT list.wr
+           AND alias.column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(list.name))
+         GROUP BY list.name",
+    )?;
+    let max = i64::MAX;
+    let mut rows = tables.query([])?;
+    while let Some(row) = rows.next()? {
+        let table: String = row.get(0)?;
+        let row_id: String = row.get(1)?;
+        let query = if table == "sqlite_sequence" {
+            // `AUTOINCREMENT` retains the highest ID after its row is deleted.
+            format!("SELECT name FROM sqlite_sequence WHERE seq = {max}")
+        } else {
+            let identifier = table.replace('"', "\"\"");
+            let literal = table.replace('\'', "''");
+            format!("SELECT '{literal}' FROM \"{identifier}\" WHERE {row_id} = {max}")
+        };
+        if let Some(table) = first_text(db, &query)? {
+            return Ok(Some(format!(
+                "table {table} uses the row ID {max}, which a replicated database does not allow"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+fn first_text(db: &Connection, query: &str) -> rusqlite::Result<Option<String>> {
+    db.query_row(query, [], |row| row.get(0)).optional()
+}
+
+fn create_file(backup: &Path, file: &Path, options: &FileOptions) -> io::Result<u32> {
+    // SQLite would apply the journal of an earlier database to the new file, and corrupt it.
+    for suffix in ["", "-wal", "-journal", PARTIAL_SUFFIX] {
+        let path = with_suffix(file, suffix);
+        if path.symlink_metadata().is_ok() {
+            let message = format!("{} already exists", path.display());
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        }
+    }
+    let backup = Backup::open(backup)?;
+
+    let partial = with_suffix(file, PARTIAL_SUFFIX);
+    let handle = File::create_new(&partial).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot create {}: {error}", partial.display()))
+    })?;
+    let result = import_backup(&backup, &partial, options)
+        .and_then(|()| handle.sync_all())
+        // Unlike a rename, a link does not replace a file that was created meanwhile.
+        .and_then(|()| fs::hard_link(&partial, file));
+    let removal = fs::remove_file(&partial);
+    result.and(removal)?;
+    File::open(std::path::absolute(file)?.with_file_name("."))?.sync_all()?;
+    Ok(backup.version())
+}
+
+fn import_backup(backup: &Backup, file: &Path, options: &FileOptions) -> io::Result<()> {
+    let db = options.connect(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    // The file is discarded after any failure, and persisted once at the end.
+    db.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF").map_err(sql_error)?;
+    let input = Progress::new(backup.open_export()?, backup.export_bytes(), options);
+    dump::import(&db, &mut BufReader::with_capacity(BUFFER_BYTES, input))?;
+    db.close().map_err(|(_, error)| sql_error(error))
+}
+
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+fn sql_error(error: rusqlite::Error) -> io::Error {
+    match error.sqlite_error_code() {
+        Some(ErrorCode::NotADatabase) => invalid_input("it is not an SQLite database".to_owned()),
+        Some(ErrorCode::DatabaseCorrupt) => invalid_input(format!("it is corrupt: {error}")),
+        _ => io::Error::other(error),
+    }
+}
+
+fn invalid_input(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message)
+}
+
+fn conversion_error(source: &Path, target: &str, error: &io::Error) -> io::Error {
+    let mut message = format!("cannot convert {} to {target}: {error}", source.display());
+    // SQLite has no error code for a missing function.
+    let missing = ["unknown function", "no such function", "no such collation"];
+    if missing.iter().any(|text| message.contains(text)) {
+        message += "; the application must add it, with `jraft_db::sqlite::FileOptions::prepare`";
+    }
+    io::Error::new(error.kind(), message)
+}
+
+/// A reader or writer that reports how many bytes have passed through it.
+struct Progress<'a, T> {
+    stream: T,
+    bytes: u64,
+    total: u64,
+    options: &'a FileOptions,
+}
+
+impl<'a, T> Progress<'a, T> {
+    const fn new(stream: T, total: u64, options: &'a FileOptions) -> Self {
+        Self { stream, bytes: 0, total, options }
+    }
+
+    fn advance(&mut self, len: usize) {
+        self.bytes += len as u64;
+        if let Some(on_progress) = &self.options.on_progress {
+            on_progress(self.bytes, self.total.max(self.bytes));
+        }
+    }
+}
+
+impl<T: Read> Read for Progress<'_, T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.stream.read(buffer)?;
+        self.advance(len);
+        Ok(len)
+    }
+}
+
+impl<T: Write> Write for Progress<'_, T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let len = self.stream.write(bytes)?;
+        self.advance(len);
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.stream.flush()
+    }
+}
