@@ -496,3 +496,32 @@ fn admin_tool_explains_leader_changes() {
     assert_eq!(admin.run(&["why", "--timeline"]).0, 1);
     cluster.shutdown();
 }
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn converts_between_sqlite_file_and_backup_without_peers() {
+    use jraft_db::sqlite::rusqlite::Connection;
+
+    let dir = tempfile::tempdir().unwrap();
+    let run = |command: &str| {
+        let mut admin = Command::new(program("jraft-admin"));
+        let output = process::run(admin.current_dir(dir.path()).args(command.split(' ')));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code().unwrap(), text)
+    };
+    let source = Connection::open(dir.path().join("source")).unwrap();
+    source.execute_batch("CREATE TABLE t(a); INSERT INTO t VALUES(42)").unwrap();
+
+    assert_eq!(run("sqlite-to-backup source backup --app-version 3").0, 0);
+    let created = "created copy with application version 3\n".to_owned();
+    assert_eq!(run("backup-to-sqlite backup copy"), (0, created));
+    let copy = Connection::open(dir.path().join("copy")).unwrap();
+    assert_eq!(copy.query_row("SELECT a FROM t", [], |row| row.get::<_, i64>(0)).unwrap(), 42);
+
+    let (exit, text) = run("backup-to-sqlite backup copy");
+    assert!(exit == 1 && text.contains("copy already exists"), "{text}");
+    for command in ["sqlite-to-backup source other", "a:1 backup-to-sqlite backup other", "status"]
+    {
+        assert_eq!(run(command).0, 2, "{command}");
+    }
+}

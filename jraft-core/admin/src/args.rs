@@ -22,9 +22,10 @@ const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Parser, Debug)]
 #[command(name = "jraft-admin", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Some or all of the processes: host:port,host:port,host:port
+    /// Some or all of the processes: host:port,host:port,host:port. Required unless the command
+    /// converts a file
     #[arg(value_parser = parse_peers)]
-    pub(crate) peers: Configuration,
+    pub(crate) peers: Option<Configuration>,
     #[command(subcommand)]
     pub(crate) command: Command,
     /// Apply the command to this group. Required from `leader` to `transfer`; `replace` and
@@ -51,6 +52,13 @@ impl Args {
     pub(crate) fn parse_or_exit() -> Self {
         let args = Self::parse();
         let problem = match (&args.command, &args.group) {
+            #[cfg(feature = "sqlite")]
+            (Command::Sqlite(_), group) if group.is_some() || args.peers.is_some() => {
+                "this command works on local files: omit PEERS and `--group`"
+            }
+            #[cfg(feature = "sqlite")]
+            (Command::Sqlite(_), _) => return args,
+            _ if args.peers.is_none() => "write <PEERS> before the command: host:port,host:port",
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
             (Command::Cluster(_), Some(_)) => "this command applies to all shards: omit `--group`",
             (Command::OneGroup(_), None) => {
@@ -140,6 +148,9 @@ pub(crate) enum Command {
         #[arg(long)]
         yes: bool,
     },
+    #[cfg(feature = "sqlite")]
+    #[command(flatten)]
+    Sqlite(crate::sqlite::SqliteCommand),
 }
 
 // The commands that need `--group`.

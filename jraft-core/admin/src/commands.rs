@@ -48,6 +48,8 @@ impl Admin {
             }
             Command::Rebalance { groups } => self.rebalance(groups).await,
             Command::ResetPeers { survivors, yes } => self.reset_peers(survivors, *yes).await,
+            #[cfg(feature = "sqlite")]
+            Command::Sqlite(command) => command.run(bar),
         }
     }
 

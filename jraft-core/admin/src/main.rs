@@ -9,6 +9,8 @@ mod members;
 mod output;
 mod reset;
 mod snapshot;
+#[cfg(feature = "sqlite")]
+mod sqlite;
 mod status;
 mod top;
 mod why;
@@ -55,7 +57,7 @@ async fn run(args: &Args) -> Result<Output, Failure> {
     let admin = Admin {
         cli,
         runtime,
-        peers: args.peers.clone(),
+        peers: args.peers.clone().unwrap_or_default(),
         group: args.group.clone(),
         election_wait: args.election_wait(),
         timeout: args.operation_timeout(),

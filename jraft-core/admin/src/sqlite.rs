@@ -1,0 +1,123 @@
+//! The commands that convert between SQLite files and backups. They contact no process.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Subcommand;
+use indicatif::{ProgressBar, ProgressStyle};
+use jraft_core::{RaftError, Status};
+use jraft_db::sqlite::{FileOptions, backup_to_file, file_to_backup};
+use serde_json::json;
+
+use crate::output::{Failure, Output};
+
+const PROGRESS_TEMPLATE: &str = "{spinner} {msg} {bar:30} {bytes}/{total_bytes}, {elapsed}";
+const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SqliteCommand {
+    /// Convert an SQLite file to a backup, from which a new group can start
+    #[command(long_about = SQLITE_TO_BACKUP)]
+    SqliteToBackup {
+        /// The SQLite file. It is not changed
+        file: PathBuf,
+        /// The directory to create
+        backup: PathBuf,
+        /// The number of the application's migrations that the file already has
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        app_version: u32,
+    },
+    /// Convert the backup of a group or of one shard to an ordinary SQLite file
+    #[command(long_about = BACKUP_TO_SQLITE)]
+    BackupToSqlite {
+        /// A directory `snapshot_N`, or `shard-N` in the backup of a cluster
+        backup: PathBuf,
+        /// The SQLite file to create
+        file: PathBuf,
+    },
+}
+
+impl SqliteCommand {
+    pub(crate) fn run(&self, bar: &ProgressBar) -> Result<Output, Failure> {
+        let options = show_progress(bar);
+        match self {
+            Self::SqliteToBackup { file, backup, app_version } => {
+                file_to_backup(file, backup, *app_version, &options).map_err(failure)?;
+                let hint = "Copy it to each member, and start them all with `recover_from`.";
+                Ok(Output { hint: Some(hint.to_owned()), ..created(backup, *app_version) })
+            }
+            Self::BackupToSqlite { backup, file } => {
+                let app_version = backup_to_file(backup, file, &options).map_err(failure)?;
+                Ok(created(file, app_version))
+            }
+        }
+    }
+}
+
+/// Starts to draw `bar`, and returns the options that update it.
+fn show_progress(bar: &ProgressBar) -> FileOptions {
+    bar.set_style(ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid"));
+    bar.set_message("verifying");
+    // The verification reports no progress.
+    bar.enable_steady_tick(REDRAW_INTERVAL);
+    let bar = bar.clone();
+    FileOptions::default().on_progress(move |bytes, total| {
+        bar.set_message("copying");
+        bar.set_length(total);
+        bar.set_position(bytes);
+    })
+}
+
+fn created(path: &Path, app_version: u32) -> Output {
+    let path = path.display().to_string();
+    let text = format!("created {path} with application version {app_version}");
+    Output::new(text, json!({ "path": path, "app_version": app_version }))
+}
+
+fn failure(error: io::Error) -> Failure {
+    let code = match error.kind() {
+        io::ErrorKind::InvalidInput => RaftError::EINVAL,
+        io::ErrorKind::NotFound => RaftError::ENOENT,
+        io::ErrorKind::AlreadyExists => RaftError::EEXISTS,
+        _ => RaftError::UNKNOWN,
+    };
+    Failure::rejected(Status::new(code, error.to_string()))
+}
+
+const SQLITE_TO_BACKUP: &str = "\
+Convert an SQLite file to a backup, from which a new group can start
+
+Use this to move the database of an existing program into a `StoredApp` on SQLite:
+
+  1. Stop the program's writes. The file may be in use, but later writes are not in the backup.
+  2. jraft-admin sqlite-to-backup notes.sqlite initial --app-version 3
+  3. Copy the directory `initial` to each member.
+  4. Start each member with an empty data directory, and with `recover_from(\"initial\")`.
+  5. Once the group has a leader, remove `recover_from`.
+
+With --app-version 3, the group skips the migrations 1 to 3 of `StoredApp::migrate`, and runs the
+later ones. If migration 1 creates the schema that the file has, the version is 1.
+
+The file is rejected if it is corrupt, violates a foreign key, or uses the row ID
+9223372036854775807. Its schema must have no virtual table, no deferred foreign key, and no name that
+starts with `jraft_`. If the schema uses the application's own SQL functions, call
+`jraft_db::sqlite::file_to_backup` from Rust instead.";
+
+const BACKUP_TO_SQLITE: &str = "\
+Convert the backup of a group or of one shard to an ordinary SQLite file
+
+Use this to analyze the data with other tools, or to stop using replication. For a group:
+
+  jraft-admin $PEERS -g notes snapshot 10.0.0.1:8081
+  jraft-admin backup-to-sqlite data/snapshot/1-notes/snapshot_4711 notes.sqlite    (on 10.0.0.1)
+  sqlite3 notes.sqlite .tables
+
+A cluster has one database per shard:
+
+  jraft-admin $PEERS cluster backup monday
+  jraft-admin backup-to-sqlite monday/shard-0 shard-0.sqlite
+
+The command verifies the backup's checksums, and never overwrites a file. It prints the application
+version, which `sqlite-to-backup` needs for the way back. If the schema uses the application's own
+SQL functions, call `jraft_db::sqlite::backup_to_file` from Rust instead.";
