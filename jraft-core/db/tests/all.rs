@@ -9,5 +9,6 @@ mod rows;
 mod simulation;
 mod sqlite;
 mod sqlite_files;
+mod sqlite_histories;
 mod stores;
 mod support;

@@ -1,0 +1,1 @@
+-- This migration has no statement, because only other databases needed it.

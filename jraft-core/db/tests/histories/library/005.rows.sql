@@ -1,0 +1,1 @@
+INSERT INTO books VALUES ('3', 'Fables', NULL);
