@@ -11,6 +11,8 @@ mod redb_store;
 mod rows;
 mod simulation;
 mod sqlite;
+mod sqlite_files;
+mod sqlite_histories;
 mod stores;
 mod support;
 mod versions;

@@ -30,7 +30,7 @@ pub use self::standalone::{
 };
 #[cfg(feature = "wal")]
 pub use self::stored::{
-    Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
+    Backup, Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
     TransactionOf, ViewOf,
 };
 use crate::command::Requirements;
