@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// An import commits after this many bytes, because a transaction is held in memory.
+#[cfg(feature = "rows")]
 pub(crate) const IMPORT_BATCH_BYTES: usize = 1 << 20;
 /// How long to wait for a database that is being closed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,14 +12,16 @@
 use std::io::{self, BufRead, Write};
 
 use rusqlite::types::ValueRef;
-use rusqlite::{Params, Statement};
+use rusqlite::{Connection, Params, Statement};
 
-use super::connection::{Connection, io_error};
-use crate::files::{IMPORT_BATCH_BYTES, check_format, read_array, read_field, write_field};
+use super::connection::{io_error, pragma, sql_error};
+use super::sql;
+use crate::files::{check_format, read_array, read_field, write_field};
 
 const FORMAT: &str = "jraft sqlite 1\n";
 /// The application's part of the schema.
-const SCHEMA: &str = "sqlite_schema WHERE name NOT GLOB 'sqlite_*' AND name != 'jraft_metadata'";
+const SCHEMA: &str = "sqlite_schema WHERE name NOT GLOB 'sqlite_*'
+                      AND tbl_name NOT IN ('jraft_header', 'jraft_probe')";
 
 /// Precedes the parameters of each execution of a statement.
 const EXECUTION: u8 = 1;
@@ -45,6 +47,7 @@ impl Step {
     }
 }
 
+/// Exports the database of any connection. Concurrent writers require an open transaction.
 pub(super) fn export(db: &Connection, output: &mut dyn Write) -> io::Result<()> {
     output.write_all(FORMAT.as_bytes())?;
     for step in plan(db).map_err(io_error)? {
@@ -60,45 +63,111 @@ pub(super) fn export(db: &Connection, output: &mut dyn Write) -> io::Result<()> 
 
 /// Returns the statements of an export.
 fn plan(db: &Connection) -> rusqlite::Result<Vec<Step>> {
-    let mut plan = definitions(db, "type != 'trigger'")?;
+    let virtual_tables = format!("SELECT name FROM {SCHEMA} AND type = 'table' AND rootpage = 0");
+    if let Some(table) = strings(db, &virtual_tables, [])?.first() {
+        return Err(sql_error(format!("the virtual table {table} cannot be replicated")));
+    }
+
+    let mut plan = Vec::new();
+    for name in sql::FILE_SETTINGS {
+        let value = pragma(db, name)?;
+        if value != 0 {
+            plan.push(Step::once(format!("PRAGMA {name} = {value}")));
+        }
+    }
+    plan.extend(definitions(db, "table")?.into_iter().map(Step::once));
     for table in tables(db)? {
         plan.push(copy_table(db, &table)?);
     }
-    // The insertions have changed the counters of `AUTOINCREMENT`.
-    plan.push(Step::once("DELETE FROM sqlite_sequence".to_owned()));
-    plan.push(copy_table(db, "sqlite_sequence")?);
+    plan.extend(copy_counters(db)?);
+
+    // An index is built from sorted keys, so that each page is written once. SQLite stores the
+    // text of its definition up to the semicolon, so this one keeps the text exactly as it is.
+    plan.extend(definitions(db, "index")?.into_iter().map(|sql| Step::once(sql + ";")));
+    for view in definitions(db, "view")? {
+        // SQLite removes one final semicolon, even from a comment.
+        plan.push(Step::once(if view.ends_with(';') { view + ";" } else { view }));
+    }
     // Triggers come last, so that the import does not fire them.
-    plan.extend(definitions(db, "type = 'trigger'")?);
+    plan.extend(definitions(db, "trigger")?.into_iter().map(Step::once));
     Ok(plan)
 }
 
-/// Returns the statements that create the objects of the schema that satisfy `condition`.
-fn definitions(db: &Connection, condition: &str) -> rusqlite::Result<Vec<Step>> {
-    let query = format!("SELECT sql FROM {SCHEMA} AND {condition} ORDER BY rowid");
-    Ok(strings(db, &query, [])?.into_iter().map(Step::once).collect())
+/// Returns the statements that have created the application's objects of one `kind`, in order.
+pub(super) fn definitions(db: &Connection, kind: &str) -> rusqlite::Result<Vec<String>> {
+    strings(db, &format!("SELECT sql FROM {SCHEMA} AND type = ?1 ORDER BY rowid"), [kind])
+}
+
+/// Returns the statements that restore the counters of `AUTOINCREMENT`. They do not depend on
+/// whether an unused `sqlite_sequence` exists, which a store always has and a plain file may lack.
+fn copy_counters(db: &Connection) -> rusqlite::Result<Vec<Step>> {
+    let mut steps = Vec::new();
+    if definitions(db, "table")?.iter().any(|table| sql::has_keyword(table, "autoincrement")) {
+        // The insertions have changed the counters.
+        steps.push("DELETE FROM sqlite_sequence");
+    } else if db.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'")?.exists([])?
+        && db.prepare("SELECT 1 FROM sqlite_sequence")?.exists([])?
+    {
+        // Only this creates `sqlite_sequence`.
+        steps.push("CREATE TABLE jraft_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT)");
+        steps.push("DROP TABLE jraft_sequence");
+    } else {
+        return Ok(Vec::new());
+    }
+    let mut steps: Vec<_> = steps.into_iter().map(|sql| Step::once(sql.to_owned())).collect();
+    steps.push(copy_table(db, "sqlite_sequence")?);
+    Ok(steps)
 }
 
 fn copy_table(db: &Connection, table: &str) -> rusqlite::Result<Step> {
-    // This list omits generated columns.
-    let mut columns = quoted_names(db, "SELECT name FROM pragma_table_info(?1)", table)?;
-    let order = if has_row_ids(db, table)? {
-        let unused_alias = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
-                            WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1))";
-        let row_id: String = db.query_row(unused_alias, [table], |row| row.get(0))?;
-        columns.push(row_id.clone());
-        row_id
-    } else {
-        let primary_key = "SELECT name FROM pragma_table_info(?1) WHERE pk > 0 ORDER BY pk";
-        quoted_names(db, primary_key, table)?.join(",")
-    };
-
-    let table = quote(table);
-    let parameters = vec!["?"; columns.len()].join(",");
+    let description = Table::describe(db, table)?;
+    let Table { name, columns, key } = &description;
     let columns = columns.join(",");
+    let key = key.join(",");
+    // A store refuses this row ID, so only a plain file can have it.
+    if has_row_ids(db, table)?
+        && db.prepare(&format!("SELECT 1 FROM {name} WHERE {key} = ?1"))?.exists([i64::MAX])?
+    {
+        let max = i64::MAX;
+        return Err(sql_error(format!("table {table} has the row ID {max}, which is not allowed")));
+    }
     Ok(Step {
-        sql: format!("INSERT INTO {table}({columns}) VALUES({parameters})"),
-        parameter_query: Some(format!("SELECT {columns} FROM {table} ORDER BY {order}")),
+        sql: description.insert_statement(),
+        parameter_query: Some(format!("SELECT {columns} FROM {name} ORDER BY {key}")),
     })
+}
+
+/// The quoted names with which the rows of a table are copied.
+pub(super) struct Table {
+    pub(super) name: String,
+    /// Includes the row ID, and omits generated columns.
+    pub(super) columns: Vec<String>,
+    /// The row ID, or else the primary key.
+    pub(super) key: Vec<String>,
+}
+
+impl Table {
+    pub(super) fn describe(db: &Connection, table: &str) -> rusqlite::Result<Self> {
+        let mut columns = quoted_names(db, "SELECT name FROM pragma_table_info(?1)", table)?;
+        let key = if has_row_ids(db, table)? {
+            let unused_alias = "SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
+                WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1))";
+            let row_id: String = db.query_row(unused_alias, [table], |row| row.get(0))?;
+            columns.push(row_id.clone());
+            vec![row_id]
+        } else {
+            let primary_key = "SELECT name FROM pragma_table_info(?1) WHERE pk > 0 ORDER BY pk";
+            quoted_names(db, primary_key, table)?
+        };
+        Ok(Self { name: quote(table), columns, key })
+    }
+
+    /// `OR ABORT` keeps a conflict clause of the table from dropping a row silently.
+    pub(super) fn insert_statement(&self) -> String {
+        let columns = self.columns.join(",");
+        let parameters = vec!["?"; self.columns.len()].join(",");
+        format!("INSERT OR ABORT INTO {}({columns}) VALUES({parameters})", self.name)
+    }
 }
 
 /// Runs a query whose parameter is `table`, and quotes the names that it returns.
@@ -106,7 +175,7 @@ fn quoted_names(db: &Connection, query: &str, table: &str) -> rusqlite::Result<V
     Ok(strings(db, query, [table])?.iter().map(|name| quote(name)).collect())
 }
 
-fn write_rows(db: &Connection, query: &str, output: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_rows(db: &Connection, query: &str, output: &mut dyn Write) -> io::Result<()> {
     let mut statement = db.prepare(query).map_err(io_error)?;
     let columns = statement.column_count();
     let mut rows = statement.raw_query();
@@ -119,7 +188,7 @@ fn write_rows(db: &Connection, query: &str, output: &mut dyn Write) -> io::Resul
     Ok(())
 }
 
-fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Result<()> {
     match value {
         ValueRef::Null => output.write_all(&[NULL]),
         ValueRef::Integer(number) => {
@@ -141,30 +210,28 @@ fn write_value(value: ValueRef<'_>, output: &mut dyn Write) -> io::Result<()> {
     }
 }
 
+/// Imports into the empty database of any connection, in one transaction. Leaves the connection
+/// without the enforcement of foreign keys and `CHECK` constraints.
 pub(super) fn import(db: &Connection, input: &mut dyn BufRead) -> io::Result<()> {
     check_format(input, FORMAT)?;
     // The rows were valid, but do not arrive in the order of their references.
-    let begin = "PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON; BEGIN";
-    db.execute_batch(begin).map_err(io_error)?;
-    let mut bytes = 0;
+    let settings = "PRAGMA foreign_keys = OFF; PRAGMA ignore_check_constraints = ON";
+    db.execute_batch(settings).map_err(io_error)?;
+    let transaction = db.unchecked_transaction().map_err(io_error)?;
     while !input.fill_buf()?.is_empty() {
         let sql = String::from_utf8(read_field(input)?).map_err(io::Error::other)?;
+        // The statement cache would trim the text.
         let mut statement = db.prepare(&sql).map_err(io_error)?;
         while read_array(input)? == [EXECUTION] {
-            bytes += bind_row(&mut statement, input)?;
+            bind_row(&mut statement, input)?;
             statement.raw_execute().map_err(io_error)?;
-            if bytes >= IMPORT_BATCH_BYTES {
-                db.execute_batch("COMMIT; BEGIN").map_err(io_error)?;
-                bytes = 0;
-            }
         }
     }
-    db.execute_batch("COMMIT").map_err(io_error)
+    transaction.commit().map_err(io_error)
 }
 
-/// Reads the parameters of `statement`, and returns their approximate size.
-fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Result<usize> {
-    let mut size = 0;
+/// Reads a value for each parameter of `statement`.
+pub(super) fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Result<()> {
     for parameter in 1..=statement.parameter_count() {
         let [tag] = read_array(input)?;
         let field = if matches!(tag, TEXT | BLOB) { read_field(input)? } else { Vec::new() };
@@ -177,14 +244,12 @@ fn bind_row(statement: &mut Statement<'_>, input: &mut dyn BufRead) -> io::Resul
             _ => return Err(io::Error::other(format!("unknown type of value: {tag}"))),
         };
         statement.raw_bind_parameter(parameter, value).map_err(io_error)?;
-        size += 8 + field.len();
     }
-    Ok(size)
+    Ok(())
 }
 
-/// Computes all virtual columns, as an import does. `ADD COLUMN` accepts an expression that fails
-/// for an existing row.
-pub(super) fn check_virtual_columns(db: &Connection) -> rusqlite::Result<()> {
+/// Computes the virtual columns of all rows, as an import does.
+pub(super) fn compute_virtual_columns(db: &Connection) -> rusqlite::Result<()> {
     let columns = "SELECT name FROM pragma_table_xinfo(?1) WHERE hidden = 2";
     for table in tables(db)? {
         for column in strings(db, columns, [&table])? {
@@ -195,20 +260,7 @@ pub(super) fn check_virtual_columns(db: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
-/// Returns a table whose row IDs are not one of its columns.
-pub(super) fn table_with_implicit_row_ids(db: &Connection) -> rusqlite::Result<Option<String>> {
-    // Any other primary key than the row ID has an index.
-    let key_is_row_id = "SELECT 1 FROM pragma_table_info(?1) WHERE pk > 0
-                         AND NOT EXISTS (SELECT 1 FROM pragma_index_list(?1) WHERE origin = 'pk')";
-    for table in tables(db)? {
-        if has_row_ids(db, &table)? && !db.prepare(key_is_row_id)?.exists([&table])? {
-            return Ok(Some(table));
-        }
-    }
-    Ok(None)
-}
-
-fn tables(db: &Connection) -> rusqlite::Result<Vec<String>> {
+pub(super) fn tables(db: &Connection) -> rusqlite::Result<Vec<String>> {
     strings(db, &format!("SELECT name FROM {SCHEMA} AND type = 'table' ORDER BY name"), [])
 }
 

@@ -1,152 +1,193 @@
 //! A store on SQLite, with one database per group.
 //!
+//! The leader runs the application, and records the statements that write, with their parameters.
+//! Every member then executes those statements. The application's Rust code may therefore do
+//! anything, but **its SQL must be deterministic**.
+//!
+//! # Time and random numbers
+//!
+//! In a [`Transaction`], `CURRENT_TIMESTAMP` and `'now'` are the
+//! [group time](jraft_core::ApplyContext::time) of the command. `random()` and `randomblob()` are
+//! seeded from its log entry. Both work in defaults and triggers too. The numbers are predictable,
+//! so generate a secret in Rust, and pass it as a parameter.
+//!
 //! # Statements that are refused
 //!
 //! Every member must compute the same result, so these fail in a [`Transaction`]:
 //!
-//! - `random()`, `randomblob()`, `total_changes()`, and the functions that describe the build of
-//!   SQLite. Put random values into the command.
-//! - The current time and the local time zone, in any date function or column default. Use
-//!   [`ApplyContext::time`](jraft_core::ApplyContext::time).
-//! - `BEGIN`, `COMMIT`, `ROLLBACK` and `SAVEPOINT`. Use [`Connection::attempt`].
-//! - `ATTACH`, `ANALYZE`, `VACUUM`, temporary and virtual tables, and every `PRAGMA` that does not
-//!   merely describe the schema.
-//! - A migration that leaves a deferred foreign key, or a constraint or trigger with `ROLLBACK`.
-//!   Their effect depends on which commands share a transaction.
+//! - The local time zone, `total_changes()`, and the functions that describe the build of SQLite.
+//! - `'now'` as the argument of a date function that an index or a generated column also calls, if
+//!   the statement writes. Pass `CURRENT_TIMESTAMP` instead.
+//! - `ATTACH` and virtual tables.
+//! - The row ID 2⁶³ − 1, after which SQLite chooses row IDs at random.
+//! - Outside of a migration: `BEGIN`, `COMMIT`, `ROLLBACK` and `SAVEPOINT` (use
+//!   [`Transaction::savepoint`]), `ANALYZE`, `VACUUM`, temporary objects, and every `PRAGMA` that
+//!   changes something or describes the file.
 //!
-//! A [`View`] cannot write either, but may use all functions.
+//! A [`View`] cannot write either, but may use all functions. It gets the system's time.
+//!
+//! # Migrations
+//!
+//! Scripts that were written for plain SQLite run with [`Transaction::execute_batch`]:
+//!
+//! | statement | effect in a migration |
+//! | - | - |
+//! | `BEGIN`, `COMMIT`, `ROLLBACK`, `SAVEPOINT` | as usual, but the whole migration is atomic, and commits what is still open |
+//! | temporary tables, views and triggers | dropped at the end of the migration; `AUTOINCREMENT` is refused |
+//! | `PRAGMA user_version`, `application_id` | replicated, and part of a backup |
+//! | `PRAGMA foreign_keys`, `defer_foreign_keys`, `legacy_alter_table`, `recursive_triggers`, `ignore_check_constraints` | until the end of the migration |
+//! | `VACUUM`, `ANALYZE`, and pragmas for tuning, such as `journal_mode` or `optimize` | none |
 //!
 //! # Foreign keys
 //!
-//! They are enforced. In a migration they are off, so that it can rebuild a table without an
-//! `ON DELETE` action, and all rows are checked at its end.
+//! Commands enforce them. A deferred key is checked at the end of each command.
+//!
+//! A migration starts with foreign keys off, which is SQLite's default, so that it can rebuild a
+//! table without an `ON DELETE` action. It fails if any row violates a key at its end.
 //!
 //! # Rules that are not enforced
 //!
-//! - Use `ORDER BY` wherever order matters. Another version of SQLite may choose another plan.
-//! - The row ID 2⁶³ − 1 makes SQLite choose later IDs at random. Only `attempt` rejects it.
-//! - Change the schema only in migrations, because only they are checked.
-//! - A statement that fails with `OR ROLLBACK` halts the state machine, even in `attempt`.
+//! - Use `ORDER BY` wherever the order of rows affects a write. Another version of SQLite may
+//!   choose another plan.
+//! - Functions and collations from [`Sqlite::open_with`] must be deterministic, and must not change
+//!   between releases.
+//!
+//! A member halts, and names the statement, if a write changes other rows than on the leader. Only
+//! the periodic hash check detects other values in the same rows.
 //!
 //! # Resources
 //!
-//! A transaction's changes stay in memory until it commits, and then need as much free disk space.
-//! **Change or delete a large table in several commands:** a member on which a command does not fit
-//! serves nothing until it gets more space.
+//! A transaction needs as much free disk space as the pages that it changes. **Change or delete a
+//! large table in several commands:** a member on which a command does not fit serves nothing until
+//! it gets more space. A migration or a restore also needs room for SQLite's temporary files, in
+//! `SQLITE_TMPDIR`, `TMPDIR` or `/var/tmp`.
+//!
+//! Pages without rows return to the file system within seconds. While space is low, the store also
+//! packs the rows of partly empty pages. To pack an index, run `REINDEX` in a command.
 //!
 //! SQLite's write-ahead log grows for as long as some read is running. At 32 MiB, and whenever it
-//! has doubled, commands wait for up to a second so that the reads can end. A group holds five open
+//! has doubled, commands wait for up to a second so that the reads can end. Once it is also larger
+//! than the database, or exceeds 8 MiB while space is low, reads that last for more than two
+//! seconds are interrupted. The space returns when their closures do. A group holds five open
 //! files, and two for each concurrent read.
 //!
-//! SQLite's pages have no checksums. Only the periodic hash check detects a changed value, which a
-//! snapshot can meanwhile copy to other members. Prefer a file system with checksums.
+//! In a [`Transaction`], query plans do not depend on the values of parameters. `LIKE ?1` therefore
+//! uses no index, and a partial index needs its condition as a literal.
+//!
+//! # Corruption
+//!
+//! A member stops if any read finds a malformed page, or the periodic hash check finds an index
+//! that does not match its table. But SQLite's pages have no checksums. Only the hash check detects
+//! a changed value, which a snapshot can meanwhile copy to other members. Prefer a file system with
+//! checksums.
 
+mod compaction;
 mod connection;
+mod database;
 mod dump;
+mod functions;
+mod recorder;
+mod recording;
 mod rules;
+mod sql;
+mod statement;
+mod transaction;
+mod view;
+mod writer;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use jraft_core::ApplyError;
-use jraft_core::store::{Location, MetadataChange, Store};
+use jraft_core::store::{Call, Interrupt, Location, Recording, Store};
 use parking_lot::Mutex;
 pub use rusqlite;
-use rusqlite::OptionalExtension;
-use rusqlite::config::DbConfig;
 
-pub use self::connection::Connection;
-use self::connection::{BUSY_TIMEOUT, Pool, io_error};
-pub use self::rules::reject;
+use self::connection::{Connector, io_error, retry_if_transient};
+use self::database::{DATABASE_FILE, Database, WAL_FILE, WAL_INDEX_FILE};
+pub use self::statement::{MappedRows, Rows, Statement};
+pub use self::transaction::Transaction;
+pub use self::view::View;
 use crate::files::{DirLock, remove_if_exists};
 
-/// The connection that `apply` and `migrate` receive.
-pub type Transaction = Connection;
-/// The read-only connection that a read receives.
-pub type View = Connection;
-
-const DATABASE_FILE: &str = "state.sqlite";
-const WAL_FILE: &str = "state.sqlite-wal";
-const WAL_INDEX_FILE: &str = "state.sqlite-shm";
-/// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
-const MAX_WAL_BYTES: u64 = 8 << 20;
-/// How long commands wait for the reads that have let that log grow much larger.
-const MAX_WAIT_FOR_READS: Duration = Duration::from_secs(1);
-/// This many unused pages of 4 KiB are kept for new rows.
-const MAX_FREE_PAGES: i64 = 256;
-/// How long one round of maintenance may move pages.
-const MAX_VACUUM_TIME: Duration = Duration::from_millis(200);
+/// The database that an import builds, until it is complete.
+const IMPORT_FILE: &str = "state.sqlite-import";
+/// An incomplete import is deleted, so it needs no journal, and writes most pages only once.
+const IMPORT_SETTINGS: &str =
+    "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -16384";
 
 /// The [`Store`] on SQLite.
 #[derive(Debug)]
 pub struct Sqlite {
-    dir: PathBuf,
-    /// Replaced by `clear`.
+    location: Location,
+    connector: Connector,
+    /// Replaced by `clear` and `import`.
     database: Mutex<Arc<Database>>,
     lock: DirLock,
 }
 
-#[derive(Debug)]
-struct Database {
-    readers: Arc<Pool>,
-    writer: Arc<Pool>,
-    /// An fsync of this file persists all commits, without blocking the next one. SQLite fsyncs the
-    /// database before it overwrites a part of the log.
-    wal: File,
-    /// The size of the log when commands last waited for reads in vain.
-    waited_at_bytes: AtomicU64,
-}
-
-impl Database {
-    fn open(dir: &Path, lock: &DirLock) -> io::Result<Arc<Self>> {
-        let path = dir.join(DATABASE_FILE);
-        let readers = Pool::read_only(&path);
-        let writer = Pool::writable(&path);
-        writer.connect()?.unrestricted(create_internal_tables).map_err(io_error)?;
-        lock.sync()?;
-        let wal = File::open(dir.join(WAL_FILE))?;
-        Ok(Arc::new(Self { readers, writer, wal, waited_at_bytes: AtomicU64::new(0) }))
-    }
-}
-
 impl Sqlite {
+    /// Opens the store like [`Store::open`], and calls `prepare` on each connection that it opens.
+    ///
+    /// Call this from [`StoredApp::open`](jraft_core::StoredApp::open) to add SQL functions or
+    /// collations. Commands, reads, repairs and restores all get them. `prepare` must not write,
+    /// and the store overrides its journal mode and `foreign_keys`.
+    ///
+    /// ```
+    /// use jraft_core::store::Location;
+    /// use jraft_db::sqlite::Sqlite;
+    /// use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
+    ///
+    /// fn open(location: &Location) -> std::io::Result<Sqlite> {
+    ///     Sqlite::open_with(location, |db| {
+    ///         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
+    ///         db.create_scalar_function("half", 1, flags, |call| Ok(call.get::<i64>(0)? / 2))
+    ///     })
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if `prepare` does, if the database is corrupt or in use, or if its file was not
+    /// created by this store.
+    pub fn open_with(
+        location: &Location,
+        prepare: impl Fn(&rusqlite::Connection) -> rusqlite::Result<()> + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let dir = location.dir()?;
+        let lock = DirLock::acquire(&dir)?;
+        let connector = Connector::new(dir.join(DATABASE_FILE), Arc::new(prepare));
+        let database = Mutex::new(Database::open(&connector)?);
+        remove_if_exists(&dir.join(IMPORT_FILE))?;
+        lock.sync()?;
+        Ok(Self { location: location.clone(), connector, database, lock })
+    }
+
     fn database(&self) -> Arc<Database> {
         Arc::clone(&self.database.lock())
     }
 
-    fn with_writer<T>(&self, f: impl FnOnce(&Connection) -> rusqlite::Result<T>) -> io::Result<T> {
-        self.database().writer.connect()?.unrestricted(f).map_err(io_error)
-    }
+    /// Deletes the files, which open views can continue to read. Then opens the database in the
+    /// file `replacement`, or else an empty one.
+    fn replace_database(&self, replacement: Option<&Path>) -> io::Result<()> {
+        let path = self.connector.path();
+        // SQLite discards a log without its database, but the reverse could be a corrupt state.
+        remove_if_exists(path)?;
+        self.lock.sync()?;
+        remove_if_exists(&path.with_file_name(WAL_FILE))?;
+        remove_if_exists(&path.with_file_name(WAL_INDEX_FILE))?;
+        self.lock.sync()?;
 
-    /// Returns `false` if a read outlasts `timeout`.
-    fn truncate_wal(&self, timeout: Duration) -> io::Result<bool> {
-        self.with_writer(|db| {
-            db.busy_timeout(timeout)?;
-            let is_busy = pragma(db, "wal_checkpoint(TRUNCATE)");
-            // The timeout is restored even if the checkpoint has failed.
-            db.busy_timeout(BUSY_TIMEOUT)?;
-            Ok(is_busy? == 0)
-        })
-    }
-
-    /// Overlapping reads keep SQLite from ever restarting its log, but none starts during this
-    /// call. Returns whether the log is small afterwards.
-    fn truncate_large_wal(&self) -> io::Result<bool> {
-        let Database { wal, waited_at_bytes, .. } = &*self.database();
-        let bytes = wal.metadata()?.len();
-        let must_wait = bytes / 2 > waited_at_bytes.load(Ordering::Relaxed).max(2 * MAX_WAL_BYTES);
-        let timeout = if must_wait { MAX_WAIT_FOR_READS } else { BUSY_TIMEOUT };
-        let is_small = bytes <= MAX_WAL_BYTES || self.truncate_wal(timeout)?;
-        if is_small {
-            waited_at_bytes.store(0, Ordering::Relaxed);
-        } else if must_wait {
-            waited_at_bytes.store(bytes, Ordering::Relaxed);
+        // The new files may need the space and the file descriptors of the old ones.
+        self.database().close_idle();
+        if let Some(replacement) = replacement {
+            fs::rename(replacement, path)?;
         }
-        Ok(is_small)
+        let database = Database::open(&self.connector)?;
+        self.lock.sync()?;
+        *self.database.lock() = database;
+        Ok(())
     }
 }
 
@@ -155,45 +196,43 @@ impl Store for Sqlite {
     type View = View;
 
     fn open(location: &Location) -> io::Result<Self> {
-        let dir = location.dir()?;
-        let lock = DirLock::acquire(&dir)?;
-        Ok(Self { database: Mutex::new(Database::open(&dir, &lock)?), dir, lock })
+        Self::open_with(location, |_| Ok(()))
     }
 
     fn begin(&self) -> io::Result<Transaction> {
-        let db = self.database().writer.connect()?;
-        db.control("BEGIN IMMEDIATE").map_err(io_error)?;
-        Ok(db)
+        self.database().begin().map_err(retry_if_transient)
     }
 
-    fn commit(&self, db: Transaction, metadata: &MetadataChange) -> io::Result<()> {
-        db.check_not_rolled_back().map_err(io_error)?;
-        let result = db.unrestricted(|db| write_metadata(db, metadata));
-        let result = result.and_then(|()| db.control("COMMIT")).map_err(io_error);
-        drop(db);
-        if result.is_err() {
-            // Release the space that the failed transaction has taken.
-            drop(self.truncate_wal(BUSY_TIMEOUT));
-        }
-        result
+    fn record(
+        &self,
+        transaction: &Transaction,
+        call: &Call,
+        run: &mut dyn FnMut() -> Result<(), ApplyError>,
+    ) -> io::Result<Recording> {
+        transaction.record(call, run).map_err(retry_if_transient)
     }
 
-    fn metadata(&self, min_key: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
-        let sql = "SELECT key, value FROM jraft_metadata WHERE key >= ?1 ORDER BY key LIMIT 1";
-        let entry = |row: &rusqlite::Row<'_>| Ok((i64::cast_unsigned(row.get(0)?), row.get(1)?));
-        self.with_writer(|db| db.query_row(sql, [min_key.cast_signed()], entry).optional())
+    fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
+        let writer = transaction.writer();
+        recording::replay(writer, writes)
+            .inspect_err(|_| writer.abort())
+            .map_err(retry_if_transient)
+    }
+
+    fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
+        self.database().commit(transaction, header).map_err(retry_if_transient)
+    }
+
+    fn header(&self) -> io::Result<Option<Vec<u8>>> {
+        self.database().header()
     }
 
     fn view(&self) -> io::Result<View> {
-        let db = self.database().readers.connect()?;
-        db.control("BEGIN").map_err(io_error)?;
-        // SQLite chooses the state at the first read, not at `BEGIN`.
-        db.query_row("SELECT 1 FROM sqlite_schema", [], |_| Ok(())).map_err(io_error)?;
-        Ok(db)
+        self.database().readers.view()
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.database().wal.sync_data().map_err(io::Error::other)
+        self.database().sync()
     }
 
     fn export(view: &View, output: &mut dyn Write) -> io::Result<()> {
@@ -201,127 +240,39 @@ impl Store for Sqlite {
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
-        // The import changes settings, so it does not use the application's connection.
-        let db = Pool::writable(&self.dir.join(DATABASE_FILE)).connect()?;
-        db.unrestricted(|db| dump::import(db, input))
+        let file = self.connector.for_file(IMPORT_FILE);
+        let result =
+            build_database(&file, input).and_then(|()| self.replace_database(Some(file.path())));
+        // After a failure, a retry needs the space.
+        let removal = remove_if_exists(file.path());
+        result.and(removal).map_err(retry_if_transient)
     }
 
-    /// Deletes the files, which open views can continue to read.
     fn clear(&self) -> io::Result<()> {
-        // SQLite discards a log without its database, but the reverse could be a corrupt state.
-        remove_if_exists(&self.dir.join(DATABASE_FILE))?;
-        self.lock.sync()?;
-        remove_if_exists(&self.dir.join(WAL_FILE))?;
-        remove_if_exists(&self.dir.join(WAL_INDEX_FILE))?;
-        self.lock.sync()?;
-
-        // The new files may need the space of the old ones.
-        let old = self.database();
-        old.readers.close_idle();
-        old.writer.close_idle();
-        let new = Database::open(&self.dir, &self.lock)?;
-        *self.database.lock() = new;
-        Ok(())
+        self.replace_database(None).map_err(retry_if_transient)
     }
 
     fn maintain(&self) -> io::Result<()> {
-        if !self.truncate_large_wal()? {
-            return Ok(());
-        }
-        let deadline = Instant::now() + MAX_VACUUM_TIME;
-        let file_bytes = self.dir.join(DATABASE_FILE).metadata()?.len().cast_signed();
-        self.with_writer(|db| {
-            while pragma(db, "freelist_count")? > MAX_FREE_PAGES && Instant::now() < deadline {
-                db.pragma(None, "incremental_vacuum", MAX_FREE_PAGES, |_| Ok(()))?;
-            }
-            // Only a checkpoint truncates the file.
-            if pragma(db, "page_count")? * pragma(db, "page_size")? < file_bytes {
-                pragma(db, "wal_checkpoint")?;
-            }
-            Ok(())
-        })
+        let is_low_on_space = self.location.disk_space().is_ok_and(|space| space.is_low);
+        self.database().maintain(is_low_on_space).map_err(retry_if_transient)
     }
 
-    fn before_entry(&self, db: &Transaction) -> io::Result<()> {
-        // Only a statement can set these two values without unsafe code.
-        if db.last_insert_rowid() == -1 && db.changes() == 1 {
-            return Ok(());
-        }
-        db.check_not_rolled_back().map_err(io_error)?;
-        db.control("REPLACE INTO jraft_metadata VALUES(-1, NULL)").map_err(io_error)
+    fn start_read(view: &View) -> Interrupt {
+        view.start_read()
     }
 
-    fn run_migration(
-        &self,
-        db: &Transaction,
-        migration: &dyn Fn() -> Result<(), ApplyError>,
-    ) -> Result<(), ApplyError> {
-        // Unlike the pragma, this works within a transaction.
-        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
-        let result = migration();
-        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
-        result?;
-        check_migration(db)
-    }
-
-    fn check_conversion(&self, db: &Transaction) -> io::Result<()> {
-        let Some(table) = dump::table_with_implicit_row_ids(db).map_err(io_error)? else {
-            return Ok(());
-        };
-        Err(io::Error::other(format!(
-            "the rows of table {table} would get other row IDs on each member: declare it WITHOUT \
-             ROWID, or give it an INTEGER PRIMARY KEY whose values come from the state"
-        )))
+    fn verify(view: &View) -> io::Result<()> {
+        view.verify()
     }
 }
 
-fn create_internal_tables(db: &Connection) -> rusqlite::Result<()> {
-    // Table `t` leaves the table `sqlite_sequence`, which an export always includes.
-    let sql = "BEGIN; CREATE TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE t;
-               CREATE TABLE jraft_metadata(key INTEGER PRIMARY KEY, value BLOB); COMMIT";
-    if db.table_exists(None, "jraft_metadata")? { Ok(()) } else { db.execute_batch(sql) }
-}
-
-fn write_metadata(db: &Connection, change: &MetadataChange) -> rusqlite::Result<()> {
-    if !change.delete.is_empty() {
-        let keys = [change.delete.start, change.delete.end - 1].map(u64::cast_signed);
-        db.execute("DELETE FROM jraft_metadata WHERE key BETWEEN ?1 AND ?2", keys)?;
-    }
-    for (key, value) in &change.put {
-        db.execute("REPLACE INTO jraft_metadata VALUES(?1, ?2)", (key.cast_signed(), value))?;
-    }
-    Ok(())
-}
-
-/// Returns the first column of a pragma. Bypasses the statement cache, in which the application
-/// would find the statement already authorized.
-fn pragma(db: &rusqlite::Connection, name: &str) -> rusqlite::Result<i64> {
-    db.query_row(&format!("PRAGMA {name}"), [], |row| row.get(0))
-}
-
-/// Checks the existing rows, and the clauses of the schema that the authorizer does not see.
-fn check_migration(db: &Connection) -> Result<(), ApplyError> {
-    for sql in dump::strings(db, "SELECT upper(sql) FROM sqlite_schema WHERE sql NOT NULL", [])? {
-        if let Some(clause) = refused_clause(&sql) {
-            return Err(format!("not allowed in a replicated database: {clause} in {sql}").into());
-        }
-    }
-    dump::check_virtual_columns(db)?;
-    match dump::strings(db, "SELECT * FROM pragma_foreign_key_check LIMIT 1", [])?.pop() {
-        Some(table) => Err(format!("a row of table {table} violates a foreign key").into()),
-        None => Ok(()),
-    }
-}
-
-/// Returns the first clause whose effect depends on which commands share a transaction. `sql` must
-/// be in upper case.
-fn refused_clause(sql: &str) -> Option<String> {
-    let is_separator = |symbol: char| symbol.is_whitespace() || "(),".contains(symbol);
-    let words: Vec<_> = sql.split(is_separator).filter(|word| !word.is_empty()).collect();
-    for pair in words.windows(2) {
-        if let ["INITIALLY", "DEFERRED"] | ["CONFLICT" | "RAISE" | "OR", "ROLLBACK"] = pair {
-            return Some(pair.join(" "));
-        }
-    }
-    None
+/// Writes the export in `input` into a new, durable database file.
+fn build_database(file: &Connector, input: &mut dyn BufRead) -> io::Result<()> {
+    remove_if_exists(file.path())?;
+    let db = file.writable().map_err(io_error)?;
+    db.execute_batch(IMPORT_SETTINGS).map_err(io_error)?;
+    writer::create_internal_tables(&db).map_err(io_error)?;
+    dump::import(&db, input)?;
+    drop(db);
+    File::open(file.path())?.sync_all()
 }

@@ -1,0 +1,204 @@
+//! The open files of one database, and the maintenance that keeps them small.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rusqlite::{Connection, OptionalExtension};
+
+use super::compaction::{self, Compaction};
+use super::connection::{Connector, io_error, pragma};
+use super::transaction::Transaction;
+use super::view::Readers;
+use super::writer::{self, BUSY_TIMEOUT, Writer};
+
+pub(super) const DATABASE_FILE: &str = "state.sqlite";
+pub(super) const WAL_FILE: &str = "state.sqlite-wal";
+pub(super) const WAL_INDEX_FILE: &str = "state.sqlite-shm";
+
+/// A write-ahead log above this size is truncated. SQLite itself checkpoints at 4 MiB.
+const MAX_WAL_BYTES: u64 = 8 << 20;
+/// Reads may let that log grow to this size, or to that of the database, unless space is low.
+const MAX_WAL_BYTES_FOR_READS: u64 = 4 * MAX_WAL_BYTES;
+/// How long commands wait for the reads that have let that log grow much larger.
+const MAX_WAIT_FOR_READS: Duration = Duration::from_secs(1);
+/// This many unused pages of 4 KiB are kept for new rows.
+const MAX_FREE_PAGES: i64 = 256;
+/// How long one round of maintenance may move pages.
+const MAX_VACUUM_TIME: Duration = Duration::from_millis(200);
+/// How long one round of maintenance may rewrite rows. Most commands are rejected meanwhile anyway.
+const MAX_COMPACTION_TIME: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct Database {
+    connector: Connector,
+    pub(super) readers: Arc<Readers>,
+    /// Stays open between transactions, so that a command needs no new file descriptor.
+    idle_writer: Arc<Mutex<Option<Writer>>>,
+    /// An fsync of this file persists all commits, without blocking the next one. SQLite fsyncs the
+    /// database before it overwrites a part of the log.
+    wal: File,
+    /// The size of the log when commands last waited for reads in vain.
+    waited_at_bytes: AtomicU64,
+    compaction: Mutex<Compaction>,
+    /// Whether rows may have been deleted since the last compaction started.
+    needs_compaction: AtomicBool,
+}
+
+impl Database {
+    /// Opens or creates the database. The caller must fsync its directory.
+    pub(super) fn open(connector: &Connector) -> io::Result<Arc<Self>> {
+        let db = connector.writable().map_err(io_error)?;
+        if is_foreign(&db).map_err(io_error)? {
+            return Err(io::Error::other(format!(
+                "{} was not created by jraft: move it elsewhere; to start a group with its data, \
+                 convert it with `jraft_db::sqlite::file_to_backup`, and restore that backup",
+                connector.path().display()
+            )));
+        }
+        let writer = Writer::new(db).map_err(io_error)?;
+        Ok(Arc::new(Self {
+            connector: connector.clone(),
+            readers: Readers::new(connector.clone()),
+            idle_writer: Arc::new(Mutex::new(Some(writer))),
+            wal: File::open(connector.path().with_file_name(WAL_FILE))?,
+            waited_at_bytes: AtomicU64::new(0),
+            compaction: Mutex::default(),
+            needs_compaction: AtomicBool::new(true),
+        }))
+    }
+
+    pub(super) fn begin(&self) -> io::Result<Transaction> {
+        let idle = self.idle_writer.lock().take();
+        let writer = match idle {
+            Some(writer) => writer,
+            None => self.connector.writable().and_then(Writer::new).map_err(io_error)?,
+        };
+        Ok(Transaction::new(writer, Arc::downgrade(&self.idle_writer)))
+    }
+
+    pub(super) fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
+        let result = transaction.writer().commit(header).map_err(io_error);
+        drop(transaction);
+        self.needs_compaction.store(true, Ordering::Relaxed);
+        if result.is_err() {
+            // Release the space that the failed transaction has taken.
+            drop(self.truncate_wal(BUSY_TIMEOUT));
+        }
+        result
+    }
+
+    pub(super) fn header(&self) -> io::Result<Option<Vec<u8>>> {
+        let sql = "SELECT value FROM jraft_header WHERE id = 0";
+        self.with_writer(|db| db.query_row(sql, [], |row| row.get(0)).optional())
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.wal.sync_data().map_err(io::Error::other)
+    }
+
+    pub(super) fn close_idle(&self) {
+        self.readers.close_idle();
+        *self.idle_writer.lock() = None;
+    }
+
+    pub(super) fn maintain(&self, is_low_on_space: bool) -> io::Result<()> {
+        self.readers.check_not_corrupt()?;
+        if !self.truncate_large_wal(is_low_on_space)? {
+            return Ok(());
+        }
+        // Free pages are returned first, because a compaction needs a little space.
+        self.vacuum()?;
+        if is_low_on_space {
+            self.compact()?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if a read outlasts `timeout`.
+    pub(super) fn truncate_wal(&self, timeout: Duration) -> io::Result<bool> {
+        self.with_writer(|db| {
+            db.busy_timeout(timeout)?;
+            let is_busy = pragma(db, "wal_checkpoint(TRUNCATE)");
+            // The timeout is restored even if the checkpoint has failed.
+            db.busy_timeout(BUSY_TIMEOUT)?;
+            Ok(is_busy? == 0)
+        })
+    }
+
+    /// Overlapping reads keep SQLite from ever restarting its log, but none starts during this
+    /// call. Returns whether the log is small afterwards.
+    fn truncate_large_wal(&self, is_low_on_space: bool) -> io::Result<bool> {
+        let bytes = self.wal.metadata()?.len();
+        let waited_at_bytes = self.waited_at_bytes.load(Ordering::Relaxed);
+        let must_wait = bytes > MAX_WAL_BYTES_FOR_READS.max(2 * waited_at_bytes);
+        let timeout = if must_wait { MAX_WAIT_FOR_READS } else { BUSY_TIMEOUT };
+        if bytes <= MAX_WAL_BYTES || self.truncate_wal(timeout)? {
+            self.waited_at_bytes.store(0, Ordering::Relaxed);
+            return Ok(true);
+        }
+
+        if must_wait {
+            self.waited_at_bytes.store(bytes, Ordering::Relaxed);
+        }
+        if is_low_on_space || bytes > MAX_WAL_BYTES_FOR_READS.max(self.file_bytes()?) {
+            self.readers.interrupt_old_reads();
+        }
+        Ok(false)
+    }
+
+    /// Returns the pages without rows to the file system.
+    fn vacuum(&self) -> io::Result<()> {
+        let deadline = Instant::now() + MAX_VACUUM_TIME;
+        let file_bytes = self.file_bytes()?.cast_signed();
+        self.with_writer(|db| {
+            while pragma(db, "freelist_count")? > MAX_FREE_PAGES && Instant::now() < deadline {
+                db.pragma(None, "incremental_vacuum", MAX_FREE_PAGES, |_| Ok(()))?;
+            }
+            // Only a checkpoint truncates the file.
+            if pragma(db, "page_count")? * pragma(db, "page_size")? < file_bytes {
+                pragma(db, "wal_checkpoint")?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Continues the compaction, or starts one if there has been a commit since the last.
+    fn compact(&self) -> io::Result<()> {
+        let deadline = Instant::now() + MAX_COMPACTION_TIME;
+        let mut compaction = self.compaction.lock();
+        if compaction.is_done() && !self.needs_compaction.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let db = compaction::connect(&self.connector).map_err(io_error)?;
+        if compaction.is_done() {
+            *compaction = Compaction::start(&db).map_err(io_error)?;
+            self.needs_compaction.store(false, Ordering::Relaxed);
+        }
+        // A read can keep the log from being reused.
+        while !compaction.is_done()
+            && Instant::now() < deadline
+            && self.wal.metadata()?.len() <= MAX_WAL_BYTES
+        {
+            compaction.step(&db)?;
+        }
+        Ok(())
+    }
+
+    fn file_bytes(&self) -> io::Result<u64> {
+        Ok(self.connector.path().metadata()?.len())
+    }
+
+    fn with_writer<T>(&self, f: impl FnOnce(&Connection) -> rusqlite::Result<T>) -> io::Result<T> {
+        self.begin()?.writer().unrestricted(f).map_err(io_error)
+    }
+}
+
+/// Returns whether another program has created the database. The store's first transaction creates
+/// its internal tables, so a crash can leave only an empty schema without them.
+fn is_foreign(db: &Connection) -> rusqlite::Result<bool> {
+    Ok(db.prepare("SELECT 1 FROM sqlite_schema")?.exists([])? && !writer::has_internal_tables(db)?)
+}

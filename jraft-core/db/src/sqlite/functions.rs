@@ -1,0 +1,234 @@
+//! Replaces the SQL functions that read the clock or the operating system's random numbers.
+//!
+//! The replacements also serve column defaults and triggers. Their results are part of the format
+//! of recordings, because a replay computes them again.
+
+use std::sync::Arc;
+
+use jraft_core::GroupTime;
+use parking_lot::Mutex;
+use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::{FromSql, Value, ValueRef};
+use rusqlite::{Connection, Result, params_from_iter};
+
+use super::connection::sql_error;
+use super::rules::refused;
+use super::sql::is_any_of;
+
+const USE_COMMAND: &str = "put the value into the command";
+
+/// The functions whose result differs between members, each with the remedy.
+const REFUSED_FUNCTIONS: [(&str, &str); 5] = [
+    ("total_changes", "count in a table"),
+    ("sqlite_version", USE_COMMAND),
+    ("sqlite_source_id", USE_COMMAND),
+    ("sqlite_compileoption_get", USE_COMMAND),
+    ("sqlite_compileoption_used", USE_COMMAND),
+];
+
+const DATE_FUNCTIONS: [&str; 7] =
+    ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"];
+/// The keywords for the current time, each with the function that formats it.
+const DATE_KEYWORDS: [(&str, &str); 3] =
+    [("current_date", "date"), ("current_time", "time"), ("current_timestamp", "datetime")];
+
+/// Converts a parameter in milliseconds into a time that behaves like `'now'`.
+const NOW: &str = "strftime('%Y-%m-%d %H:%M:%fZ', ? / 1000.0, 'unixepoch')";
+/// SQLite's default limit on the length of a value.
+const MAX_BLOB_BYTES: i64 = 1_000_000_000;
+
+/// The time and the random numbers of the current call.
+#[derive(Debug, Default)]
+pub(super) struct Inputs {
+    time_ms: i64,
+    seed: u128,
+    /// Reads are not replayed, so they must not affect what a write gets.
+    is_writing: bool,
+    numbers_for_writes: u64,
+    numbers_for_reads: u64,
+    has_written_time: bool,
+    /// The date functions to which the last write has passed `'now'`.
+    functions_with_now: DateFunctions,
+    /// A connection that still has SQLite's own date functions.
+    builtins: Option<Connection>,
+}
+
+/// A set of date functions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct DateFunctions(u8);
+
+impl DateFunctions {
+    /// Adds `name`, if it is a date function.
+    pub(super) fn insert(&mut self, name: &str) {
+        if let Some(bit) = DATE_FUNCTIONS.iter().position(|known| known.eq_ignore_ascii_case(name))
+        {
+            self.0 |= 1_u8 << bit;
+        }
+    }
+
+    pub(super) const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns a function that is in both sets.
+    pub(super) fn first_common(self, other: Self) -> Option<&'static str> {
+        DATE_FUNCTIONS.get((self.0 & other.0).trailing_zeros() as usize).copied()
+    }
+}
+
+impl Inputs {
+    pub(super) fn install(db: &Connection) -> Result<Arc<Mutex<Self>>> {
+        let inputs = Arc::new(Mutex::new(Self::default()));
+        let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+        for (name, remedy) in REFUSED_FUNCTIONS {
+            db.create_scalar_function(name, -1, flags, move |_| -> Result<Value> {
+                Err(refused(&format!("{name}(); {remedy}")))
+            })?;
+        }
+        for name in DATE_FUNCTIONS {
+            let inputs = Arc::clone(&inputs);
+            // An index may call only a function with this flag.
+            let flags = flags | FunctionFlags::SQLITE_DETERMINISTIC;
+            db.create_scalar_function(name, -1, flags, move |call| inputs.lock().date(name, call))?;
+        }
+        for (keyword, name) in DATE_KEYWORDS {
+            let inputs = Arc::clone(&inputs);
+            db.create_scalar_function(keyword, 0, flags, move |_| inputs.lock().format_now(name))?;
+        }
+
+        let shared = Arc::clone(&inputs);
+        db.create_scalar_function("random", 0, flags, move |_| {
+            // Like SQLite, avoid the one value for which `abs` fails.
+            Ok(shared.lock().next_random().cast_signed().max(-i64::MAX))
+        })?;
+        let shared = Arc::clone(&inputs);
+        db.create_scalar_function("randomblob", 1, flags, move |call| {
+            shared.lock().random_blob(call.get_raw(0))
+        })?;
+        Ok(inputs)
+    }
+
+    pub(super) fn start_call(&mut self, time: GroupTime, seed: u128) {
+        let builtins = self.builtins.take();
+        *self = Self { time_ms: time.0.cast_signed(), seed, builtins, ..Self::default() };
+    }
+
+    pub(super) fn start_write(&mut self) {
+        self.is_writing = true;
+        self.functions_with_now = DateFunctions::default();
+    }
+
+    pub(super) const fn end_write(&mut self) {
+        self.is_writing = false;
+    }
+
+    pub(super) const fn functions_with_now(&self) -> DateFunctions {
+        self.functions_with_now
+    }
+
+    /// Returns the time, if a write of this call has used it.
+    pub(super) fn used_time(&self) -> Option<GroupTime> {
+        self.has_written_time.then_some(GroupTime(self.time_ms.cast_unsigned()))
+    }
+
+    /// Returns the seed, if a write of this call has used it.
+    pub(super) fn used_seed(&self) -> Option<u128> {
+        (self.numbers_for_writes > 0).then_some(self.seed)
+    }
+
+    /// SplitMix64 from the low half of the seed, mixed again with the high half.
+    const fn next_random(&mut self) -> u64 {
+        let position = if self.is_writing {
+            self.numbers_for_writes += 1;
+            self.numbers_for_writes
+        } else {
+            self.numbers_for_reads += 1;
+            self.numbers_for_reads.wrapping_neg()
+        };
+        let state = (self.seed as u64).wrapping_add(position.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        mix(mix(state) ^ (self.seed >> 64) as u64)
+    }
+
+    fn random_blob(&mut self, len: ValueRef<'_>) -> Result<Vec<u8>> {
+        let len = match len {
+            ValueRef::Integer(len) => len,
+            other => self.builtin("SELECT coalesce(CAST(? AS INTEGER), 0)", &[other])?,
+        };
+        if len > MAX_BLOB_BYTES {
+            return Err(sql_error("string or blob too big"));
+        }
+        let mut blob = vec![0_u8; len.max(1) as usize];
+        for chunk in blob.chunks_mut(8) {
+            let bytes = self.next_random().to_be_bytes();
+            chunk.copy_from_slice(&bytes[..chunk.len()]);
+        }
+        Ok(blob)
+    }
+
+    fn format_now(&mut self, function: &str) -> Result<Value> {
+        self.has_written_time |= self.is_writing;
+        let time = ValueRef::Integer(self.time_ms);
+        self.builtin(&format!("SELECT {function}({NOW})"), &[time])
+    }
+
+    /// Calls SQLite's date function `name`, with the time of the call in place of `'now'`.
+    fn date(&mut self, name: &str, call: &Context<'_>) -> Result<Value> {
+        let mut arguments: Vec<_> = (0..call.len()).map(|index| call.get_raw(index)).collect();
+        let first_time = usize::from(name == "strftime");
+        let first_modifier = if name == "timediff" { 2 } else { first_time + 1 };
+        if arguments.len() == first_time {
+            arguments.push(ValueRef::Text(b"now"));
+        }
+
+        let mut expressions = vec!["?"; arguments.len()];
+        let mut has_now = false;
+        for (position, argument) in arguments.iter_mut().enumerate().skip(first_time) {
+            let word = as_word(*argument);
+            let is_subsecond = is_any_of(word, &["subsec", "subsecond"]);
+            if position >= first_modifier {
+                // The current time is known to be in UTC, so that modifier does nothing.
+                if is_any_of(word, &["localtime"]) || (is_any_of(word, &["utc"]) && !has_now) {
+                    let reason = format!("{name}() in the local time zone; add a fixed offset");
+                    return Err(refused(&reason));
+                }
+            } else if is_subsecond || is_any_of(word, &["now"]) {
+                has_now = true;
+                *argument = ValueRef::Integer(self.time_ms);
+                expressions[position] = NOW;
+                if is_subsecond && name != "timediff" {
+                    expressions.push("'subsec'");
+                }
+            }
+        }
+
+        if has_now && self.is_writing {
+            self.has_written_time = true;
+            self.functions_with_now.insert(name);
+        }
+        self.builtin(&format!("SELECT {name}({})", expressions.join(",")), &arguments)
+    }
+
+    fn builtin<T: FromSql>(&mut self, sql: &str, arguments: &[ValueRef<'_>]) -> Result<T> {
+        let db = match self.builtins.take() {
+            Some(db) => db,
+            None => Connection::open_in_memory()?,
+        };
+        let mut statement = self.builtins.insert(db).prepare_cached(sql)?;
+        statement.query_row(params_from_iter(arguments), |row| row.get(0))
+    }
+}
+
+/// The finalizer of SplitMix64.
+pub(super) const fn mix(mut number: u64) -> u64 {
+    number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
+
+/// Returns the word that a date function would read, or an empty string.
+fn as_word(value: ValueRef<'_>) -> &str {
+    let bytes = value.as_bytes().unwrap_or_default();
+    // SQLite reads a text or a blob up to its first zero byte.
+    let len = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
+    str::from_utf8(&bytes[..len]).unwrap_or_default()
+}

@@ -1,0 +1,381 @@
+//! Records the writes of one call of the application, enforces its limits, and undoes it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use jraft_core::ApplyError;
+use jraft_core::store::{Call, CallKind, Recording};
+use rusqlite::{Error, ErrorCode, Result, Rows, Statement};
+
+use super::connection::{is_fault, sql_error};
+use super::recording::Encoder;
+use super::rules::refused;
+use super::sql::{self, Directive};
+use super::writer::Writer;
+
+const UNFINISHED_WRITE: &str = "a write or a savepoint before the rows of a statement with \
+                                RETURNING are read or dropped; collect them first";
+
+#[derive(Debug)]
+pub(super) struct Recorder {
+    call: Call,
+    encoder: Encoder,
+    progress: Progress,
+    /// Whether a write has started, and not yet returned its last row.
+    is_writing: bool,
+    has_altered_table: bool,
+    savepoints: Vec<Savepoint>,
+    /// Why the call fails, even if the application returns a success.
+    failure: Option<String>,
+    /// Set with `failure`, if the database itself has failed.
+    fault: Option<Error>,
+}
+
+/// How much of the call's set-up has run. Each part waits for the first statement that needs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Unused,
+    HasRead,
+    /// A command has opened the savepoint that undoes it.
+    HasWritten,
+}
+
+/// An open savepoint of the application. In SQLite, all have the same name.
+#[derive(Debug)]
+struct Savepoint {
+    origin: Origin,
+    /// Where its steps start in the recording.
+    position: usize,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Origin {
+    /// [`Transaction::savepoint`](super::Transaction::savepoint).
+    Closure,
+    /// `BEGIN` in a migration.
+    Begin,
+    /// `SAVEPOINT` in a migration.
+    Named(String),
+}
+
+impl Recorder {
+    pub(super) fn new(call: &Call, writer: &Writer) -> Self {
+        writer.set_deadline(call.timeout.and_then(|timeout| Instant::now().checked_add(timeout)));
+        Self {
+            call: *call,
+            encoder: Encoder::default(),
+            progress: Progress::Unused,
+            is_writing: false,
+            has_altered_table: false,
+            savepoints: Vec::new(),
+            failure: None,
+            fault: None,
+        }
+    }
+
+    pub(super) fn is_migration(&self) -> bool {
+        self.call.kind == CallKind::Migration
+    }
+
+    /// Must precede each use of the connection. Fails once the call has failed.
+    pub(super) fn before_statement(&mut self, writer: &Writer) -> Result<()> {
+        self.check_not_failed()?;
+        if writer.is_past_deadline() {
+            let error = self.timeout_error();
+            return Err(self.fail(writer, error));
+        }
+        if self.progress == Progress::Unused {
+            self.progress = Progress::HasRead;
+            let result = writer.start_call(self.call.kind, self.call.time, self.call.seed);
+            self.fail_on_error(writer, result)?;
+        }
+        Ok(())
+    }
+
+    /// Records a write with the parameters in `values`, and binds them to its `statement`.
+    pub(super) fn start_write(
+        &mut self,
+        writer: &Writer,
+        sql: &Arc<str>,
+        values: Option<Rows<'_>>,
+        statement: &mut Statement<'_>,
+    ) -> Result<()> {
+        self.before_write(writer)?;
+        self.encoder.add_write(sql);
+        if let Some(values) = values {
+            let result = self.bind(values, statement);
+            self.fail_on_error(writer, result)?;
+        }
+        self.has_altered_table |= sql::starts_with_any_of(sql, &["alter"]);
+        self.is_writing = true;
+        Ok(())
+    }
+
+    /// Records that the write has ended with `result`, and returns what the application gets.
+    pub(super) fn end_write(&mut self, writer: &Writer, result: Result<()>) -> Result<()> {
+        self.is_writing = false;
+        let Some(outcome) = writer.outcome(&result) else {
+            return self.fail_on_error(writer, result);
+        };
+        self.encoder.add_outcome(outcome);
+        if self.call.kind == CallKind::Conversion {
+            self.encoder = Encoder::default();
+        }
+        let check = writer.check_write().and_then(|()| self.check_size(self.encoder.position()));
+        self.fail_on_error(writer, check)?;
+        result
+    }
+
+    /// Opens the savepoint of a closure, and returns its depth.
+    pub(super) fn start_closure(&mut self, writer: &Writer) -> Result<usize> {
+        self.before_write(writer)?;
+        self.open_savepoint(writer, Origin::Closure)?;
+        Ok(self.savepoints.len() - 1)
+    }
+
+    pub(super) fn end_closure(&mut self, writer: &Writer, depth: usize, is_ok: bool) -> Result<()> {
+        self.before_write(writer)?;
+        if !is_ok {
+            self.roll_back_to(writer, depth)?;
+        }
+        self.release(writer, depth)
+    }
+
+    /// Gives `directive` the effect that it has on a connection of its own.
+    pub(super) fn run_directive(&mut self, writer: &Writer, directive: &Directive) -> Result<()> {
+        if !self.is_migration() {
+            return Err(refused("a statement of a migration in another call"));
+        }
+        self.before_write(writer)?;
+        // A script cannot end the savepoint of a closure that runs it.
+        let closure = self.savepoints.iter().rposition(|open| open.origin == Origin::Closure);
+        let outermost = closure.map_or(0, |depth| depth + 1);
+        let is_in_transaction = self.savepoints.len() > outermost;
+
+        match directive {
+            Directive::Begin if is_in_transaction => {
+                Err(sql_error("cannot start a transaction within a transaction"))
+            }
+            Directive::Begin => self.open_savepoint(writer, Origin::Begin),
+            // Without `BEGIN`, a script ends the transaction in which its tool would run it.
+            Directive::Commit => self.release(writer, outermost),
+            Directive::Rollback if is_in_transaction => {
+                self.roll_back_to(writer, outermost)?;
+                self.release(writer, outermost)
+            }
+            Directive::Rollback => Err(sql_error("cannot rollback - no transaction is active")),
+            Directive::Savepoint(name) => self.open_savepoint(writer, Origin::Named(name.clone())),
+            Directive::Release(name) => {
+                let depth = self.find_savepoint(name, outermost)?;
+                self.release(writer, depth)
+            }
+            Directive::RollbackTo(name) => {
+                let depth = self.find_savepoint(name, outermost)?;
+                self.roll_back_to(writer, depth)
+            }
+            // SQLite ignores this pragma within a transaction.
+            Directive::ForeignKeys(_) if is_in_transaction => Ok(()),
+            Directive::ForeignKeys(is_enforced) => {
+                self.encoder.add_foreign_keys(*is_enforced);
+                self.fail_on_error(writer, writer.set_foreign_keys(*is_enforced))
+            }
+            Directive::Setting(sql) => {
+                self.encoder.add_setting(sql);
+                self.fail_on_error(writer, writer.execute_unrestricted(sql))
+            }
+            Directive::Ignored => Ok(()),
+        }
+    }
+
+    /// Handles the error of a statement that has written nothing. The application may ignore it,
+    /// unless it concerns the database or the time limit.
+    pub(super) fn on_read_error(&mut self, writer: &Writer, error: Error) -> Error {
+        if is_fault(&error) || is_interruption(&error) || writer.db.is_autocommit() {
+            self.fail(writer, error)
+        } else {
+            writer.rules.explain(error)
+        }
+    }
+
+    /// Makes the call fail, whatever the application does with the returned error.
+    pub(super) fn fail(&mut self, writer: &Writer, error: Error) -> Error {
+        let error = if is_interruption(&error) {
+            self.timeout_error()
+        } else {
+            writer.rules.explain(error)
+        };
+        if is_fault(&error)
+            && let Error::SqliteFailure(code, message) = &error
+        {
+            self.fault.get_or_insert_with(|| Error::SqliteFailure(*code, message.clone()));
+        }
+        self.failure.get_or_insert_with(|| error.to_string());
+        error
+    }
+
+    /// Ends the call, for which the application has returned `result`. Fails on a fault.
+    pub(super) fn finish(
+        mut self,
+        writer: &Writer,
+        result: Result<(), ApplyError>,
+    ) -> Result<Recording> {
+        writer.set_deadline(None);
+        let result = result.and_then(|()| {
+            let writes = self.complete(writer);
+            self.fail_on_error(writer, writes).map_err(|error| ApplyError::new(error.to_string()))
+        });
+        if let Some(fault) = self.fault.take() {
+            writer.abort();
+            return Err(fault);
+        }
+        let error = match result {
+            Ok(writes) => return Ok(Recording::Writes(writes)),
+            Err(error) => error,
+        };
+
+        let is_undone = self.undo(writer);
+        if matches!(is_undone, Ok(true)) {
+            return Ok(Recording::Failed(error));
+        }
+        writer.abort();
+        is_undone.map(|_| Recording::Aborted(error))
+    }
+
+    /// Runs the checks that a commit would, and returns the recording.
+    fn complete(&mut self, writer: &Writer) -> Result<Vec<u8>> {
+        self.check_not_failed()?;
+        if self.is_writing {
+            return Err(sql_error("the rows of a statement with RETURNING were leaked"));
+        }
+        if self.is_migration() && self.progress != Progress::Unused {
+            self.release(writer, 0)?;
+            writer.end_migration()?;
+        }
+        if self.progress != Progress::HasWritten {
+            return Ok(Vec::new());
+        }
+
+        if self.has_altered_table {
+            writer.check_virtual_columns()?;
+        }
+        if self.is_migration() {
+            writer.check_foreign_keys()?;
+        }
+        writer.check_deferred_keys()?;
+        let writes = self.encoder.finish(self.call.kind, &writer.inputs.lock());
+        self.check_size(writes.len())?;
+        if self.call.kind == CallKind::Command {
+            writer.control("RELEASE jraft_call")?;
+        }
+        Ok(writes)
+    }
+
+    /// Undoes the call. Returns `false` if only dropping the transaction can.
+    fn undo(&self, writer: &Writer) -> Result<bool> {
+        if self.progress == Progress::Unused {
+            return Ok(true);
+        }
+        if self.call.kind != CallKind::Command || self.is_writing || writer.db.is_autocommit() {
+            return Ok(false);
+        }
+        if self.progress == Progress::HasWritten {
+            writer.roll_back_to("jraft_call")?;
+            writer.control("RELEASE jraft_call")?;
+        }
+        Ok(true)
+    }
+
+    fn before_write(&mut self, writer: &Writer) -> Result<()> {
+        self.before_statement(writer)?;
+        if self.is_writing {
+            return Err(self.fail(writer, refused(UNFINISHED_WRITE)));
+        }
+        // Nothing follows a failed migration or conversion, whose savepoint would copy many pages.
+        if self.progress == Progress::HasRead && self.call.kind == CallKind::Command {
+            self.fail_on_error(writer, writer.control("SAVEPOINT jraft_call"))?;
+        }
+        self.progress = Progress::HasWritten;
+        Ok(())
+    }
+
+    fn bind(&mut self, mut values: Rows<'_>, statement: &mut Statement<'_>) -> Result<()> {
+        let mut parameter = 0_usize;
+        while let Some(row) = values.next()? {
+            let query: &Statement<'_> = row.as_ref();
+            for column in 0..query.column_count() {
+                let value = row.get_ref(column)?;
+                self.check_size(self.encoder.position() + value.as_bytes().map_or(0, <[u8]>::len))?;
+                self.encoder.add_value(value);
+                parameter += 1;
+                statement.raw_bind_parameter(parameter, value)?;
+            }
+        }
+        assert_eq!(parameter, statement.parameter_count(), "each parameter must be recorded");
+        Ok(())
+    }
+
+    fn open_savepoint(&mut self, writer: &Writer, origin: Origin) -> Result<()> {
+        self.fail_on_error(writer, writer.control("SAVEPOINT jraft_inner"))?;
+        self.savepoints.push(Savepoint { origin, position: self.encoder.position() });
+        Ok(())
+    }
+
+    fn find_savepoint(&self, name: &str, min_depth: usize) -> Result<usize> {
+        let origin = Origin::Named(name.to_owned());
+        let depth = self.savepoints.iter().rposition(|open| open.origin == origin);
+        let depth = depth.filter(|depth| *depth >= min_depth);
+        depth.ok_or_else(|| sql_error(format!("no such savepoint: {name}")))
+    }
+
+    /// Undoes the writes since the savepoint at `depth`, which stays open.
+    fn roll_back_to(&mut self, writer: &Writer, depth: usize) -> Result<()> {
+        self.release(writer, depth + 1)?;
+        self.fail_on_error(writer, writer.roll_back_to("jraft_inner"))?;
+        let savepoint = &mut self.savepoints[depth];
+        self.encoder.roll_back_to(savepoint.position);
+        savepoint.position = self.encoder.position();
+        Ok(())
+    }
+
+    /// Closes the savepoints from `depth` on, and keeps their writes. A replay needs none of them.
+    fn release(&mut self, writer: &Writer, depth: usize) -> Result<()> {
+        while self.savepoints.len() > depth {
+            self.savepoints.pop();
+            self.fail_on_error(writer, writer.control("RELEASE jraft_inner"))?;
+        }
+        Ok(())
+    }
+
+    fn fail_on_error<T>(&mut self, writer: &Writer, result: Result<T>) -> Result<T> {
+        result.map_err(|error| self.fail(writer, error))
+    }
+
+    fn check_not_failed(&self) -> Result<()> {
+        match &self.failure {
+            Some(cause) => Err(sql_error(format!("an earlier error has failed the call: {cause}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn check_size(&self, bytes: usize) -> Result<()> {
+        let max_bytes = self.call.max_bytes;
+        if bytes <= max_bytes || self.call.kind == CallKind::Conversion {
+            return Ok(());
+        }
+        Err(sql_error(format!(
+            "the writes exceed the limit of {max_bytes} bytes for a log entry: divide them among \
+             several commands, or compute the rows in SQL"
+        )))
+    }
+
+    fn timeout_error(&self) -> Error {
+        let timeout = self.call.timeout.unwrap_or_default();
+        sql_error(format!(
+            "the SQL exceeded the time limit of {timeout:?} (`evaluation_timeout_ms`)"
+        ))
+    }
+}
+
+fn is_interruption(error: &Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::OperationInterrupted)
+}

@@ -1,0 +1,249 @@
+//! The format in which the log carries the writes of one call, and their replay.
+//!
+//! ```text
+//! recording: 01 (format), flags u8, [time u64], [seed u128], step...
+//! flags:     01 (has a time) | 02 (has a seed) | 04 (is a migration)
+//! step:      01, SQL field, value per parameter, outcome     a write
+//!          | 02, number u32, value per parameter, outcome    one with the SQL of an earlier 01
+//!          | 03, step..., 04                                 steps that were rolled back
+//!          | 05, SQL field                                   a pragma of a migration
+//!          | 06, is enforced u8                              foreign keys in a migration
+//! outcome:   is success u8, changes u32, hash of the row IDs u32
+//! ```
+//!
+//! Numbers are big-endian, and fields and values are those of an [export](super::dump). Steps that
+//! were rolled back are replayed too, because later ones can observe them in `last_insert_rowid()`.
+//! Every later release must read this format. The test `format_of_recordings_is_stable` pins it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use jraft_core::GroupTime;
+use jraft_core::store::CallKind;
+use rusqlite::types::ValueRef;
+use rusqlite::{Error, Result};
+
+use super::connection::{io_error, is_fault};
+use super::dump;
+use super::functions::Inputs;
+use super::sql::Directive;
+use super::writer::{Outcome, Writer};
+use crate::files::{read_array, write_field};
+
+const FORMAT: u8 = 1;
+
+// The flags.
+const HAS_TIME: u8 = 1;
+const HAS_SEED: u8 = 2;
+const IS_MIGRATION: u8 = 4;
+
+// The types of steps.
+const WRITE: u8 = 1;
+const REPEATED_WRITE: u8 = 2;
+const SAVEPOINT: u8 = 3;
+const ROLLBACK: u8 = 4;
+const SETTING: u8 = 5;
+const FOREIGN_KEYS: u8 = 6;
+
+const FIELD_FITS: &str = "SQLite limits statements and values to 2 GiB";
+
+/// Builds a recording.
+#[derive(Debug, Default)]
+pub(super) struct Encoder {
+    steps: Vec<u8>,
+    /// The number of each SQL text so far. A hash map would ask the system for random numbers.
+    numbers: BTreeMap<Arc<str>, u32>,
+}
+
+impl Encoder {
+    /// Returns the size of the steps, which is also the position of the next one.
+    pub(super) const fn position(&self) -> usize {
+        self.steps.len()
+    }
+
+    /// Starts a write. Its values and its outcome must follow.
+    pub(super) fn add_write(&mut self, sql: &Arc<str>) {
+        if let Some(number) = self.numbers.get(sql) {
+            self.steps.push(REPEATED_WRITE);
+            self.steps.extend(number.to_be_bytes());
+            return;
+        }
+        let number = self.numbers.len() as u32;
+        self.numbers.insert(Arc::clone(sql), number);
+        self.steps.push(WRITE);
+        write_field(&mut self.steps, sql.as_bytes()).expect(FIELD_FITS);
+    }
+
+    pub(super) fn add_value(&mut self, value: ValueRef<'_>) {
+        dump::write_value(value, &mut self.steps).expect(FIELD_FITS);
+    }
+
+    pub(super) fn add_outcome(&mut self, outcome: Outcome) {
+        self.steps.push(outcome.is_success.into());
+        self.steps.extend(outcome.changes.to_be_bytes());
+        self.steps.extend(outcome.row_id_hash.to_be_bytes());
+    }
+
+    pub(super) fn add_setting(&mut self, sql: &str) {
+        self.steps.push(SETTING);
+        write_field(&mut self.steps, sql.as_bytes()).expect(FIELD_FITS);
+    }
+
+    pub(super) fn add_foreign_keys(&mut self, is_enforced: bool) {
+        self.steps.extend([FOREIGN_KEYS, u8::from(is_enforced)]);
+    }
+
+    /// Marks the steps from `position` on as rolled back.
+    pub(super) fn roll_back_to(&mut self, position: usize) {
+        if position < self.steps.len() {
+            self.steps.insert(position, SAVEPOINT);
+            self.steps.push(ROLLBACK);
+        }
+    }
+
+    /// Returns the recording, which is empty if it has no steps.
+    pub(super) fn finish(&self, kind: CallKind, inputs: &Inputs) -> Vec<u8> {
+        if self.steps.is_empty() {
+            return Vec::new();
+        }
+        let mut recording = Vec::with_capacity(32 + self.steps.len());
+        recording.extend([FORMAT, if kind == CallKind::Migration { IS_MIGRATION } else { 0 }]);
+        if let Some(time) = inputs.used_time() {
+            recording[1] |= HAS_TIME;
+            recording.extend(time.0.to_be_bytes());
+        }
+        if let Some(seed) = inputs.used_seed() {
+            recording[1] |= HAS_SEED;
+            recording.extend(seed.to_be_bytes());
+        }
+        recording.extend_from_slice(&self.steps);
+        recording
+    }
+}
+
+pub(super) fn replay(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
+    if input.is_empty() {
+        return Ok(());
+    }
+    let [format, flags] = read_array(&mut input)?;
+    if format != FORMAT || flags > (HAS_TIME | HAS_SEED | IS_MIGRATION) {
+        return Err(io::Error::other(format!(
+            "expected writes in format {FORMAT}, found format {format} with the flags {flags}"
+        )));
+    }
+    let time = if flags & HAS_TIME == 0 { 0 } else { u64::from_be_bytes(read_array(&mut input)?) };
+    let seed = if flags & HAS_SEED == 0 { 0 } else { u128::from_be_bytes(read_array(&mut input)?) };
+    let kind = if flags & IS_MIGRATION == 0 { CallKind::Command } else { CallKind::Migration };
+    writer.start_call(kind, GroupTime(time), seed).map_err(io_error)?;
+
+    let mut replay = Replay { writer, input, kind, statements: Vec::new(), open_savepoints: 0 };
+    while !replay.input.is_empty() {
+        replay.step()?;
+    }
+    if replay.open_savepoints > 0 {
+        return Err(malformed("a savepoint is not closed"));
+    }
+    if kind == CallKind::Migration {
+        writer.end_migration().map_err(io_error)?;
+    }
+    Ok(())
+}
+
+struct Replay<'a> {
+    writer: &'a Writer,
+    input: &'a [u8],
+    kind: CallKind,
+    /// The SQL of the writes so far, by number.
+    statements: Vec<&'a str>,
+    open_savepoints: usize,
+}
+
+impl<'a> Replay<'a> {
+    fn step(&mut self) -> io::Result<()> {
+        let writer = self.writer;
+        let [tag] = read_array(&mut self.input)?;
+        match tag {
+            WRITE => {
+                let sql = self.read_sql()?;
+                self.statements.push(sql);
+                self.write(sql)
+            }
+            REPEATED_WRITE => {
+                let number = u32::from_be_bytes(read_array(&mut self.input)?);
+                let sql = self.statements.get(number as usize).copied();
+                self.write(sql.ok_or_else(|| malformed("a statement is unknown"))?)
+            }
+            SAVEPOINT => {
+                self.open_savepoints += 1;
+                writer.control("SAVEPOINT jraft_inner").map_err(io_error)
+            }
+            ROLLBACK if self.open_savepoints > 0 => {
+                self.open_savepoints -= 1;
+                writer.roll_back_to("jraft_inner").map_err(io_error)?;
+                writer.control("RELEASE jraft_inner").map_err(io_error)
+            }
+            SETTING if self.kind == CallKind::Migration => {
+                let Some(Directive::Setting(sql)) = Directive::parse(self.read_sql()?) else {
+                    return Err(malformed("a setting is unknown"));
+                };
+                writer.execute_unrestricted(&sql).map_err(io_error)
+            }
+            FOREIGN_KEYS if self.kind == CallKind::Migration => {
+                let [is_enforced] = read_array(&mut self.input)?;
+                writer.set_foreign_keys(is_enforced != 0).map_err(io_error)
+            }
+            _ => Err(malformed(&format!("a step of type {tag} is unexpected"))),
+        }
+    }
+
+    fn write(&mut self, sql: &str) -> io::Result<()> {
+        let writer = self.writer;
+        let mut statement = writer.db.prepare_cached(sql).map_err(|e| failed(writer, sql, e))?;
+        dump::bind_row(&mut statement, &mut self.input)?;
+        let [is_success] = read_array(&mut self.input)?;
+        let expected = Outcome {
+            is_success: is_success != 0,
+            changes: u32::from_be_bytes(read_array(&mut self.input)?),
+            row_id_hash: u32::from_be_bytes(read_array(&mut self.input)?),
+        };
+
+        let mut rows = statement.raw_query();
+        let result = writer.run_write(sql, &mut rows).and_then(|()| skip_rows(&mut rows));
+        let actual = writer.outcome(&result);
+        match result {
+            _ if actual == Some(expected) => Ok(()),
+            Err(error) => Err(failed(writer, sql, error)),
+            Ok(()) => Err(diverged(sql, &format!("expected {expected:?}, found {actual:?}"))),
+        }
+    }
+
+    fn read_sql(&mut self) -> io::Result<&'a str> {
+        let len = u32::from_be_bytes(read_array(&mut self.input)?);
+        let field = self.input.split_off(..len as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
+        str::from_utf8(field).map_err(io::Error::other)
+    }
+}
+
+fn skip_rows(rows: &mut rusqlite::Rows<'_>) -> Result<()> {
+    while rows.next()?.is_some() {}
+    Ok(())
+}
+
+fn failed(writer: &Writer, sql: &str, error: Error) -> io::Error {
+    if is_fault(&error) {
+        return io_error(error);
+    }
+    diverged(sql, &writer.rules.explain(error).to_string())
+}
+
+fn diverged(sql: &str, result: &str) -> io::Error {
+    io::Error::other(format!(
+        "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
+         an SQL function or the version of SQLite differs"
+    ))
+}
+
+fn malformed(reason: &str) -> io::Error {
+    io::Error::other(format!("the writes are malformed: {reason}"))
+}

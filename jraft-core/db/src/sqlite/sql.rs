@@ -1,0 +1,217 @@
+//! Splits SQL into statements, and recognizes those that the store handles itself.
+//!
+//! This is not a parser. What it does not recognize goes to SQLite, and so to the authorizer.
+
+/// The settings that a migration may change. They are restored at its end.
+pub(super) const CONNECTION_SETTINGS: [&str; 4] =
+    ["defer_foreign_keys", "ignore_check_constraints", "legacy_alter_table", "recursive_triggers"];
+/// The numbers that SQLite keeps in the file for the application.
+pub(super) const FILE_SETTINGS: [&str; 2] = ["application_id", "user_version"];
+
+/// The pragmas that affect only speed, durability or the layout of the file.
+const IGNORED_PRAGMAS: [&str; 21] = [
+    "analysis_limit",
+    "auto_vacuum",
+    "busy_timeout",
+    "cache_size",
+    "cache_spill",
+    "checkpoint_fullfsync",
+    "fullfsync",
+    "incremental_vacuum",
+    "journal_mode",
+    "journal_size_limit",
+    "locking_mode",
+    "mmap_size",
+    "optimize",
+    "page_size",
+    "secure_delete",
+    "shrink_memory",
+    "synchronous",
+    "temp_store",
+    "trusted_schema",
+    "wal_autocheckpoint",
+    "wal_checkpoint",
+];
+
+/// A statement of a migration that cannot run as it is, because the store owns the transaction and
+/// the connection.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Directive {
+    Begin,
+    Commit,
+    Rollback,
+    Savepoint(String),
+    Release(String),
+    RollbackTo(String),
+    ForeignKeys(bool),
+    /// The SQL that assigns one of [`CONNECTION_SETTINGS`] or [`FILE_SETTINGS`].
+    Setting(String),
+    /// A statement that does not change the data, such as `VACUUM`.
+    Ignored,
+}
+
+impl Directive {
+    pub(super) fn parse(sql: &str) -> Option<Self> {
+        // No directive has as many tokens, so one that is cut off matches no pattern.
+        let tokens = Tokens(sql).take(12).map(|token| unquote(token).to_ascii_lowercase());
+        let tokens: Vec<_> = tokens.collect();
+        let mut words: Vec<_> = tokens.iter().map(String::as_str).collect();
+        words.pop_if(|word| *word == ";");
+        if let ["begin" | "commit" | "end" | "rollback", ..] = words[..] {
+            words.retain(|word| *word != "transaction");
+        }
+
+        Some(match words[..] {
+            ["begin"] | ["begin", "deferred" | "immediate" | "exclusive"] => Self::Begin,
+            ["commit" | "end"] => Self::Commit,
+            ["rollback"] => Self::Rollback,
+            ["savepoint", name] => Self::Savepoint(name.to_owned()),
+            ["release", name] | ["release", "savepoint", name] => Self::Release(name.to_owned()),
+            ["rollback", "to", name] | ["rollback", "to", "savepoint", name] => {
+                Self::RollbackTo(name.to_owned())
+            }
+            ["vacuum" | "analyze"] | ["vacuum" | "analyze", _] | ["analyze", _, ".", _] => {
+                Self::Ignored
+            }
+            ["pragma", "main", ".", name, ..] => Self::parse_pragma(sql, name, &words[4..])?,
+            ["pragma", name, ..] => Self::parse_pragma(sql, name, &words[2..])?,
+            _ => return None,
+        })
+    }
+
+    fn parse_pragma(sql: &str, name: &str, arguments: &[&str]) -> Option<Self> {
+        let value = match *arguments {
+            [] => None,
+            ["=", value] | ["=", "-", value] | ["(", value, ")"] | ["(", "-", value, ")"] => {
+                Some(value)
+            }
+            _ => return None,
+        };
+        match (name, value) {
+            ("foreign_keys", Some("1" | "on" | "true" | "yes")) => Some(Self::ForeignKeys(true)),
+            ("foreign_keys", Some("0" | "off" | "false" | "no")) => Some(Self::ForeignKeys(false)),
+            ("encoding", Some("utf-8" | "utf8")) => Some(Self::Ignored),
+            (_, Some(_)) if is_setting(name) => Some(Self::Setting(sql.to_owned())),
+            _ => is_any_of(name, &IGNORED_PRAGMAS).then_some(Self::Ignored),
+        }
+    }
+}
+
+/// Returns whether `name` is one of [`CONNECTION_SETTINGS`] or [`FILE_SETTINGS`].
+pub(super) fn is_setting(name: &str) -> bool {
+    is_any_of(name, &CONNECTION_SETTINGS) || is_any_of(name, &FILE_SETTINGS)
+}
+
+/// Returns the first statement of `sql` with its semicolon, and the rest. The statement is empty if
+/// there is none. This follows `sqlite3_complete`.
+pub(super) fn split_first(sql: &str) -> (&str, &str) {
+    let sql = trim_start(sql);
+    let mut keywords = Tokens(sql).filter(|token| !is_any_of(token, &["temp", "temporary"]));
+    let is_trigger = ["create", "trigger"]
+        .iter()
+        .all(|expected| keywords.next().is_some_and(|word| word.eq_ignore_ascii_case(expected)));
+
+    let mut tokens = Tokens(sql);
+    let mut previous = ["", ""];
+    while let Some(token) = tokens.next() {
+        let is_in_body =
+            is_trigger && !(previous[0] == ";" && previous[1].eq_ignore_ascii_case("end"));
+        if token == ";" && !is_in_body {
+            return sql.split_at(sql.len() - tokens.0.len());
+        }
+        previous = [previous[1], token];
+    }
+    (sql, "")
+}
+
+/// Removes the whitespace, the comments and the empty statements at the start of `sql`.
+pub(super) fn trim_start(sql: &str) -> &str {
+    let mut rest = skip_whitespace_and_comments(sql);
+    while let Some(after) = rest.strip_prefix(';') {
+        rest = skip_whitespace_and_comments(after);
+    }
+    rest
+}
+
+pub(super) fn changes_schema(statement: &str) -> bool {
+    starts_with_any_of(statement, &["create", "drop", "alter", "reindex"])
+}
+
+pub(super) fn starts_with_any_of(statement: &str, keywords: &[&str]) -> bool {
+    Tokens(statement).next().is_some_and(|token| is_any_of(token, keywords))
+}
+
+/// Returns whether `keyword` occurs outside of comments and quotes.
+pub(super) fn has_keyword(sql: &str, keyword: &str) -> bool {
+    Tokens(sql).any(|token| token.eq_ignore_ascii_case(keyword))
+}
+
+/// Returns the functions that the definition of an index calls, or the generated columns in that of
+/// a table. The result may include other names.
+pub(super) fn derived_value_functions(definition: &str) -> Vec<&str> {
+    let is_index = Tokens(definition).take(3).any(|token| token.eq_ignore_ascii_case("index"));
+    let mut names = Vec::new();
+    let mut previous = "";
+    // The parentheses that are open within such an expression.
+    let mut depth = 0_usize;
+    for token in Tokens(definition) {
+        match token {
+            "(" if is_index || depth > 0 => {
+                names.push(unquote(previous));
+                depth += 1;
+            }
+            "(" if previous.eq_ignore_ascii_case("as") => depth = 1,
+            ")" => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        previous = token;
+    }
+    names
+}
+
+pub(super) fn is_any_of(word: &str, words: &[&str]) -> bool {
+    words.iter().any(|candidate| candidate.eq_ignore_ascii_case(word))
+}
+
+/// Yields the words, the quoted texts and the other characters of the SQL that it holds. A doubled
+/// quote ends one token and starts the next.
+struct Tokens<'a>(&'a str);
+
+impl<'a> Iterator for Tokens<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        let is_in_word = |byte: u8| {
+            byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || !byte.is_ascii()
+        };
+        let sql = skip_whitespace_and_comments(self.0);
+        let len = match *sql.as_bytes().first()? {
+            quote @ (b'\'' | b'"' | b'`') => sql[1..].find(char::from(quote)).map(|end| end + 2),
+            b'[' => sql.find(']').map(|end| end + 1),
+            byte if is_in_word(byte) => sql.bytes().position(|byte| !is_in_word(byte)),
+            _ => Some(1),
+        };
+        let (token, rest) = sql.split_at(len.unwrap_or(sql.len()));
+        self.0 = rest;
+        Some(token)
+    }
+}
+
+fn skip_whitespace_and_comments(mut sql: &str) -> &str {
+    loop {
+        sql = sql.trim_ascii_start();
+        sql = if let Some(comment) = sql.strip_prefix("--") {
+            comment.split_once('\n').map_or("", |(_, rest)| rest)
+        } else if let Some(comment) = sql.strip_prefix("/*") {
+            comment.split_once("*/").map_or("", |(_, rest)| rest)
+        } else if let Some(rest) = sql.strip_prefix('\u{feff}') {
+            rest
+        } else {
+            return sql;
+        };
+    }
+}
+
+fn unquote(token: &str) -> &str {
+    token.trim_matches(['\'', '"', '`', '[', ']'])
+}

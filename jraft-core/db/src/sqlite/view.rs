@@ -1,0 +1,205 @@
+//! The views that reads receive: their connections, their interruption, and what they find corrupt.
+
+use std::io;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use jraft_core::store::Interrupt;
+use parking_lot::Mutex;
+use rusqlite::{CachedStatement, Connection, Params, Result, Row};
+
+use super::connection::{Connector, corruption, io_error};
+use super::rules::Rules;
+use super::sql;
+
+const MAX_IDLE_CONNECTIONS: usize = 4;
+/// How many instructions SQLite executes between two checks for an interrupt. No query is shorter,
+/// so all later ones fail too. `sqlite3_interrupt` would end only the running ones.
+const INTERRUPT_CHECK_INTERVAL: i32 = 4;
+
+/// The read-only connection that a read receives. It dereferences to [`rusqlite::Connection`].
+///
+/// The methods here behave like those of rusqlite, but cache their statements, and explain why one
+/// is [refused](super#statements-that-are-refused).
+///
+/// All queries fail with "interrupted" once the caller has left, or the read has kept the
+/// [write-ahead log](super#resources) large for too long.
+#[derive(Debug)]
+pub struct View {
+    /// `None` only in the destructor.
+    reader: Option<Reader>,
+    read: Arc<Read>,
+    readers: Weak<Readers>,
+}
+
+#[derive(Debug)]
+struct Reader {
+    db: Connection,
+    rules: Arc<Rules>,
+}
+
+/// The state of one view that other threads change. The connection's next view gets a new one.
+#[derive(Debug, Default)]
+struct Read {
+    is_interrupted: AtomicBool,
+    /// Whether an earlier round of maintenance has found the read running.
+    is_old: AtomicBool,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the errors are those of rusqlite")]
+impl View {
+    /// Prepares one statement.
+    pub fn prepare(&self, sql: &str) -> Result<CachedStatement<'_>> {
+        let Reader { db, rules } = self.reader();
+        rules.take_refusal();
+        db.prepare_cached(sql::trim_start(sql)).map_err(|error| rules.explain(error))
+    }
+
+    /// Runs one statement, and converts its first row.
+    pub fn query_row<T, P, F>(&self, sql: &str, params: P, convert: F) -> Result<T>
+    where
+        P: Params,
+        F: FnOnce(&Row<'_>) -> Result<T>,
+    {
+        self.prepare(sql)?.query_row(params, convert)
+    }
+}
+
+impl View {
+    /// Makes this view interruptible, which that of an export is not.
+    pub(super) fn start_read(&self) -> Interrupt {
+        if let Some(readers) = self.readers.upgrade() {
+            let mut reads = readers.reads.lock();
+            reads.retain(|read| read.strong_count() > 0);
+            reads.push(Arc::downgrade(&self.read));
+        }
+        let read = Arc::clone(&self.read);
+        Box::new(move || read.is_interrupted.store(true, Ordering::Relaxed))
+    }
+
+    /// Checks all pages, and that the indexes match their tables.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        // A read-only connection skips `CHECK` constraints, whose result may depend on the time.
+        let result = self.query_row("PRAGMA integrity_check(1)", [], |row| row.get::<_, String>(0));
+        let error = match result {
+            Ok(result) if result == "ok" => return Ok(()),
+            Ok(result) => corruption(&format!("the database is malformed: {result}")),
+            Err(error) => io_error(error),
+        };
+        if let Some(readers) = self.readers.upgrade() {
+            readers.remember_corruption(&error);
+        }
+        Err(error)
+    }
+
+    const fn reader(&self) -> &Reader {
+        self.reader.as_ref().expect("only the destructor takes the connection")
+    }
+}
+
+impl Deref for View {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        &self.reader().db
+    }
+}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        if let Some(reader) = self.reader.take()
+            && let Some(readers) = self.readers.upgrade()
+            && let Err(error) = readers.give_back(reader)
+        {
+            readers.remember_corruption(&io_error(error));
+        }
+    }
+}
+
+/// Opens the views of one database file, and keeps a few connections for reuse.
+#[derive(Debug)]
+pub(super) struct Readers {
+    connector: Connector,
+    idle: Mutex<Vec<Reader>>,
+    /// The reads of the application, which the library limits in number.
+    reads: Mutex<Vec<Weak<Read>>>,
+    /// The first corruption that a view has found.
+    corruption: OnceLock<String>,
+}
+
+impl Readers {
+    pub(super) fn new(connector: Connector) -> Arc<Self> {
+        Arc::new(Self {
+            connector,
+            idle: Mutex::default(),
+            reads: Mutex::default(),
+            corruption: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn view(self: &Arc<Self>) -> io::Result<View> {
+        let read = Arc::new(Read::default());
+        let reader = self.begin(Arc::clone(&read)).map_err(io_error);
+        let reader = reader.inspect_err(|error| self.remember_corruption(error))?;
+        Ok(View { reader: Some(reader), read, readers: Arc::downgrade(self) })
+    }
+
+    /// Fails if a view has found the database corrupt.
+    pub(super) fn check_not_corrupt(&self) -> io::Result<()> {
+        match self.corruption.get() {
+            Some(message) => Err(io::Error::new(io::ErrorKind::InvalidData, message.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Interrupts the reads that were already running at the previous call.
+    pub(super) fn interrupt_old_reads(&self) {
+        let reads = self.reads.lock();
+        for read in reads.iter().filter_map(Weak::upgrade) {
+            if read.is_old.swap(true, Ordering::Relaxed) {
+                read.is_interrupted.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    pub(super) fn close_idle(&self) {
+        self.idle.lock().clear();
+    }
+
+    fn begin(&self, read: Arc<Read>) -> Result<Reader> {
+        let idle = self.idle.lock().pop();
+        let mut reader = match idle {
+            Some(reader) => reader,
+            None => {
+                let mut db = self.connector.read_only()?;
+                Reader { rules: Rules::install(&mut db)?, db }
+            }
+        };
+        reader.rules.control(&reader.db, "BEGIN")?;
+        // SQLite chooses the state at the first read, not at `BEGIN`.
+        reader.db.prepare_cached("SELECT 1 FROM sqlite_schema")?.exists([])?;
+        let must_interrupt = move || read.is_interrupted.load(Ordering::Relaxed);
+        reader.db.progress_handler(INTERRUPT_CHECK_INTERVAL, Some(must_interrupt))?;
+        Ok(reader)
+    }
+
+    fn give_back(&self, mut reader: Reader) -> Result<()> {
+        reader.db.progress_handler(0, None::<fn() -> bool>)?;
+        // The store does not see the errors of the application's queries. But unlike `ROLLBACK`,
+        // this statement fails if any query of the transaction has found corruption.
+        reader.rules.control(&reader.db, "COMMIT")?;
+        let is_reusable = !reader.db.is_busy();
+        let mut idle = self.idle.lock();
+        if is_reusable && idle.len() < MAX_IDLE_CONNECTIONS {
+            idle.push(reader);
+        }
+        Ok(())
+    }
+
+    fn remember_corruption(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::InvalidData {
+            self.corruption.get_or_init(|| error.to_string());
+        }
+    }
+}

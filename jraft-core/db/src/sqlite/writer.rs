@@ -1,0 +1,391 @@
+//! The connection that writes, and the steps that recording and replaying share.
+//!
+//! A replay must find the connection as the leader's call did. Each call therefore starts from the
+//! same state, whatever ran on the connection before.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jraft_core::GroupTime;
+use jraft_core::store::CallKind;
+use parking_lot::Mutex;
+use rusqlite::config::DbConfig;
+use rusqlite::hooks::Action;
+use rusqlite::{Connection, ErrorCode, Result, Rows, StatementStatus};
+
+use super::connection::{pragma, sql_error};
+use super::functions::{DateFunctions, Inputs, mix};
+use super::rules::{Rules, internal, refused};
+use super::{dump, sql};
+
+pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
+/// How many instructions SQLite executes between two checks of the deadline.
+const DEADLINE_CHECK_INTERVAL: i32 = 1000;
+
+/// A transaction writes its pages to the log early once it has changed about 8 MiB.
+const SETTINGS: &str = "
+    PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
+    PRAGMA cache_spill = 2000; PRAGMA temp_store = MEMORY;";
+
+/// `jraft_sequence` leaves the table `sqlite_sequence`, so that every member has that table.
+const INTERNAL_TABLES: &str = "
+    BEGIN;
+    CREATE TABLE jraft_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT);
+    DROP TABLE jraft_sequence;
+    CREATE TABLE jraft_header(id INTEGER PRIMARY KEY, value BLOB);
+    CREATE TABLE jraft_probe(
+        id INTEGER PRIMARY KEY, parent REFERENCES jraft_probe DEFERRABLE INITIALLY DEFERRED);
+    INSERT INTO jraft_probe(id) VALUES(1), (2);
+    COMMIT;";
+
+#[derive(Debug)]
+pub(super) struct Writer {
+    pub(super) db: Connection,
+    pub(super) rules: Arc<Rules>,
+    pub(super) inputs: Arc<Mutex<Inputs>>,
+    changed_rows: Arc<Mutex<ChangedRows>>,
+    deadline: Arc<Mutex<Option<Instant>>>,
+    state: Cell<State>,
+    /// The statements that undo the settings of a migration.
+    default_settings: String,
+    has_changed_settings: Cell<bool>,
+    has_changed_schema: Cell<bool>,
+    /// `None` until it is needed, and after a change.
+    schema: Cell<Option<Schema>>,
+}
+
+/// The state of the SQL transaction. It begins with the first statement, which many calls lack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Idle,
+    Open,
+    Aborted,
+}
+
+/// What the update hook has seen of the current write.
+#[derive(Clone, Copy, Debug, Default)]
+struct ChangedRows {
+    hash: u64,
+    has_max_row_id: bool,
+}
+
+/// The features of the schema that need a check.
+#[derive(Clone, Copy, Debug, Default)]
+struct Schema {
+    has_deferred_keys: bool,
+    /// The date functions in indexes and generated columns.
+    derived_dates: DateFunctions,
+}
+
+/// The result of a write, which must be the same on every member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Outcome {
+    /// Otherwise the statement has violated a constraint.
+    pub(super) is_success: bool,
+    pub(super) changes: u32,
+    pub(super) row_id_hash: u32,
+}
+
+impl Writer {
+    pub(super) fn new(mut db: Connection) -> Result<Self> {
+        db.execute_batch(SETTINGS)?;
+        create_internal_tables(&db)?;
+        db.busy_timeout(BUSY_TIMEOUT)?;
+        // The plan decides the order of rows, so it must not depend on what was bound before.
+        db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        let mut default_settings = String::new();
+        for name in sql::CONNECTION_SETTINGS {
+            default_settings += &format!("PRAGMA {name} = {};", pragma(&db, name)?);
+        }
+
+        let inputs = Inputs::install(&db)?;
+        let rules = Rules::install(&mut db)?;
+        let changed_rows = Arc::new(Mutex::new(ChangedRows::default()));
+        let for_hook = Arc::clone(&changed_rows);
+        db.update_hook(Some(move |action: Action, _: &str, table: &str, row_id: i64| {
+            for_hook.lock().add(action, table, row_id);
+        }))?;
+        let deadline = Arc::new(Mutex::new(None));
+        let handler_deadline = Arc::clone(&deadline);
+        let handler_rules = Arc::clone(&rules);
+        let must_interrupt = move || !handler_rules.is_suspended() && is_past(&handler_deadline);
+        db.progress_handler(DEADLINE_CHECK_INTERVAL, Some(must_interrupt))?;
+
+        Ok(Self {
+            db,
+            rules,
+            inputs,
+            changed_rows,
+            deadline,
+            state: Cell::new(State::Idle),
+            default_settings,
+            has_changed_settings: Cell::new(false),
+            has_changed_schema: Cell::new(false),
+            schema: Cell::new(None),
+        })
+    }
+
+    pub(super) fn start_call(&self, kind: CallKind, time: GroupTime, seed: u128) -> Result<()> {
+        if kind != CallKind::Command {
+            self.has_changed_settings.set(true);
+            // Sorting a table, or undoing its update, must not need memory of that size. SQLite
+            // reads this setting when a transaction begins, and a migration has one of its own.
+            if self.state.get() == State::Idle {
+                self.execute_unrestricted("PRAGMA temp_store = FILE")?;
+            }
+        }
+        self.begin()?;
+        self.inputs.lock().start_call(time, seed);
+        // Only a statement can set these two values without unsafe code.
+        if self.db.last_insert_rowid() != -1 || self.db.changes() != 1 {
+            self.control("REPLACE INTO main.jraft_header VALUES(-1, NULL)")?;
+        }
+        if kind == CallKind::Migration {
+            self.rules.set_migration(true);
+            self.set_foreign_keys(false)?;
+        }
+        Ok(())
+    }
+
+    /// Removes what a migration has left on the connection, and a restarted member would lack.
+    pub(super) fn end_migration(&self) -> Result<()> {
+        self.set_foreign_keys(false)?;
+        let drops = r#"SELECT printf('DROP %s IF EXISTS temp."%w"', type, name)
+                       FROM sqlite_temp_schema WHERE type != 'index'"#;
+        for statement in self.unrestricted(|db| dump::strings(db, drops, []))? {
+            self.execute_unrestricted(&statement)?;
+        }
+        self.restore_settings()
+    }
+
+    /// Unlike the pragma, this works within a transaction.
+    pub(super) fn set_foreign_keys(&self, is_enforced: bool) -> Result<()> {
+        self.db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_enforced).map(|_| ())
+    }
+
+    /// Runs the write `statement` up to its first row. SQLite makes all changes in that step.
+    pub(super) fn run_write(&self, statement: &str, rows: &mut Rows<'_>) -> Result<()> {
+        if sql::changes_schema(statement) {
+            self.has_changed_schema.set(true);
+            self.schema.set(None);
+        }
+        *self.changed_rows.lock() = ChangedRows::default();
+        self.inputs.lock().start_write();
+        let result = rows.next().map(|_| ());
+        self.inputs.lock().end_write();
+        result
+    }
+
+    /// Returns the outcome of the write that has just ended with `result`, or `None` if it has
+    /// failed in a way that a replay could not repeat.
+    pub(super) fn outcome(&self, result: &Result<()>) -> Option<Outcome> {
+        if let Err(error) = result
+            && (error.sqlite_error_code() != Some(ErrorCode::ConstraintViolation)
+                || self.db.is_autocommit())
+        {
+            return None;
+        }
+        let changes = self.db.changes() as u32;
+        // How far an undone statement got depends on the query plan, and does not matter.
+        let is_undone = result.is_err() && changes == 0;
+        let row_id_hash = if is_undone { 0 } else { self.changed_rows.lock().hash as u32 };
+        Some(Outcome { is_success: result.is_ok(), changes, row_id_hash })
+    }
+
+    /// Fails if the last write has stored something that the authorizer could not refuse.
+    pub(super) fn check_write(&self) -> Result<()> {
+        if self.changed_rows.lock().has_max_row_id {
+            let max = i64::MAX;
+            return Err(refused(&format!("the row ID {max}, after which IDs are random")));
+        }
+        self.check_derived_dates()
+    }
+
+    /// Computes all virtual columns, as an import does. `ADD COLUMN` accepts an expression that
+    /// fails for an existing row.
+    pub(super) fn check_virtual_columns(&self) -> Result<()> {
+        self.inputs.lock().start_write();
+        let result = self.unrestricted(dump::compute_virtual_columns);
+        self.inputs.lock().end_write();
+        result?;
+        self.check_derived_dates()
+    }
+
+    /// Checks all rows, because a migration runs without enforcement.
+    pub(super) fn check_foreign_keys(&self) -> Result<()> {
+        let query = "SELECT * FROM pragma_foreign_key_check LIMIT 1";
+        let Some(table) = self.unrestricted(|db| dump::strings(db, query, []))?.pop() else {
+            return Ok(());
+        };
+        Err(sql_error(format!(
+            "a row of table {table} violates a foreign key; a migration enforces them, and runs \
+             their actions, only after `PRAGMA foreign_keys = ON`"
+        )))
+    }
+
+    /// Fails if a commit would, because of a deferred foreign key.
+    ///
+    /// SQLite counts those violations, but only unsafe code can read the counter. An insertion into
+    /// a parent table reveals it: SQLite scans for orphans only if the counter is not zero.
+    pub(super) fn check_deferred_keys(&self) -> Result<()> {
+        if !self.has_changed_schema.get() && !self.schema()?.has_deferred_keys {
+            return Ok(());
+        }
+        let scanned_rows = self.unrestricted(|db| -> Result<i32> {
+            let mut insert =
+                db.prepare_cached(&internal("INSERT INTO jraft_probe(id) VALUES(3)"))?;
+            insert.execute([])?;
+            Ok(insert.reset_status(StatementStatus::FullscanStep))
+        })?;
+        self.control("DELETE FROM jraft_probe WHERE id = 3")?;
+        if scanned_rows > 0 {
+            return Err(sql_error("FOREIGN KEY constraint failed: a deferred key is violated"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn roll_back_to(&self, savepoint: &str) -> Result<()> {
+        if self.has_changed_schema.get() {
+            self.schema.set(None);
+        }
+        self.control(&["ROLLBACK TO ", savepoint].concat())
+    }
+
+    pub(super) fn commit(&self, header: &[u8]) -> Result<()> {
+        self.begin()?;
+        let put = internal("REPLACE INTO jraft_header VALUES(0, ?1)");
+        self.unrestricted(|db| db.prepare_cached(&put)?.execute([header]))?;
+        self.control("COMMIT")
+    }
+
+    /// Makes everything fail until the next [`reset`](Self::reset).
+    pub(super) fn abort(&self) {
+        self.state.set(State::Aborted);
+    }
+
+    pub(super) fn check_not_aborted(&self) -> Result<()> {
+        match self.state.get() {
+            State::Aborted => {
+                Err(sql_error("the transaction was aborted, and can only be dropped"))
+            }
+            State::Idle | State::Open => Ok(()),
+        }
+    }
+
+    /// Rolls the transaction back, unless it is committed, and prepares for the next one.
+    pub(super) fn reset(&self) -> Result<()> {
+        self.set_deadline(None);
+        if !self.db.is_autocommit() {
+            self.control("ROLLBACK")?;
+        }
+        self.state.set(State::Idle);
+        if self.has_changed_schema.take() {
+            self.schema.set(None);
+        }
+        if self.has_changed_settings.take() {
+            self.restore_settings()?;
+            self.execute_unrestricted("PRAGMA temp_store = MEMORY")?;
+        }
+        Ok(())
+    }
+
+    /// Sets the time at which the application's statements are interrupted.
+    pub(super) fn set_deadline(&self, deadline: Option<Instant>) {
+        *self.deadline.lock() = deadline;
+    }
+
+    pub(super) fn is_past_deadline(&self) -> bool {
+        is_past(&self.deadline)
+    }
+
+    /// Runs a frequent statement of the store.
+    pub(super) fn control(&self, sql: &str) -> Result<()> {
+        self.rules.control(&self.db, sql)
+    }
+
+    pub(super) fn execute_unrestricted(&self, sql: &str) -> Result<()> {
+        self.unrestricted(|db| db.execute_batch(sql))
+    }
+
+    /// Runs statements of the store itself, without the rules and the deadline.
+    pub(super) fn unrestricted<T>(&self, f: impl FnOnce(&Connection) -> T) -> T {
+        self.rules.suspended(|| f(&self.db))
+    }
+
+    fn begin(&self) -> Result<()> {
+        self.check_not_aborted()?;
+        if self.state.get() == State::Idle {
+            self.control("BEGIN IMMEDIATE")?;
+            self.state.set(State::Open);
+        }
+        assert!(!self.db.is_autocommit(), "a transaction that SQLite rolled back must be aborted");
+        Ok(())
+    }
+
+    fn restore_settings(&self) -> Result<()> {
+        self.rules.set_migration(false);
+        // A command must not find the statements that were authorized for the migration.
+        self.db.flush_prepared_statement_cache();
+        // Turning `defer_foreign_keys` off also resets the counter of deferred violations.
+        self.execute_unrestricted(&self.default_settings)?;
+        self.set_foreign_keys(true)
+    }
+
+    /// SQLite's own date functions refuse `'now'` in an index or a generated column, whose values
+    /// must never change. The replacements cannot see their caller, so this check is stricter.
+    fn check_derived_dates(&self) -> Result<()> {
+        let functions = self.inputs.lock().functions_with_now();
+        if functions.is_empty() {
+            return Ok(());
+        }
+        let Some(name) = functions.first_common(self.schema()?.derived_dates) else {
+            return Ok(());
+        };
+        Err(refused(&format!(
+            "{name}() of 'now' in a write, because an index or a generated column calls {name}(); \
+             pass CURRENT_TIMESTAMP instead"
+        )))
+    }
+
+    fn schema(&self) -> Result<Schema> {
+        if let Some(schema) = self.schema.get() {
+            return Ok(schema);
+        }
+        let mut schema = Schema::default();
+        for kind in ["table", "index"] {
+            for definition in self.unrestricted(|db| dump::definitions(db, kind))? {
+                schema.has_deferred_keys |= sql::has_keyword(&definition, "deferred");
+                for name in sql::derived_value_functions(&definition) {
+                    schema.derived_dates.insert(name);
+                }
+            }
+        }
+        self.schema.set(Some(schema));
+        Ok(schema)
+    }
+}
+
+impl ChangedRows {
+    fn add(&mut self, action: Action, table: &str, row_id: i64) {
+        // The row IDs in SQLite's own tables can differ after an import.
+        if !table.starts_with("sqlite_") {
+            let row_hash = mix(mix(row_id.cast_unsigned()) ^ action as u64);
+            self.hash = self.hash.wrapping_add(row_hash);
+        }
+        self.has_max_row_id |= row_id == i64::MAX && action != Action::SQLITE_DELETE;
+    }
+}
+
+pub(super) fn has_internal_tables(db: &Connection) -> Result<bool> {
+    db.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'jraft_header'")?.exists([])
+}
+
+pub(super) fn create_internal_tables(db: &Connection) -> Result<()> {
+    if has_internal_tables(db)? { Ok(()) } else { db.execute_batch(INTERNAL_TABLES) }
+}
+
+/// Reads the clock only if there is a deadline.
+fn is_past(deadline: &Mutex<Option<Instant>>) -> bool {
+    deadline.lock().is_some_and(|deadline| Instant::now() >= deadline)
+}

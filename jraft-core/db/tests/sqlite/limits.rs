@@ -1,0 +1,174 @@
+//! What fails a call: refused statements, its limits, and faults of the database.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use jraft_core::store::{Call, Store};
+use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
+use jraft_db::sqlite::rusqlite::{self, Error, ffi};
+
+use super::{Member, NUMBERS, command, writes};
+use crate::support::assert_contains;
+
+/// Runs `sql` as a command that ignores its error, and returns why the command fails anyway.
+fn failure_despite_ignoring(member: &Member, call: &Call, sql: &str) -> String {
+    let result = member.commit(call, |db| {
+        db.execute_batch(sql).expect_err(sql);
+        Ok(())
+    });
+    result.expect_err(sql)
+}
+
+fn failure(code: i32) -> Error {
+    Error::SqliteFailure(ffi::Error::new(code), None)
+}
+
+#[test]
+fn refuses_statements_that_could_differ_between_members() {
+    let member = Member::with_schema("CREATE TABLE t(a); CREATE TEMP TABLE u(a);");
+    member.store.maintain().unwrap();
+    for (reason, statements) in [
+        ("total_changes()", "SELECT total_changes()"),
+        ("time zone", "SELECT datetime('now', 'localtime'); SELECT time('12:00', 'utc')"),
+        ("ATTACH", "ATTACH ':memory:' AS other"),
+        ("transaction", "BEGIN IMMEDIATE; /* jraft */COMMIT; END; ROLLBACK; RELEASE jraft_call"),
+        ("PRAGMA", "PRAGMA synchronous = OFF; PRAGMA user_version = 2; PRAGMA page_count"),
+        ("PRAGMA", "PRAGMA foreign_keys = OFF; EXPLAIN PRAGMA defer_foreign_keys = ON"),
+        ("temporary", "CREATE TEMP TABLE u(a); CREATE TABLE temp.u(a)"),
+        ("virtual", "CREATE VIRTUAL TABLE u USING fts5(a)"),
+        ("internal", "SELECT count(*) FROM JRAFT_HEADER; DROP TABLE jraft_header"),
+        ("ANALYZE", "ANALYZE"),
+        ("VACUUM", "VACUUM"),
+        ("row ID", "INSERT INTO t(rowid) VALUES(9223372036854775807)"),
+    ] {
+        for sql in statements.split("; ") {
+            assert_contains(member.execute(sql).expect_err(sql), reason);
+        }
+    }
+    let db = member.store.begin().unwrap();
+    assert_contains(db.execute("DELETE FROM t", []).unwrap_err(), "only within");
+}
+
+#[test]
+fn current_time_cannot_enter_index_or_generated_column() {
+    let member = Member::with_schema(
+        "CREATE TABLE t(a, b, c AS (coalesce(time(b), 0))); CREATE INDEX days ON t(date(a))",
+    );
+    for sql in ["INSERT INTO t(a) VALUES('now')", "INSERT INTO t(b) VALUES('now')"] {
+        assert_contains(failure_despite_ignoring(&member, &command(), sql), "CURRENT_TIMESTAMP");
+    }
+    member.execute("INSERT INTO t(a, b) VALUES(datetime('now'), time(CURRENT_TIMESTAMP))").unwrap();
+    let add_column = "ALTER TABLE t ADD COLUMN d AS (julianday())";
+    assert_contains(member.migrate(add_column).unwrap_err(), "julianday()");
+}
+
+#[test]
+fn endless_statement_fails_at_time_limit() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    let mut call = command();
+    call.timeout = Some(Duration::from_millis(20));
+    for sql in [
+        format!("INSERT INTO t VALUES(1); {NUMBERS} SELECT count(*) FROM n"),
+        format!("{NUMBERS} INSERT INTO t SELECT i FROM n"),
+    ] {
+        assert_contains(failure_despite_ignoring(&member, &call, &sql), "time limit of 20ms");
+    }
+    member.execute(&format!("{NUMBERS} INSERT INTO t SELECT i FROM n LIMIT 1000")).unwrap();
+    assert_eq!(member.text("SELECT count(*) FROM t"), "1000");
+}
+
+#[test]
+fn recording_stops_at_size_limit() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    let mut call = command();
+    call.max_bytes = 10_000;
+    let mut count = 0;
+    let result = member.commit(&call, |db| {
+        while count < 100 && db.execute("INSERT INTO t VALUES(?1)", [[0_u8; 1000]]).is_ok() {
+            count += 1;
+        }
+        Ok(())
+    });
+    assert_contains(result.unwrap_err(), "limit of 10000 bytes");
+    assert_eq!(count, 9);
+}
+
+#[test]
+fn statement_that_rolls_back_aborts_transaction() {
+    let member = Member::with_schema(
+        "CREATE TABLE t(a UNIQUE ON CONFLICT ROLLBACK);
+         CREATE TRIGGER zero AFTER INSERT ON t WHEN new.a = 0
+         BEGIN SELECT RAISE(ROLLBACK, 'no'); END",
+    );
+    for sql in ["INSERT INTO t VALUES(1), (1)", "INSERT INTO t VALUES(0)"] {
+        let db = member.store.begin().unwrap();
+        let recording = member.record(&db, &command(), |db| {
+            db.savepoint(|| db.execute(sql, [])).unwrap_err();
+            db.execute("INSERT INTO t VALUES(2)", []).unwrap_err();
+            Ok(())
+        });
+        assert_contains(writes(recording).unwrap_err(), "aborted: ");
+        member.store.commit(db, b"header").unwrap_err();
+    }
+    member.execute("INSERT INTO t VALUES(3)").unwrap();
+    assert_eq!(member.text("SELECT group_concat(a) FROM t"), "3");
+}
+
+#[test]
+fn leaked_write_aborts_transaction() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    let insert = "INSERT INTO t VALUES(1), (2) RETURNING a";
+    let result = member.commit(&command(), |db| {
+        std::mem::forget(db.prepare(insert)?.query([])?);
+        Ok(())
+    });
+    assert_contains(result.unwrap_err(), "aborted: ");
+    member.execute(insert).unwrap();
+    assert_eq!(member.text("SELECT group_concat(a) FROM t"), "1,2");
+}
+
+#[test]
+fn fault_is_reported_even_if_application_ignores_it() {
+    let member = Member::prepared(|db| {
+        db.create_scalar_function("fault", 1, FunctionFlags::SQLITE_UTF8, |call| {
+            rusqlite::Result::<i64>::Err(failure(call.get(0)?))
+        })
+    });
+    for (code, kind) in [
+        (ffi::SQLITE_IOERR, ErrorKind::Other),
+        (ffi::SQLITE_CORRUPT, ErrorKind::InvalidData),
+        (ffi::SQLITE_FULL, ErrorKind::StorageFull),
+    ] {
+        let db = member.store.begin().unwrap();
+        let result = member.store.record(&db, &command(), &mut || {
+            db.query_row("SELECT fault(?1)", [code], |_| Ok(())).unwrap_err();
+            Ok(())
+        });
+        assert_eq!(result.unwrap_err().kind(), kind);
+    }
+}
+
+#[test]
+fn lack_of_file_descriptors_does_not_stop_member() {
+    let is_exhausted = Arc::new(AtomicBool::new(false));
+    let shared = Arc::clone(&is_exhausted);
+    let member = Member::prepared(move |_| {
+        if shared.load(Ordering::Relaxed) { Err(failure(ffi::SQLITE_CANTOPEN)) } else { Ok(()) }
+    });
+
+    is_exhausted.store(true, Ordering::Relaxed);
+    member.migrate("CREATE TABLE t(a)").unwrap();
+    member.store.view().unwrap_err();
+    // After this kind of error, the library retries.
+    if let Err(error) = member.store.maintain() {
+        assert_eq!(error.kind(), ErrorKind::StorageFull);
+    }
+    assert_eq!(member.store.clear().unwrap_err().kind(), ErrorKind::StorageFull);
+
+    is_exhausted.store(false, Ordering::Relaxed);
+    member.store.clear().unwrap();
+    member.migrate("CREATE TABLE t(a); INSERT INTO t VALUES(1)").unwrap();
+    assert_eq!(member.text("SELECT a FROM t"), "1");
+}

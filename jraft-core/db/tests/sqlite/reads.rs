@@ -1,0 +1,110 @@
+//! Views: their interruption, and the corruption that they find.
+
+use std::io::ErrorKind;
+use std::sync::mpsc;
+use std::{fs, thread};
+
+use jraft_core::store::Store;
+use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
+use jraft_db::sqlite::{Sqlite, View};
+
+use super::{Member, NUMBERS};
+use crate::support::assert_contains;
+
+fn is_usable(view: &View) -> bool {
+    view.query_row("SELECT 1", [], |_| Ok(())).is_ok()
+}
+
+/// Returns a member whose only copy of a table with an index has been changed by `damage`.
+fn damaged(damage: impl FnOnce(&mut [u8])) -> Member {
+    let original = Member::with_schema(&format!(
+        "CREATE TABLE t AS {NUMBERS} SELECT 'row ' || i || ' end' AS a FROM n LIMIT 2000;
+         CREATE INDEX i ON t(a)"
+    ));
+    // An import leaves the write-ahead log empty, and the index at the end of the file.
+    let member = original.copy();
+    let mut bytes = fs::read(member.file("state.sqlite")).unwrap();
+    damage(&mut bytes);
+    fs::write(member.file("state.sqlite"), bytes).unwrap();
+    member
+}
+
+#[test]
+fn view_cannot_write_or_end_its_transaction() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    let view = member.store.view().unwrap();
+    for sql in ["INSERT INTO t VALUES(1)", "DROP TABLE t", "CREATE TEMP TABLE t(a)", "COMMIT"] {
+        view.execute(sql, []).expect_err(sql);
+    }
+    view.query_row("SELECT date('now', 'localtime'), total_changes()", [], |_| Ok(())).unwrap();
+}
+
+#[test]
+fn interrupt_ends_running_and_later_queries_of_only_its_view() {
+    let member = Member::new();
+    let view = member.store.view().unwrap();
+    let interrupt = Sqlite::start_read(&view);
+    let late_interrupt = Sqlite::start_read(&view);
+    let (sender, receiver) = mpsc::channel();
+    let flags = FunctionFlags::SQLITE_UTF8;
+    view.create_scalar_function("notify", 0, flags, move |_| Ok(sender.send(()).is_ok())).unwrap();
+    assert!(is_usable(&view));
+
+    let read = thread::spawn(move || {
+        let endless = format!("{NUMBERS} SELECT count(*) FROM n WHERE i > 1 OR notify()");
+        assert_contains(view.query_row(&endless, [], |_| Ok(())).unwrap_err(), "interrupted");
+        assert!(!is_usable(&view));
+    });
+    receiver.recv().unwrap();
+    interrupt();
+    read.join().unwrap();
+
+    let next_view = member.store.view().unwrap();
+    late_interrupt();
+    assert!(is_usable(&next_view));
+}
+
+#[test]
+fn read_that_keeps_log_large_is_interrupted_but_export_is_not() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    let export = member.store.view().unwrap();
+    let old_read = member.store.view().unwrap();
+    drop(Sqlite::start_read(&old_read));
+    member.store.maintain().unwrap();
+    member.store.maintain().unwrap();
+    assert!(is_usable(&old_read));
+
+    member.execute("INSERT INTO t VALUES(zeroblob(34000000))").unwrap();
+    member.store.maintain().unwrap();
+    let new_read = member.store.view().unwrap();
+    drop(Sqlite::start_read(&new_read));
+    member.store.maintain().unwrap();
+    assert_eq!([&old_read, &new_read, &export].map(is_usable), [false, true, true]);
+
+    drop([old_read, new_read, export]);
+    member.store.maintain().unwrap();
+    assert!(member.wal_bytes() < 1 << 20);
+}
+
+#[test]
+fn corruption_that_read_ignores_fails_maintenance() {
+    let member = damaged(|bytes| bytes.rchunks_mut(4096).next().unwrap().fill(0xff));
+    let view = member.store.view().unwrap();
+    let query = "SELECT max(length(a)) FROM t INDEXED BY i WHERE a > ''";
+    assert_contains(view.query_row(query, [], |_| Ok(())).unwrap_err(), "malformed");
+    assert!(is_usable(&view));
+    drop(view);
+    assert_eq!(member.store.maintain().unwrap_err().kind(), ErrorKind::InvalidData);
+}
+
+#[test]
+fn verify_finds_changed_bit_in_index() {
+    let member = damaged(|bytes| {
+        let position = bytes.windows(11).rposition(|text| text == b"row 777 end").unwrap();
+        bytes[position + 10] ^= 1;
+    });
+    assert_eq!(member.text("SELECT a FROM t NOT INDEXED WHERE rowid = 777"), "row 777 end");
+    let error = Sqlite::verify(&member.store.view().unwrap()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::InvalidData);
+    member.store.maintain().unwrap_err();
+}
