@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod bank;
-mod failures;
 mod descriptors;
+mod failures;
 mod groups;
 mod notes;
 mod processes;
@@ -15,5 +15,5 @@ mod sqlite_files;
 mod sqlite_histories;
 mod stores;
 mod support;
-mod versions;
 mod test_app;
+mod versions;

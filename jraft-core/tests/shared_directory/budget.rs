@@ -2,7 +2,7 @@
 
 use jraft_core::members::ConfigurationChange;
 use jraft_core::option::RuntimeOptions;
-use jraft_core::{LogIndex, Position, SyncState};
+use jraft_core::{Position, SyncState};
 use tokio::sync::watch;
 
 use super::opening::Lines;

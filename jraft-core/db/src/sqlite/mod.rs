@@ -108,10 +108,10 @@ pub use rusqlite;
 
 use self::connection::{Connector, io_error, retry_if_transient};
 use self::database::{DATABASE_FILE, Database, WAL_FILE, WAL_INDEX_FILE};
+pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::statement::{MappedRows, Rows, Statement};
 pub use self::transaction::Transaction;
 pub use self::view::View;
-pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 use crate::files::{DirLock, remove_if_exists};
 
 /// The database that an import builds, until it is complete.

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
-use crate::state_machine::DATABASE_FILE;
 use crate::command::{app_version_of, initial_library_state};
 use crate::service::backup_dir;
+use crate::state_machine::DATABASE_FILE;
 use crate::state_machine::{FileReader, LIBRARY_STATE_FILE, Position, SnapshotReader};
 
 /// A snapshot must list a member. A restore replaces it with the initial configuration.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{
-    ApplyError, Entries, LogIndex, Node, PeerId, Position, StateMachine, Status, SyncState, Term,
+    ApplyError, Entries, Node, PeerId, Position, StateMachine, Status, SyncState, Term,
 };
 use jraft_example::real_time;
 use serde::Serialize;
