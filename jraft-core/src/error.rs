@@ -32,6 +32,9 @@ pub enum Error {
     #[error("the command failed: {0}")]
     Command(CommandError),
     /// The command was applied, but its reply is not available. Do not retry it.
+    ///
+    /// With a `StoredApp`, an evicted reply may have been an [`Error::Command`], so read the state
+    /// to find out what the command did.
     #[error("applied at index {index}, but {}", reason.message())]
     ReplyUnavailable {
         /// The index at which the command was applied.
@@ -104,7 +107,8 @@ impl Error {
     }
 
     pub(crate) fn reply_evicted(index: LogIndex) -> Self {
-        let reason = Status::new(RaftError::ENOENT, "the reply was evicted");
+        let reason =
+            Status::new(RaftError::ENOENT, "the reply was evicted, and may have been an error");
         Self::ReplyUnavailable { index, reason }
     }
 

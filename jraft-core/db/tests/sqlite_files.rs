@@ -281,10 +281,6 @@ fn rejects_file_that_cannot_be_replicated() {
             "table t uses the row ID 9223372036854775807",
         ),
         ("CREATE TABLE JRAFT_metadata(a)", "the name JRAFT_metadata is reserved"),
-        (
-            "CREATE TABLE t(id INTEGER PRIMARY KEY, p REFERENCES t DEFERRABLE INITIALLY DEFERRED)",
-            "table t has a deferred foreign key",
-        ),
         (NOTES, "fold(); the application must add it"),
     ] {
         assert_contains(Paths::with_source(sql).backup_error(1), expected);

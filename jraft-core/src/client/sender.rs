@@ -630,7 +630,7 @@ impl Sender {
     /// Completes a call, or returns why it must be retried.
     fn on_result(&mut self, mut call: PendingCall, result: CommandResult) -> Option<Status> {
         let category = call.category() as usize;
-        // A member with a database loses its latest replies in a crash, so ask one other member.
+        // Each member evicts replies according to its own memory, so ask one other member.
         if let CommandResult::ReplyEvicted(index) = result
             && self.route.address_count() > 1
             && call.evicted_at.is_none()

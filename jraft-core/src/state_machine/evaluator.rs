@@ -37,7 +37,7 @@ pub trait Evaluator {
 /// One round. Each call sees the writes of the calls before it. Dropping it discards all of them.
 ///
 /// The application's errors and panics are results. An `io::Error` is a fault of the database, and
-/// discards the whole round. It halts this member, unless it is [`io::ErrorKind::StorageFull`].
+/// discards the whole round. It halts this member, unless it is a full disk or a busy resource.
 #[allow(clippy::missing_errors_doc, reason = "the trait describes the errors")]
 pub trait RoundEvaluator {
     /// Evaluates an encoded command.
@@ -54,6 +54,12 @@ pub trait RoundEvaluator {
         context: &EvaluationContext,
         from: u32,
     ) -> io::Result<Result<Vec<u8>, String>>;
+}
+
+/// Returns whether a database reports with `error` that the call has had no effect, and can succeed
+/// later.
+pub(crate) fn can_retry(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::ResourceBusy)
 }
 
 /// The entry that an evaluation is for, and its limits.

@@ -14,6 +14,7 @@ mod time;
 pub(crate) use self::entries::{CommandInfo, Commands, Slot};
 pub use self::entries::{Entries, Entry};
 pub use self::error::ApplyError;
+pub(crate) use self::evaluator::can_retry;
 #[cfg_attr(
     not(feature = "sim"),
     allow(unreachable_pub, reason = "the simulator exports these")

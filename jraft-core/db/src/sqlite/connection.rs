@@ -114,7 +114,7 @@ pub(super) fn corruption(symptom: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{symptom}; {remedy}"))
 }
 
-/// Reports an error that passes by itself as a full disk, after which the library retries.
+/// Reports an error that passes by itself as a busy resource, after which the library retries.
 ///
 /// These are a lack of file descriptors, which SQLite reports as a file that it cannot open, a lack
 /// of a directory for temporary files, and a lock that another process holds.
@@ -127,5 +127,5 @@ pub(super) fn retry_if_transient(error: io::Error) -> io::Error {
         }
         None => error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code)),
     };
-    if is_transient { io::Error::new(io::ErrorKind::StorageFull, error) } else { error }
+    if is_transient { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
 }

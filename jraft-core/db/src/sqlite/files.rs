@@ -82,7 +82,7 @@ impl fmt::Debug for FileOptions {
 /// Fails if `backup` exists, if `version` is 0, and on an I/O error. Also fails if the file:
 ///
 /// - is not an SQLite database, or is corrupt;
-/// - has a row that violates a foreign key, or a foreign key that is `INITIALLY DEFERRED`;
+/// - has a row that violates a foreign key;
 /// - has a virtual table, such as a full-text index;
 /// - uses the row ID 2⁶³ − 1, after which SQLite chooses row IDs at random;
 /// - has a table or another object whose name starts with `jraft_`;
@@ -170,15 +170,6 @@ fn schema_problem(db: &Connection) -> rusqlite::Result<Option<String>> {
     if let Some(table) = first_text(db, virtual_tables)? {
         return Ok(Some(format!(
             "{table} is a virtual table, which cannot be replicated: drop it in a copy of the file"
-        )));
-    }
-    // Such a key is checked at the commit, when the command that violates it is already in the log.
-    let deferred_keys = "SELECT name FROM sqlite_schema
-                         WHERE type = 'table' AND sql LIKE '%deferrable%initially%deferred%'";
-    if let Some(table) = first_text(db, deferred_keys)? {
-        return Ok(Some(format!(
-            "table {table} has a deferred foreign key, which cannot be replicated: remove \
-             `INITIALLY DEFERRED` in a copy of the file"
         )));
     }
     let reserved_names = "SELECT name FROM sqlite_schema WHERE lower(name) GLOB 'jraft_*'";

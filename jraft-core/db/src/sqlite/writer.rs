@@ -212,9 +212,11 @@ impl Writer {
         self.check_derived_dates()
     }
 
-    /// Checks all rows, because a migration runs without enforcement.
+    /// Checks all rows, because a migration runs without enforcement. A key whose parent table does
+    /// not exist is skipped: histories often drop a table in one migration, and its keys later.
     pub(super) fn check_foreign_keys(&self) -> Result<()> {
-        let query = "SELECT * FROM pragma_foreign_key_check LIMIT 1";
+        let query = "SELECT * FROM pragma_foreign_key_check
+                     WHERE lower(parent) IN (SELECT lower(name) FROM sqlite_schema) LIMIT 1";
         let Some(table) = self.unrestricted(|db| dump::strings(db, query, []))?.pop() else {
             return Ok(());
         };

@@ -163,9 +163,9 @@ fn lack_of_file_descriptors_does_not_stop_member() {
     member.store.view().unwrap_err();
     // After this kind of error, the library retries.
     if let Err(error) = member.store.maintain() {
-        assert_eq!(error.kind(), ErrorKind::StorageFull);
+        assert_eq!(error.kind(), ErrorKind::ResourceBusy);
     }
-    assert_eq!(member.store.clear().unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(member.store.clear().unwrap_err().kind(), ErrorKind::ResourceBusy);
 
     is_exhausted.store(false, Ordering::Relaxed);
     member.store.clear().unwrap();

@@ -112,9 +112,18 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
-        let result = match self.on_time(context, &mut writes)? {
-            Ok(()) => self.apply(context, command, &mut writes)?,
-            Err(failure) => Err(failure),
+        let result = match self.on_time(context, &mut writes) {
+            Ok(Ok(())) => self.apply(context, command, &mut writes),
+            Ok(Err(failure)) => Ok(Err(failure)),
+            Err(error) => Err(error),
+        };
+        let result = match result {
+            // A retry would fill the disk again, and delay the commands that could free space.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                let message = "the leader's disk has no room for its writes".to_owned();
+                Err(Failure { message, is_aborted: true })
+            }
+            result => result?,
         };
         Ok(match result {
             Ok(reply) => Evaluation { writes, reply, ends_round: false },

@@ -20,7 +20,7 @@ use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, DATABASE_FILE, Entries, EntryWrites, Evaluator,
     ForwardingStateMachine, GroupTime, Position, RoundEvaluator, SaveSnapshot, SnapshotReader,
-    StateMachine, SyncState,
+    StateMachine, SyncState, can_retry,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::worker::fsm::shutdown_status;
@@ -164,7 +164,7 @@ impl<A: StoredApp> StoredMachine<A> {
             evaluation::wake_at::<A>(&**self.store(), self.schema_version, self.time, timeout);
         let result = match result {
             // The next entry causes another attempt.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
+            Err(error) if can_retry(&error) => return Ok(()),
             result => result?,
         };
         self.wake_at = result.as_ref().ok().copied().flatten();
@@ -224,9 +224,7 @@ impl<A: StoredApp> Evaluator for StoredMachine<A> {
         let mut retry = self.full_disk_retry();
         while let Err(failure) = self.try_replay(entries) {
             match failure {
-                ReplayError::Entry(position, error)
-                    if position > 0 && error.kind() != io::ErrorKind::StorageFull =>
-                {
+                ReplayError::Entry(position, error) if position > 0 && !can_retry(&error) => {
                     entries = &entries[..position];
                 }
                 ReplayError::Entry(_, error) | ReplayError::Transaction(error) => {

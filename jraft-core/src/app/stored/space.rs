@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Store;
 use crate::node::{Node, NodeImpl};
 use crate::service::Location;
+use crate::state_machine::can_retry;
 
 /// How often a waiting write measures the free space.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,7 +28,7 @@ impl FullDiskRetry {
         Self { node: Arc::clone(node), location: location.clone(), polls: 1 }
     }
 
-    /// Repeats `write` while the disk is full.
+    /// Repeats `write` while the disk is full, or a resource is busy.
     pub(super) fn run<T>(&mut self, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
@@ -37,13 +38,21 @@ impl FullDiskRetry {
         }
     }
 
-    /// Blocks until the next attempt is due. Fails unless the disk is full and the node is running.
+    /// Blocks until the next attempt is due. Fails unless the store allows a retry and the
+    /// node is running.
     pub(super) fn wait_after(&mut self, error: io::Error) -> io::Result<()> {
-        if error.kind() != io::ErrorKind::StorageFull {
+        if !can_retry(&error) {
             return Err(error);
         }
-        let message = "the disk has no room for a write to the database: give it more space";
-        let node = self.running_node().ok_or_else(|| io::Error::new(error.kind(), message))?;
+        let is_full = error.kind() == io::ErrorKind::StorageFull;
+        let message = if is_full {
+            "the disk has no room for a write to the database: give it more space".to_owned()
+        } else {
+            format!("a write to the database must wait: {error}")
+        };
+        let Some(node) = self.running_node() else {
+            return Err(io::Error::new(error.kind(), message));
+        };
         slog::warn!(node.env.log, "{message}");
 
         let enough = self.free_bytes() + MIN_FREED_BYTES;
@@ -54,7 +63,9 @@ impl FullDiskRetry {
             node.env.clock.sleep_blocking(POLL_INTERVAL);
         }
 
-        self.polls = (2 * self.polls).min(MAX_POLLS);
+        if is_full {
+            self.polls = (2 * self.polls).min(MAX_POLLS);
+        }
         if self.running_node().is_some() { Ok(()) } else { Err(error) }
     }
 

@@ -34,11 +34,12 @@ use crate::state_machine::{ApplyError, GroupTime};
 /// at any time. A view may outlive its store. Its reads may then fail, but it must not keep the
 /// store from being reopened.
 ///
-/// # Full disks
-/// Return [`io::ErrorKind::StorageFull`] if the call has had no effect and can be repeated. The
-/// library then waits for space, and repeats the call or the whole transaction. Any other error
-/// stops the member from applying commands until it restarts, so do not return an error that passes
-/// by itself, such as a lack of file descriptors.
+/// # Full disks and passing errors
+/// If a call has had no effect and can be repeated, return [`io::ErrorKind::StorageFull`] for a
+/// full disk, and [`io::ErrorKind::ResourceBusy`] for any other error that passes by itself, such
+/// as a lack of file descriptors. The library then waits, and repeats the call or the whole
+/// transaction. Only a call of the application that fills the leader's disk fails instead. Any
+/// other error stops the member from applying commands until it restarts.
 pub trait Store: Send + Sync + 'static {
     /// What the application writes through. It sees its own writes. Dropping it rolls it back.
     type Transaction;

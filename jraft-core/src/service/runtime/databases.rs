@@ -15,6 +15,7 @@ use jraft_storage::DatabaseDir;
 use super::Runtime;
 use super::directories::DirPath;
 use crate::node::{Node, NodeImpl};
+use crate::state_machine::can_retry;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -308,7 +309,7 @@ impl Monitored {
         let maintain = move |wait_result: Result<(), Status>| {
             if wait_result.is_ok()
                 && let Err(error) = (self.maintain)()
-                && error.kind() != io::ErrorKind::StorageFull
+                && !can_retry(&error)
                 && !is_transient_error(&error)
             {
                 let message = format!("the database has failed: {error}");

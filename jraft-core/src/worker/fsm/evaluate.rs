@@ -1,8 +1,6 @@
 //! Evaluates a round of proposals on the leader. `jraft_consensus::replication::rounds` describes
 //! rounds.
 
-use std::io;
-
 use bytes::Bytes;
 use jraft_consensus::Halted;
 use jraft_consensus::event::Event;
@@ -10,6 +8,7 @@ use jraft_consensus::replication::rounds::{EvaluatedRound, Round};
 use jraft_spi::{LogId, RaftError, Status, sim_point};
 
 use super::FsmWorker;
+use crate::state_machine::can_retry;
 use crate::sync::panic_text;
 
 impl FsmWorker {
@@ -32,8 +31,8 @@ impl FsmWorker {
 
         let cause = match self.call("apply", |machine| machine.evaluate(round)) {
             Ok(Ok(payloads)) => return Ok(payloads),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::StorageFull => {
-                return Err(Status::new(RaftError::ENOSPC, "the disk of its database is full"));
+            Ok(Err(error)) if can_retry(&error) => {
+                return Err(Status::new(RaftError::EBUSY, error.to_string()));
             }
             Ok(Err(error)) => error.to_string(),
             // The state machine catches the application's panics, so this one is from the store.
