@@ -54,11 +54,13 @@ impl Node {
     /// include everything that the group has committed. Entries that are no longer in memory are
     /// read on a background thread. The future therefore never blocks, and any executor can run it.
     ///
-    /// In a group started with `start_app` or [`start_stored`], the header that the library
-    /// adds to each command is removed, and the library's own control entries are skipped. The
-    /// command of an `App` is returned as MessagePack; decode it with `rmp_serde::from_slice`. A
-    /// request that was retried with `propose_once` is applied once, but each attempt that reached
-    /// the log is returned.
+    /// In a group started with `start_app`, the header that the library adds to each command is
+    /// removed, and the library's own control entries are skipped. The command is returned as
+    /// MessagePack; decode it with `rmp_serde::from_slice`. A request that was retried with
+    /// `propose_once` is applied once, but each attempt that reached the log is returned.
+    ///
+    /// In a group started with [`start_stored`], the result is always empty, because the log holds
+    /// the writes of commands instead of the commands.
     ///
     /// # Errors
     /// - [`Rejection::Invalid`] if `from` is 0 (`EINVAL`), or is compacted (`ELOGDELETED`).
