@@ -183,10 +183,11 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
     [ "${applied_at_kill:-0}" -gt 0 ] && break
   done
   kill_member 2 "which stays down for 20 s"
-  # If the killed process was the leader, two recently started SOFAJRaft 1.3 members may take many
-  # seconds to elect a new one. They take no snapshots until then, so start the 20 s only once
-  # there is a leader.
-  leader >/dev/null || fail "no leader within 40 s"
+  # If the killed process was the leader, two SOFAJRaft members may take many seconds to elect a new
+  # one, and one of them may then hang (see --help). They compact nothing until they commit again,
+  # so start the 20 s only once they have applied more than the killed process can have stored.
+  i=$(leader) || fail "no leader within 40 s"
+  wait_for "the other two processes commit nothing" has_applied "$i" $(($(applied "$i") + 5000))
   sleep 20
   i=$(leader) || fail "no leader within 40 s"
   log "  applied entries: $applied_at_kill on the follower, $(applied "$i") on the leader, ${kinds[$i]} process $((i + 1))"
