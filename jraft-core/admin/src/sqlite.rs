@@ -100,9 +100,9 @@ With --app-version 3, the group skips the migrations 1 to 3 of `StoredApp::migra
 later ones. If migration 1 creates the schema that the file has, the version is 1.
 
 The file is rejected if it is corrupt, violates a foreign key, or uses the row ID
-9223372036854775807. Its schema must have no virtual table, no deferred foreign key, and no name that
-starts with `jraft_`. If the schema uses the application's own SQL functions, call
-`jraft_db::sqlite::file_to_backup` from Rust instead.";
+9223372036854775807. Its schema must have no virtual table, and no name that starts with `jraft_`.
+If the schema uses the application's own SQL functions, call `jraft_db::sqlite::file_to_backup`
+from Rust instead.";
 
 const BACKUP_TO_SQLITE: &str = "\
 Convert the backup of a group or of one shard to an ordinary SQLite file

@@ -343,7 +343,35 @@ impl UserRequest {
     }
 }
 
-type SendResponse<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
+/// The transport's end of a [`Replier`].
+#[doc(hidden)]
+pub trait Respond<T>: Send + Sync {
+    fn send(self: Box<Self>, result: Result<T, Status>);
+
+    /// See [`Replier::abandoned`]. Few handlers call this, so it should cost the others nothing.
+    fn abandoned(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+}
+
+struct RespondWith<F>(F);
+
+impl<T, F: FnOnce(Result<T, Status>) + Send + Sync> Respond<T> for RespondWith<F> {
+    fn send(self: Box<Self>, result: Result<T, Status>) {
+        (self.0)(result);
+    }
+}
+
+impl<T: Send> Respond<T> for oneshot::Sender<Result<T, Status>> {
+    fn send(self: Box<Self>, result: Result<T, Status>) {
+        // The receiver may have been dropped.
+        drop((*self).send(result));
+    }
+
+    fn abandoned(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.closed())
+    }
+}
 
 /// Sends the response to one request. If dropped unused, it responds with `EINTERNAL`.
 ///
@@ -356,25 +384,19 @@ type SendResponse<T> = Box<dyn FnOnce(Result<T, Status>) + Send + Sync>;
 ///     reply.send(Ok(UserMessage::new("demo.Echo", request.body)));
 /// }
 /// ```
-pub struct Replier<T = UserMessage> {
-    send: Option<SendResponse<T>>,
-    /// Closed once the caller has stopped waiting. `None` if the transport cannot detect that.
-    caller: Option<oneshot::Sender<()>>,
-}
+pub struct Replier<T = UserMessage>(Option<Box<dyn Respond<T>>>);
 
 impl<T> Replier<T> {
     /// Creates a replier that passes the response to the closure `send`. The closure runs on the
     /// thread that uses or drops the replier.
     pub fn new(send: impl FnOnce(Result<T, Status>) + Send + Sync + 'static) -> Self {
-        Self { send: Some(Box::new(send)), caller: None }
+        Self::from_transport(RespondWith(send))
     }
 
-    /// Makes [`abandoned`](Self::abandoned) resolve once the receiver of `caller` is dropped.
+    /// Creates a replier whose transport can detect that the request is abandoned.
     #[doc(hidden)]
-    #[must_use]
-    pub fn with_caller(mut self, caller: oneshot::Sender<()>) -> Self {
-        self.caller = Some(caller);
-        self
+    pub fn from_transport(transport: impl Respond<T> + 'static) -> Self {
+        Self(Some(Box::new(transport)))
     }
 
     /// Waits until the caller has stopped waiting for the response, because its timeout has expired
@@ -386,16 +408,15 @@ impl<T> Replier<T> {
     ///
     /// Cancel safe.
     pub async fn abandoned(&mut self) {
-        match &mut self.caller {
-            Some(caller) => caller.closed().await,
-            None => std::future::pending().await,
+        if let Some(transport) = &mut self.0 {
+            transport.abandoned().await;
         }
     }
 
     /// Sends the response. An error is sent as SOFAJRaft's `ErrorResponse`.
     pub fn send(mut self, result: Result<T, Status>) {
-        if let Some(send) = self.send.take() {
-            send(result);
+        if let Some(transport) = self.0.take() {
+            transport.send(result);
         }
     }
 }
@@ -410,22 +431,17 @@ impl<T: Send + 'static> Replier<T> {
     #[expect(clippy::missing_panics_doc, reason = "a dropped replier still responds")]
     pub fn channel() -> (Self, BoxFuture<'static, Result<T, Status>>) {
         let (sender, response) = oneshot::channel();
-        let (caller, waiting) = oneshot::channel();
-        // The receiver may have been dropped.
-        let reply = Self::new(move |result| drop(sender.send(result))).with_caller(caller);
-        let response = async move {
-            let _waiting = waiting;
-            response.await.expect("a replier responds even when it is dropped")
-        };
-        (reply, Box::pin(response))
+        let response =
+            async move { response.await.expect("a replier responds even when it is dropped") };
+        (Self::from_transport(sender), Box::pin(response))
     }
 }
 
 impl<T> Drop for Replier<T> {
     fn drop(&mut self) {
-        if let Some(send) = self.send.take() {
+        if let Some(transport) = self.0.take() {
             let text = "the request was dropped without a response";
-            send(Err(Status::new(RaftError::EINTERNAL, text)));
+            transport.send(Err(Status::new(RaftError::EINTERNAL, text)));
         }
     }
 }

@@ -145,11 +145,10 @@ mod tests {
         let header = b"\x02\0\0\0\x0b\x01\x84\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\0\x09";
         let applied = Verdict::Applied { reply: "ok".into(), writes: "put".into() };
         let rejected = Verdict::Rejected(Status::new(RaftError::EINVAL, "no"));
-        let code = RaftError::EINVAL as i32;
         let cases = [
             (applied, b"\0\0\0\0\x02okput".to_vec()),
             (Verdict::Duplicate, vec![1]),
-            (rejected, [&[2][..], &code.to_be_bytes(), b"\0\0\0\x02no"].concat()),
+            (rejected, b"\x02\0\0\x03\xf7\0\0\0\x02no".to_vec()),
         ];
         for (verdict, expected) in cases {
             let payload = encode(&verdict);

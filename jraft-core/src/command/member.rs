@@ -156,9 +156,10 @@ impl ForwardingState {
         let Some(node) = node else { return };
         let hashes = Arc::clone(&self.hashes);
         hashes.put(index, StateHash::Pending);
+        // A database does not depend on the binary, so members are comparable during an upgrade.
         let AppInfo { version, has_store, .. } = self.app_info;
-        let task =
-            async move { hashes.put(index, compute_hash(save, version, has_store, &metadata)) };
+        let version = if has_store { self.recorded_app_version() } else { version };
+        let task = async move { hashes.put(index, compute_hash(save, version, &metadata)) };
         node.inner().env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
     }
 

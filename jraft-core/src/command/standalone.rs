@@ -44,10 +44,5 @@ pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
     let save = machine.on_snapshot_save()?;
     // The state consists of the application's files only: there is no metadata from the forwarding
     // layer.
-    Some(compute_hash(
-        save,
-        /* app_version */ 1,
-        /* has_store */ false,
-        /* metadata */ &[],
-    ))
+    Some(compute_hash(save, /* app_version */ 1, /* metadata */ &[]))
 }

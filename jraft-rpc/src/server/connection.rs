@@ -233,7 +233,6 @@ impl Connection {
     }
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
-    /// Keeps `waiting` until then, or until the connection closes.
     ///
     /// # Errors
     /// Returns the reason to reject an application request: it would exceed its share of this
@@ -243,7 +242,6 @@ impl Connection {
         &self,
         request: &RequestFrame,
         handler: Handler,
-        waiting: Option<oneshot::Receiver<()>>,
     ) -> Result<u64, &'static str> {
         let Context { env, options, limits, .. } = &*self.context;
         // Set a deadline. Without one, a request that never gets a response would count toward the
@@ -267,8 +265,14 @@ impl Connection {
             let is_ordered = handler == Handler::NodeInOrder;
             let position =
                 if is_ordered { Some(state.order.reserve(&request.header)) } else { None };
-            let request = Request { reply_to, position, bytes, name, deadline, _waiting: waiting };
-            Ok(state.in_flight.add(request))
+            Ok(state.in_flight.add(Request {
+                reply_to,
+                position,
+                bytes,
+                name,
+                deadline,
+                watcher: None,
+            }))
         })
     }
 
@@ -280,6 +284,11 @@ impl Connection {
     /// Sends the response to a request, unless the request has expired.
     pub(super) fn respond(&self, sequence: u64, content: Content) {
         self.with_state(|state| self.finish_request(state, sequence, content));
+    }
+
+    /// Returns a channel that closes when the request expires, or this connection is dropped.
+    pub(super) fn watch_request(&self, sequence: u64) -> oneshot::Receiver<()> {
+        self.state.lock().in_flight.watch(sequence)
     }
 
     pub(super) fn expire_requests(&self, now: MonoTime) {

@@ -1,12 +1,12 @@
 //! Authorizes and decodes requests, and routes them to the node or the application.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::message::{AppendKind, RaftRequest};
-use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
+use jraft_spi::rpc::{Replier, Respond, UserProcessor, UserRequest};
 use jraft_spi::{RaftError, Status};
-use tokio::sync::oneshot;
 
 use super::access::{denial_reason, impersonation_reason, max_body_bytes, required_access};
 use super::connection::Connection;
@@ -184,8 +184,7 @@ fn track_request<T: 'static>(
     handler: Handler,
     to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
-    let (caller, waiting) = (handler == Handler::Application).then(oneshot::channel::<()>).unzip();
-    let sequence = match connection.track_request(request, handler, waiting) {
+    let sequence = match connection.track_request(request, handler) {
         Ok(sequence) => sequence,
         Err(reason) => {
             let reply_to = ReplyTo::for_request(request);
@@ -194,18 +193,36 @@ fn track_request<T: 'static>(
             return None;
         }
     };
-    // A strong reference would form a cycle: the node holds the replier, and the connection holds
-    // the node.
     let connection = Arc::downgrade(connection);
-    let reply = Replier::new(move |result| {
-        if let Some(connection) = connection.upgrade() {
-            connection.respond(sequence, result.map_or_else(Content::Error, to_content));
+    Some(Replier::from_transport(TrackedRequest { connection, sequence, to_content }))
+}
+
+/// A request that waits for the response of its handler.
+struct TrackedRequest<T> {
+    /// A strong reference would form a cycle: the node holds the replier, and the connection holds
+    /// the node.
+    connection: Weak<Connection>,
+    sequence: u64,
+    to_content: fn(T) -> Content,
+}
+
+impl<T> Respond<T> for TrackedRequest<T> {
+    fn send(self: Box<Self>, result: Result<T, Status>) {
+        if let Some(connection) = self.connection.upgrade() {
+            connection.respond(self.sequence, result.map_or_else(Content::Error, self.to_content));
         }
-    });
-    Some(match caller {
-        Some(caller) => reply.with_caller(caller),
-        None => reply,
-    })
+    }
+
+    fn abandoned(&mut self) -> BoxFuture<'_, ()> {
+        let connection = self.connection.upgrade();
+        let watch = connection.map(|connection| connection.watch_request(self.sequence));
+        Box::pin(async move {
+            if let Some(watch) = watch {
+                // The channel never gets a value.
+                drop(watch.await);
+            }
+        })
+    }
 }
 
 fn handle_user_request(

@@ -56,8 +56,8 @@ pub(super) struct Request {
     pub(super) name: Option<Box<[u8]>>,
     /// When the sender's timeout expires.
     pub(super) deadline: MonoTime,
-    /// Dropping this notifies an application's handler that the request is abandoned.
-    pub(super) _waiting: Option<oneshot::Receiver<()>>,
+    /// Set if the handler watches for the end of the request, which drops this.
+    pub(super) watcher: Option<oneshot::Sender<()>>,
 }
 
 impl InFlight {
@@ -103,6 +103,15 @@ impl InFlight {
         }
         self.requests.insert(self.last_sequence, request);
         self.last_sequence
+    }
+
+    /// Returns a channel that closes when the request is removed, or at once if it has been.
+    pub(super) fn watch(&mut self, sequence: u64) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        if let Some(request) = self.requests.get_mut(&sequence) {
+            request.watcher = Some(sender);
+        }
+        receiver
     }
 
     /// Removes a request. Returns `None` if it has already expired.

@@ -85,10 +85,9 @@ pub enum StateHash {
     Pending,
     /// The member has computed the hash.
     Computed {
-        /// The member's `App::VERSION`. Hashes from different versions are not comparable.
+        /// The member's `App::VERSION`, or the schema version of a `StoredApp`. Hashes from
+        /// different versions are not comparable.
         app_version: u32,
-        /// Whether the member runs a `StoredApp`, whose hash is not comparable to that of an `App`.
-        has_store: bool,
         /// The name, length and checksum of each file of the encoded state.
         hash: String,
     },
@@ -222,13 +221,12 @@ impl HashCheck {
         self.states().len() == 1 && self.members.values().all(StateHash::is_computed)
     }
 
-    /// Returns each application version in use and whether it has a store, with one member that
-    /// runs it.
-    fn app_versions(&self) -> BTreeMap<(u32, bool), &PeerId> {
+    /// Returns each application version in use, with one member that runs it.
+    fn app_versions(&self) -> BTreeMap<u32, &PeerId> {
         let mut versions = BTreeMap::new();
         for (peer, hash) in &self.members {
-            if let StateHash::Computed { app_version, has_store, .. } = hash {
-                versions.insert((*app_version, *has_store), peer);
+            if let StateHash::Computed { app_version, .. } = hash {
+                versions.insert(*app_version, peer);
             }
         }
         versions
@@ -256,9 +254,8 @@ impl fmt::Display for HashCheck {
             }
             [peers] => write!(f, "{} have the same state at index {index}", format_peers(peers))?,
             _ if self.app_versions().len() > 1 => {
-                for ((version, has_store), peer) in self.app_versions() {
-                    let place = if has_store { " on a database" } else { "" };
-                    write!(f, "{peer} runs application version {version}{place}; ")?;
+                for (version, peer) in self.app_versions() {
+                    write!(f, "{peer} runs application version {version}; ")?;
                 }
                 f.write_str("retry when all members run the same version")?;
             }
@@ -308,11 +305,7 @@ mod tests {
     /// Returns a member's recent hashes: the given strings at log indexes 1, 2 and so on, all
     /// computed by application version `app_version`.
     fn hashes(app_version: u32, hashes: &[&str]) -> StateHashes {
-        let computed = |hash: &&str| StateHash::Computed {
-            app_version,
-            has_store: false,
-            hash: (*hash).to_owned(),
-        };
+        let computed = |hash: &&str| StateHash::Computed { app_version, hash: (*hash).to_owned() };
         (1..).map(LogIndex).zip(hashes.iter().map(computed)).collect()
     }
 

@@ -35,14 +35,9 @@ impl LocalHashes {
 /// Hashes the application's state by saving a snapshot whose contents are discarded. The result is
 /// a string with the name, size and CRC of each snapshot file. `metadata`, which is the library's
 /// part of the replicated state, is hashed as one more file.
-pub(crate) fn compute_hash(
-    save: SaveSnapshot,
-    app_version: u32,
-    has_store: bool,
-    metadata: &[u8],
-) -> StateHash {
+pub(crate) fn compute_hash(save: SaveSnapshot, app_version: u32, metadata: &[u8]) -> StateHash {
     match hash_files(save, metadata) {
-        Ok(hash) => StateHash::Computed { app_version, has_store, hash },
+        Ok(hash) => StateHash::Computed { app_version, hash },
         Err(reason) => StateHash::Unavailable(reason),
     }
 }
