@@ -191,16 +191,21 @@ impl NodeState {
 
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
         step.record(LogEvent::SnapshotFailed(reason.status()));
-        let is_full = self.snapshots.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+        let job = self.snapshots.job.take();
+        let is_full = job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+        // The leader decides when to repeat an install. It must not delay this node's saves, which
+        // a peer needs at once if this node becomes the leader.
+        if let Some(install) = job.and_then(|job| job.install) {
+            step.reject(install.reply, reason);
+            return;
+        }
+
         let retry_at = step.now + SNAPSHOT_RETRY_DELAY;
         match &mut self.snapshots.checkpoints {
             Some(checkpoints) if is_full => checkpoints.no_full_before = retry_at,
             _ => self.snapshots.no_save_before = retry_at,
         }
-
-        if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
-            step.reject(install.reply, reason);
-        } else if !self.resume_suspended_save(step) {
+        if !self.resume_suspended_save(step) {
             self.reject_snapshot_requests(&reason, step);
         }
     }

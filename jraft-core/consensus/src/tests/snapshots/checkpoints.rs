@@ -93,3 +93,16 @@ fn checkpoint_suspends_save_for_peer_whose_entries_are_retained() {
     node.on_event(full, published(10));
     assert!(node.state.snapshots.has_copy_for_peers());
 }
+
+#[test]
+fn only_failed_save_delays_snapshot_for_peer() {
+    let mut node = follower(2, 0);
+    let disk_full = || SnapshotEvent::Failed(Status::new(RaftError::EIO, "no space left"));
+    let (install, _response) = node.install(30);
+    node.on_event(job_id(&install), disk_full());
+    assert!(node.state.can_save_full_snapshot(node.now));
+
+    let save = node.request_backup(20);
+    node.on_event(job_id(&save), disk_full());
+    assert!(!node.state.can_save_full_snapshot(node.now));
+}
