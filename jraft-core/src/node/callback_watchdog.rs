@@ -73,7 +73,8 @@ impl NodeImpl {
 
     /// Reports the current state machine call as a migration, which may take any time.
     pub(crate) fn mark_call_as_migration(&self) {
-        if let Some(call) = &mut *self.lifecycle.running_fsm_call.lock() {
+        let mut running_call = self.lifecycle.running_fsm_call.lock();
+        if let Some(call) = &mut *running_call {
             call.method = MIGRATION_METHOD;
         }
     }
