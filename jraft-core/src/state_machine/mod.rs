@@ -19,6 +19,7 @@ pub(crate) use self::evaluator::can_retry;
     not(feature = "sim"),
     allow(unreachable_pub, reason = "the simulator exports these")
 )]
+#[cfg_attr(not(feature = "wal"), allow(unused_imports, reason = "a store needs a directory"))]
 pub use self::evaluator::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
 pub(crate) use self::hosted::{DATABASE_FILE, HostedMachine, LIBRARY_STATE_FILE, hosted};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]

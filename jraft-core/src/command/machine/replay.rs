@@ -30,6 +30,11 @@ impl EnvelopeMachine {
             self.check_supported(versions)?;
             version = version.max(versions.app_version);
         }
+        if version > self.version
+            && let Some(member) = self.forwarding.member()
+        {
+            member.node.inner().mark_call_as_migration();
+        }
 
         if !self.is_in_database {
             let stored_len = self.store_writes(&batch, remaining, version, entries)?;

@@ -66,7 +66,7 @@ impl Fixture {
                     !is_full || matches!(mode, PushMode::Reject),
                     "a waiting caller must not get `Busy`"
                 );
-                assert_eq!(*rejected.into_task().data, [number]);
+                assert_eq!(*rejected.into_task().0.data, [number]);
                 return false;
             }
         }
