@@ -16,6 +16,10 @@ const NANOS_PER_REQUEST: u64 = 5_000_000;
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 /// What the evaluation adds to that: the reply, and the writes in place of the command.
 const EVALUATION_OVERHEAD_BYTES: u64 = 96;
+/// An upper bound for the size of the simulated state in a snapshot, most of which is padding.
+const SNAPSHOT_STATE_BYTES: u64 = 7_000;
+/// What an entry can add to a snapshot: its request ID and its reply.
+const SNAPSHOT_BYTES_PER_ENTRY: u64 = 64;
 
 /// Runs until all groups have converged. Returns `false` after a violation, or if they need more
 /// than `timeout` nanoseconds in addition to the time for their lag.
@@ -51,7 +55,21 @@ pub(crate) fn catch_up_nanos(world: &World) -> u64 {
     let round_trips = entries.div_ceil(entries_per_request) * NANOS_PER_REQUEST;
     // A bandwidth of 0 is unlimited.
     let transmission = (entries * entry_bytes * 1_000_000_000).checked_div(plan.net.uplink);
-    round_trips + transmission.unwrap_or(0)
+    round_trips + transmission.unwrap_or(0) + throttled_transfer_nanos(world)
+}
+
+/// Returns the time that the option `snapshot_bytes_per_sec` adds, if each member of a group that
+/// lags needs a snapshot. All transfers of a node share that rate.
+fn throttled_transfer_nanos(world: &World) -> u64 {
+    let mut bytes = 0;
+    for group in world.groups.iter().filter(|group| missing_entries(world, group) > 0) {
+        let committed = group.checker.lock().facts.committed.len() as u64;
+        let followers = world.nodes.len() as u64 - 1;
+        bytes += followers * (SNAPSHOT_STATE_BYTES + committed * SNAPSHOT_BYTES_PER_ENTRY);
+    }
+    // A rate of 0 is unlimited.
+    let rate = world.plan().threshold("snapshot_bytes_per_sec", 0);
+    (bytes * 1_000_000_000).checked_div(rate).unwrap_or(0)
 }
 
 /// Returns how many entries the members of `group` have yet to apply, in total. A member that is
