@@ -80,8 +80,8 @@ pub trait StoredApp: 'static {
     /// entry (32 MiB by default), so fill a large table with one SQL statement, or with commands.
     ///
     /// # Errors
-    /// After an error or a panic, the group keeps its version and its data, and the status of each
-    /// member shows the error. The old binary can still return. The next leader tries again.
+    /// After an error or a panic, the group keeps its version and its data, and its status shows
+    /// the error. The old binary can still return. The next leader tries again.
     fn migrate(_db: &TransactionOf<Self>, _version: u32) -> Result<(), ApplyError> {
         Ok(())
     }
