@@ -57,6 +57,13 @@ pub(crate) fn read_field(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
     if bytes.len() == len { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
+/// Removes a field from the start of `input`, without a copy. Returns `None` if it is truncated.
+pub(crate) fn take_field<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (len, rest) = input.split_first_chunk()?;
+    *input = rest;
+    input.split_off(..u32::from_be_bytes(*len) as usize)
+}
+
 pub(crate) fn read_array<const N: usize>(input: &mut dyn BufRead) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     input.read_exact(&mut bytes)?;

@@ -15,6 +15,8 @@
 
 use std::io;
 
+use crate::files::take_field;
+
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const CLEAR: u8 = 3;
@@ -52,24 +54,19 @@ impl<'a> Change<'a> {
 
     /// Removes the first change from `input`.
     pub(super) fn decode(input: &mut &'a [u8]) -> io::Result<Self> {
-        let tag = take(input, 1)?[0];
+        let tag = *input.split_off_first().ok_or_else(malformed)?;
         Ok(match tag {
-            PUT => Self::Put { key: take_field(input)?, value: take_field(input)? },
-            DELETE => Self::Delete { key: take_field(input)? },
-            CLEAR => Self::Clear { start: take_field(input)?, end: Some(take_field(input)?) },
-            CLEAR_FROM => Self::Clear { start: take_field(input)?, end: None },
+            PUT => Self::Put { key: field(input)?, value: field(input)? },
+            DELETE => Self::Delete { key: field(input)? },
+            CLEAR => Self::Clear { start: field(input)?, end: Some(field(input)?) },
+            CLEAR_FROM => Self::Clear { start: field(input)?, end: None },
             _ => return Err(malformed()),
         })
     }
 }
 
-fn take_field<'a>(input: &mut &'a [u8]) -> io::Result<&'a [u8]> {
-    let len = take(input, LENGTH_BYTES)?.try_into().expect("the length has four bytes");
-    take(input, u32::from_be_bytes(len) as usize)
-}
-
-fn take<'a>(input: &mut &'a [u8], len: usize) -> io::Result<&'a [u8]> {
-    input.split_off(..len).ok_or_else(malformed)
+fn field<'a>(input: &mut &'a [u8]) -> io::Result<&'a [u8]> {
+    take_field(input).ok_or_else(malformed)
 }
 
 fn malformed() -> io::Error {

@@ -29,7 +29,7 @@ use super::dump;
 use super::functions::Inputs;
 use super::sql::Directive;
 use super::writer::{Outcome, Writer};
-use crate::files::{read_array, write_field};
+use crate::files::{read_array, take_field, write_field};
 
 const FORMAT: u8 = 1;
 
@@ -219,8 +219,7 @@ impl<'a> Replay<'a> {
     }
 
     fn read_sql(&mut self) -> io::Result<&'a str> {
-        let len = u32::from_be_bytes(read_array(&mut self.input)?);
-        let field = self.input.split_off(..len as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let field = take_field(&mut self.input).ok_or(io::ErrorKind::UnexpectedEof)?;
         str::from_utf8(field).map_err(io::Error::other)
     }
 }
