@@ -4,11 +4,13 @@ use std::any::type_name;
 use std::future::Future;
 use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use futures_util::future::maybe_done;
 use jraft_consensus::Rejection;
 use jraft_spi::env::{Env, MonoTime, SpawnTarget};
 use jraft_spi::identity::{Access, Identity};
@@ -344,13 +346,16 @@ where
         }
 
         let mut buffer = BytesMut::new();
+        // The queries share one watch, because each takes an allocation and the connection's lock.
+        let mut abandoned = pin!(maybe_done(replier.abandoned()));
         let respond_by = self.env().clock.now() + MAX_QUERY_BATCH_TIME;
         while !space.is_full
             && let Some((position, query)) = queries.pop()
         {
             let answer = match &barrier {
                 Ok(index) => {
-                    self.answer(query, &mut buffer, replier).await.map(|answer| (*index, answer))
+                    let answer = self.answer(query, &mut buffer, abandoned.as_mut()).await;
+                    answer.map(|answer| (*index, answer))
                 }
                 Err(error) => Err(error.clone().into()),
             };
@@ -371,12 +376,12 @@ where
         &self,
         query: P::Query,
         buffer: &mut BytesMut,
-        replier: &mut Replier,
+        abandoned: impl Future<Output = ()>,
     ) -> Result<Bytes, Status> {
         let answer = async { Ok(encode_reply(buffer, &(self.query)(query).await?)) };
         tokio::select! {
             biased;
-            () = replier.abandoned() => {
+            () = abandoned => {
                 Err(Status::new(RaftError::ETIMEDOUT, "the client has stopped waiting"))
             }
             result = AssertUnwindSafe(answer).catch_unwind() => {
