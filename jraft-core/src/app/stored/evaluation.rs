@@ -52,6 +52,19 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         Ok(Self { store, transaction: store.begin()?, status, reply_buffer: BytesMut::new() })
     }
 
+    /// Runs `on_time` and, unless that fails, `apply`.
+    fn run_command(
+        &mut self,
+        context: &EvaluationContext,
+        command: &[u8],
+        writes: &mut Vec<u8>,
+    ) -> io::Result<Result<Bytes, Failure>> {
+        match self.on_time(context, writes)? {
+            Ok(()) => self.apply(context, command, writes),
+            Err(failure) => Ok(Err(failure)),
+        }
+    }
+
     /// Runs `on_time`, and adds its writes to `writes`.
     fn on_time(
         &self,
@@ -112,12 +125,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
-        let result = match self.on_time(context, &mut writes) {
-            Ok(Ok(())) => self.apply(context, command, &mut writes),
-            Ok(Err(failure)) => Ok(Err(failure)),
-            Err(error) => Err(error),
-        };
-        let result = match result {
+        let result = match self.run_command(context, command, &mut writes) {
             // A retry would fill the disk again, and delay the commands that could free space.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 let message = "the leader's disk has no room for its writes".to_owned();

@@ -272,16 +272,14 @@ impl Directory {
 
     async fn run_monitor(self: Arc<Self>, env: Env) {
         for check in 0_u64.. {
-            let is_maintenance_due = check.is_multiple_of(CHECKS_PER_MAINTENANCE);
             // A check can create the ballast, so none may follow the shutdown of the last node.
-            let mut running = Vec::new();
-            if is_maintenance_due || !self.has_running_node() {
-                let Some(stores) = self.retain_running() else { return };
-                running = stores;
+            if !self.has_running_node() && self.retain_running().is_none() {
+                return;
             }
 
             let free_bytes = self.check_space().map_or(0, |space| space.free_bytes);
-            if is_maintenance_due {
+            if check.is_multiple_of(CHECKS_PER_MAINTENANCE) {
+                let Some(running) = self.retain_running() else { return };
                 let used_bytes = self.files.used_bytes();
                 for store in running {
                     store.schedule_maintenance(used_bytes, free_bytes);
