@@ -77,8 +77,8 @@ pub(super) enum Reader<V> {
     Database {
         open_view: OpenView<V>,
         permits: Arc<Semaphore>,
-        /// Whether the database had a schema when it was opened. After a crash, the log tells that
-        /// only once the group has a leader, which a local read does not need.
+        /// Whether the database had a schema when it was opened. A local read must not wait for a
+        /// leader, and after a crash the version in the log is unknown until there is one.
         was_migrated: Arc<AtomicBool>,
     },
 }

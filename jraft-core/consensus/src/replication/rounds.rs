@@ -127,8 +127,8 @@ impl RoundQueue {
         self.payloads.push_back(payload);
     }
 
-    /// Removes the `count` payloads whose entries follow `base`. Each caller whose last payload is
-    /// among them goes on to wait for the commit.
+    /// Removes the `count` payloads whose entries follow `base`. Passes each caller whose last
+    /// payload is among them to the node driver, which responds once that entry commits.
     fn remove_appended(&mut self, base: LogId, count: usize, step: &mut Step) {
         for payload in self.payloads.drain(..count) {
             self.bytes -= PROPOSAL_OVERHEAD_BYTES + payload.len();

@@ -43,7 +43,7 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     store: Option<Arc<DynStore<A>>>,
     /// The same store for handles, which must not keep it open after a shutdown.
     weak_store: Arc<OnceLock<Weak<DynStore<A>>>>,
-    /// Tells handles whether `on_open` has found a schema.
+    /// Whether the database had a schema when it was opened. Shared with the handles.
     was_migrated: Arc<AtomicBool>,
     /// A fault of the database that no entry has caused. The next maintenance stops the node.
     fault: Arc<OnceLock<String>>,
