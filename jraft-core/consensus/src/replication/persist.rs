@@ -73,6 +73,8 @@ impl NodeState {
         meta.forced_conf = self.membership.forced_conf.clone();
         meta.incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         meta.lost_data = self.membership.lost_data;
+        // Once the log is reset, it starts after the snapshot, so a lost snapshot leaves a gap.
+        meta.min_last_index = self.persist.pending_log_reset.map_or(LogIndex::ZERO, LogIndex::prev);
         meta.start_method = Some(self.setup.start_method);
         meta.divergence = self.membership.divergence.clone();
         meta
@@ -81,10 +83,10 @@ impl NodeState {
     /// Issues a log write, after which the log ends at `last`. If `RaftMeta` has changed, its write
     /// is issued first.
     pub(crate) fn persist_log_change(&mut self, write: Write, last: LogIndex, step: &mut Step) {
+        self.persist_meta(step);
         if let Some(next) = self.persist.pending_log_reset.take() {
             self.persist_log_change(Write::Log(LogChange::Reset(next)), next.prev(), step);
         }
-        self.persist_meta(step);
         let write_id = self.persist.writes.allocate_write_id();
         self.log.record_write(write_id, last);
         self.health.disk.start_timing(write_id, step.now);

@@ -180,6 +180,8 @@ pub struct StablePbMeta {
     pub checksum: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "111")]
     pub lost_data: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "112")]
+    pub min_last_index: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "109")]
     pub start_method: ::core::option::Option<u64>,
 }

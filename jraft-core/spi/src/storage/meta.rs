@@ -44,6 +44,11 @@ pub struct RaftMeta {
     /// Whether the node has lost entries or votes, and has not seen a committed configuration with
     /// its new incarnation since. Such a node does not vote.
     pub lost_data: bool,
+    /// The index that the log or the snapshot must reach at the next start, or 0.
+    ///
+    /// A node that has lost the end of its log sets this to the last index of its snapshot. The
+    /// rest of the log looks complete, so nothing else would reveal a later loss of that snapshot.
+    pub min_last_index: LogIndex,
     /// A detected log divergence. While this field is set, the node does not participate in the
     /// group, so that the leader's conflicting entries cannot overwrite the node's log.
     pub divergence: Option<LogDivergence>,
@@ -93,6 +98,7 @@ impl RaftMeta {
             cluster_id: self.cluster_id.to_wire().collect(),
             incarnation: Some(self.incarnation).filter(|incarnation| *incarnation != 0),
             lost_data: self.lost_data.then_some(true),
+            min_last_index: Some(self.min_last_index.0).filter(|index| *index != 0),
             forced_conf: self.forced_conf.as_ref().map(|forced| forced.members.to_string()),
             forced_conf_term: self.forced_conf.as_ref().map(|forced| forced.up_to_term.0),
             diverged_leader: self
@@ -130,6 +136,7 @@ impl RaftMeta {
         meta.cluster_id = ClusterId::from_wire(&message.cluster_id);
         meta.incarnation = message.incarnation.unwrap_or_default();
         meta.lost_data = message.lost_data.unwrap_or_default();
+        meta.min_last_index = LogIndex(message.min_last_index.unwrap_or_default());
         if let Some(number) = message.start_method {
             let unknown = || malformed(format!("unknown start method {number}"));
             meta.start_method = Some(StartMethod::from_number(number).ok_or_else(unknown)?);
@@ -183,6 +190,7 @@ mod tests {
             }),
             incarnation: 7,
             lost_data: true,
+            min_last_index: LogIndex(6),
             start_method: Some(StartMethod::App),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
@@ -199,11 +207,8 @@ mod tests {
         assert_eq!(plain_meta.encode(), b"\x08\x03\x12\x03a:1\xe5\x06\xef\xf7\xe0\x1d");
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
-            \x3a\x31\xd8\x06\x02\xe5\x06\x1d\x43\x47\xfc";
-        assert_eq!(
-            RaftMeta { lost_data: false, start_method: None, ..all_fields() }.encode(),
-            expected
-        );
+            \x3a\x31\xd8\x06\x02\xe8\x06\x02\xf8\x06\x01\x80\x07\x06\xe5\x06\x8d\xfc\x5c\xa6";
+        assert_eq!(all_fields().encode(), expected);
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(crate) struct Stored<'a> {
 impl Stored<'_> {
     /// Describes what the node has lost. Returns `None` if its data is complete.
     fn data_loss(&self) -> Option<String> {
-        self.log.data_loss.clone().or_else(|| self.gap()).or_else(|| self.meta_loss())
+        self.log.data_loss.clone().or_else(|| self.gap()).or_else(|| self.meta_mismatch())
     }
 
     /// Fails if nothing shows that the group's leaders record the incarnation of `id`, which has
@@ -109,6 +109,7 @@ impl Stored<'_> {
         // The operator forced that configuration on the data as it was before the loss.
         meta.forced_conf = None;
         meta.incarnation = new_incarnation.max(1);
+        meta.min_last_index = self.snapshot.last.id.index;
         Ok(meta)
     }
 
@@ -135,7 +136,8 @@ impl Stored<'_> {
         })
     }
 
-    fn meta_loss(&self) -> Option<String> {
+    /// Describes how the metadata contradicts the log and the snapshot, if it does.
+    fn meta_mismatch(&self) -> Option<String> {
         let last = self.last_index();
         let last_term = self.last_term();
         match self.meta {
@@ -145,6 +147,9 @@ impl Stored<'_> {
             Some(RaftMeta { term, .. }) if last_term > *term => {
                 Some(format!("the log ends in term {last_term}, but the metadata has term {term}"))
             }
+            Some(RaftMeta { min_last_index, .. }) if last < *min_last_index => Some(format!(
+                "the log ends at index {last}, and the snapshot up to {min_last_index} was lost"
+            )),
             _ => None,
         }
     }
@@ -248,6 +253,27 @@ mod tests {
         let members = "a:1".parse().unwrap();
         meta.forced_conf = Some(ForcedConfiguration { members, up_to_term: Term(3) });
         assert_eq!(meta_after_loss("a:1", Some(&meta)).unwrap(), expected);
+    }
+
+    #[test]
+    fn detects_loss_of_snapshot_after_loss_of_log() {
+        let id = NodeId { group: "g".parse().unwrap(), peer: peer("a:1") };
+        let log = &log();
+        let mut snapshot = OpenedSnapshot::default();
+        snapshot.last = log.configurations[0].clone();
+        snapshot.last.id.index = LogIndex(7);
+        let meta = RaftMeta::new(Term(3), None);
+        let stored =
+            Stored { meta: Some(&meta), log, snapshot: &snapshot, bootstraps_alone: false };
+        let loss = stored.data_loss().unwrap();
+        let meta = stored.meta_after_loss(&id, &loss, /* new_incarnation */ 9).unwrap();
+
+        let stored = Stored { meta: Some(&meta), snapshot: &OpenedSnapshot::default(), ..stored };
+        let loss = stored.data_loss().unwrap();
+        assert_eq!(loss, "the log ends at index 1, and the snapshot up to 7 was lost");
+
+        let meta = stored.meta_after_loss(&id, &loss, /* new_incarnation */ 10).unwrap();
+        assert_eq!(Stored { meta: Some(&meta), ..stored }.data_loss(), None);
     }
 
     #[test]
