@@ -29,12 +29,10 @@ pub enum Error {
     /// The command of a [`StoredApp`](crate::StoredApp) has failed, and changed nothing.
     ///
     /// The error is committed like a reply, so a retry with the same request ID returns it again.
+    /// If the group has evicted the reply by then, only the message is lost.
     #[error("the command failed: {0}")]
     Command(CommandError),
     /// The command was applied, but its reply is not available. Do not retry it.
-    ///
-    /// With a `StoredApp`, an evicted reply may have been an [`Error::Command`], so read the state
-    /// to find out what the command did.
     #[error("applied at index {index}, but {}", reason.message())]
     ReplyUnavailable {
         /// The index at which the command was applied.
@@ -107,8 +105,7 @@ impl Error {
     }
 
     pub(crate) fn reply_evicted(index: LogIndex) -> Self {
-        let reason =
-            Status::new(RaftError::ENOENT, "the reply was evicted, and may have been an error");
+        let reason = Status::new(RaftError::ENOENT, "the reply was evicted");
         Self::ReplyUnavailable { index, reason }
     }
 

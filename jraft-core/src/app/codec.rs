@@ -13,17 +13,14 @@ use serde::de::DeserializeOwned;
 
 use super::shape::{ShapeError, check_depth_and_length};
 use super::strict;
+use crate::command::FAILURE_PREFIX;
 use crate::error::{CommandError, Error};
 
 /// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
-/// The first byte of an error in place of a reply. Its kind and its message follow. No MessagePack
-/// value starts with this byte.
-const ERROR: u8 = 0xc1;
-/// The command was applied, but its reply could not be encoded.
-const UNENCODABLE_REPLY: u8 = 0;
-/// The command has failed, and changed nothing.
-const FAILED_COMMAND: u8 = 1;
+/// The start of the reply to a command that was applied, but whose reply could not be encoded. The
+/// error follows. Like [`FAILURE_PREFIX`], this starts no MessagePack value.
+const UNENCODABLE_PREFIX: [u8; 2] = [0xc1, 0];
 /// The size of the buffer that consecutive replies share, and the free space at which it is
 /// replaced.
 const REPLY_BUFFER: usize = 1024;
@@ -98,7 +95,7 @@ pub(crate) fn encode_reply(buffer: &mut BytesMut, reply: &impl Serialize) -> Byt
     }
     if let Err(error) = rmp_serde::encode::write_named(&mut buffer.writer(), reply) {
         buffer.clear();
-        buffer.put_slice(&[ERROR, UNENCODABLE_REPLY]);
+        buffer.put_slice(&UNENCODABLE_PREFIX);
         buffer.put_slice(error.to_string().as_bytes());
     }
     buffer.split().freeze()
@@ -108,17 +105,20 @@ pub(crate) fn encode_reply(buffer: &mut BytesMut, reply: &impl Serialize) -> Byt
 /// like a reply.
 #[cfg(feature = "wal")]
 pub(super) fn encode_failure(message: &str) -> Bytes {
-    [&[ERROR, FAILED_COMMAND], message.as_bytes()].concat().into()
+    [&FAILURE_PREFIX, message.as_bytes()].concat().into()
 }
 
 /// Decodes the reply to the command at `index`, or the error in its place.
 pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8], index: LogIndex) -> Result<O, Error> {
-    let message = match bytes {
-        [ERROR, FAILED_COMMAND, message @ ..] => {
-            let message = String::from_utf8_lossy(message).into_owned();
+    let message = match bytes.split_first_chunk() {
+        Some((&FAILURE_PREFIX, message)) => {
+            let message = match message {
+                [] => "its error message is empty, or has been evicted".to_owned(),
+                _ => String::from_utf8_lossy(message).into_owned(),
+            };
             return Err(Error::Command(CommandError::new(index, message)));
         }
-        [ERROR, UNENCODABLE_REPLY, error @ ..] => {
+        Some((&UNENCODABLE_PREFIX, error)) => {
             format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
         }
         _ => match decode_leniently(bytes) {

@@ -90,7 +90,7 @@ pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;
 pub(crate) use self::requirements::Requirements;
-pub(crate) use self::result::{AppliedReply, CommandResult};
+pub(crate) use self::result::{AppliedReply, CommandResult, FAILURE_PREFIX};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};
 pub(crate) use self::wake_timer::WakeTimer;

@@ -12,6 +12,10 @@ use crate::error::Error;
 use crate::rejection;
 use crate::state_machine::Slot;
 
+/// The start of the reply to a command that has failed, and changed nothing. The message follows.
+/// No MessagePack value starts with these bytes.
+pub(crate) const FAILURE_PREFIX: [u8; 2] = [0xc1, 1];
+
 // The second byte of an encoded result, which identifies its kind.
 const COMMITTED: u8 = 0;
 const REJECTED: u8 = 1;

@@ -54,7 +54,8 @@ impl Output {
             Self::AppliedIndex(last) => (6, last),
             Self::Failed => (7, 0),
         };
-        [number, kind, value].iter().flat_map(|word| word.to_le_bytes()).collect()
+        // A reply that started with the number could look like the error of a `StoredApp`.
+        [kind, number, value].iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
     /// Like [`Self::encode`], but as MessagePack, for a remote client.
@@ -69,7 +70,7 @@ impl Output {
 
     /// Decodes the operation number and the output.
     pub fn decode(bytes: &[u8]) -> Option<(u64, Self)> {
-        let [number, kind, value] = decode_words(bytes)?;
+        let [kind, number, value] = decode_words(bytes)?;
         let output = match kind {
             0 => Self::Written,
             1 => Self::Value(None),

@@ -11,3 +11,4 @@ pub(crate) mod request_table;
 pub(super) mod round_keys;
 pub(crate) mod sessions;
 pub(crate) mod sorted_deque;
+mod stored_reply;

@@ -26,13 +26,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogIndex, RaftError, Status};
-use smallvec::SmallVec;
 
 use super::request_id::RequestId;
 use super::sorted_deque::SortedDeque;
+use super::stored_reply::StoredReply;
 use crate::command::result::CommandResult;
 use crate::state_machine::GroupTime;
 
@@ -85,16 +84,7 @@ pub(crate) struct DedupTable {
 struct DedupEntry {
     index: LogIndex,
     fingerprint: Fingerprint,
-    reply: Option<StoredReply>,
-}
-
-/// A reply that is kept for retries. Most are short enough to need no allocation.
-pub(crate) type StoredReply = SmallVec<[u8; 16]>;
-
-impl DedupEntry {
-    fn reply_len(&self) -> usize {
-        self.reply.as_ref().map_or(0, |reply| reply.len())
-    }
+    reply: StoredReply,
 }
 
 /// A hash of an encoded command. Snapshots store it, so the function must not change.
@@ -171,16 +161,13 @@ impl DedupTable {
         if entry.fingerprint != fingerprint {
             return Some(CommandResult::IdReused(entry.index));
         }
-        Some(match &entry.reply {
-            Some(reply) => CommandResult::Committed(entry.index, Bytes::copy_from_slice(reply)),
-            None => CommandResult::ReplyEvicted(entry.index),
-        })
+        Some(entry.reply.to_result(entry.index))
     }
 
     /// Records that a new request is applied at `index`, and evicts the oldest request if the table
     /// is full.
     fn insert(&mut self, id: RequestId, index: LogIndex, fingerprint: Fingerprint) {
-        self.requests.insert(id, DedupEntry { index, fingerprint, reply: None });
+        self.requests.insert(id, DedupEntry { index, fingerprint, reply: StoredReply::default() });
         if self.is_future(id) {
             self.future_ids += 1;
         }
@@ -191,10 +178,10 @@ impl DedupTable {
 
     fn evict_oldest(&mut self) {
         let Some((oldest, entry)) = self.requests.pop_first() else { return };
-        self.reply_bytes -= entry.reply_len();
+        self.reply_bytes -= entry.reply.evictable_len();
         if self.is_future(oldest) {
             self.future_ids -= 1;
-            self.future_reply_bytes -= entry.reply_len();
+            self.future_reply_bytes -= entry.reply.evictable_len();
         }
         self.horizon = Some(oldest);
     }
@@ -208,7 +195,7 @@ impl DedupTable {
             let entries = self.requests.iter_mut_from(old_first_future_id);
             for (_, entry) in entries.take_while(|(id, _)| *id < first_future_id) {
                 self.future_ids -= 1;
-                self.future_reply_bytes -= entry.reply_len();
+                self.future_reply_bytes -= entry.reply.evictable_len();
             }
         }
         if self.future_ids == 0 {
@@ -275,16 +262,19 @@ impl DedupTable {
     /// Future IDs may use a quarter of the space, so that they cannot displace all other replies.
     pub(crate) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
         let is_evicted = self.last_evicted_reply.is_some_and(|last| id <= last);
-        let future_bytes = if self.is_future(id) { reply.len() } else { 0 };
-        let has_room = self.future_reply_bytes + future_bytes <= max_reply_bytes() / 4;
+        let is_future = self.is_future(id);
+        let has_room = !is_future || self.future_reply_bytes + reply.len() <= max_reply_bytes() / 4;
+        let Some(entry) = self.requests.get_mut(id) else { return };
         if is_evicted || !has_room || reply.len() > MAX_REPLY_LEN {
+            entry.reply = StoredReply::evicted(reply);
             return;
         }
 
-        let Some(entry) = self.requests.get_mut(id) else { return };
-        entry.reply = Some(StoredReply::from_slice(reply));
-        self.reply_bytes += reply.len();
-        self.future_reply_bytes += future_bytes;
+        entry.reply = StoredReply::new(reply);
+        self.reply_bytes += entry.reply.evictable_len();
+        if is_future {
+            self.future_reply_bytes += entry.reply.evictable_len();
+        }
         if self.reply_bytes > max_reply_bytes() {
             self.evict_replies(max_reply_bytes());
         }
@@ -300,7 +290,7 @@ impl DedupTable {
         let first_future_id = self.first_future_id();
         if self.future_reply_bytes > limit / 4 {
             for (_, entry) in self.requests.iter_mut_from(first_future_id) {
-                entry.reply = None;
+                entry.reply.evict();
             }
             self.reply_bytes -= self.future_reply_bytes;
             self.future_reply_bytes = 0;
@@ -315,7 +305,7 @@ impl DedupTable {
             }
             assert!(id < first_future_id, "the eviction of replies must not reach a future ID");
             self.last_evicted_reply = Some(id);
-            self.reply_bytes -= entry.reply.take().map_or(0, |reply| reply.len());
+            self.reply_bytes -= entry.reply.evict();
         }
     }
 
@@ -335,10 +325,10 @@ impl DedupTable {
             bytes.extend_from_slice(&id.to_bytes());
             bytes.extend_from_slice(&index.0.to_be_bytes());
             bytes.extend_from_slice(&fingerprint.to_be_bytes());
-            let reply = reply.as_ref().filter(|_| with_replies);
+            let reply = reply.bytes().filter(|_| with_replies);
             let len = reply.map_or(u32::MAX, |reply| reply.len() as u32);
             bytes.extend_from_slice(&len.to_be_bytes());
-            bytes.extend_from_slice(reply.map(SmallVec::as_slice).unwrap_or_default());
+            bytes.extend_from_slice(reply.unwrap_or_default());
         }
     }
 
@@ -349,10 +339,10 @@ impl DedupTable {
         let mut future_ids = 0;
         let mut future_reply_bytes = 0;
         for (id, entry) in self.requests.iter() {
-            reply_bytes += entry.reply_len();
+            reply_bytes += entry.reply.evictable_len();
             if *id >= first_future_id {
                 future_ids += 1;
-                future_reply_bytes += entry.reply_len();
+                future_reply_bytes += entry.reply.evictable_len();
             }
         }
         self.reply_bytes == reply_bytes
@@ -420,7 +410,10 @@ fn future_id_error(id: RequestId, time: GroupTime) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::command::FAILURE_PREFIX;
 
     const HASH: Fingerprint = 1;
 
@@ -479,6 +472,25 @@ mod tests {
         dedup.insert(id(1000), LogIndex(1000), HASH);
         dedup.store_reply(id(1000), &[reply, vec![7]].concat());
         assert_eq!(dedup.lookup(id(1000), HASH), Some(CommandResult::ReplyEvicted(LogIndex(1000))));
+    }
+
+    #[test]
+    fn failed_command_is_not_reported_as_applied_after_eviction() {
+        let failure = [&FAILURE_PREFIX[..], b"why"].concat();
+        let mut dedup = table_with([2].into_iter(), &failure);
+        dedup.evict_replies(0);
+        // The table no longer stores the replies of such old IDs.
+        dedup.insert(id(1), LogIndex(1), HASH);
+        dedup.store_reply(id(1), &failure);
+
+        let mut bytes = Vec::new();
+        dedup.encode(&mut bytes, /* with_replies */ true);
+        let dedup = DedupTable::decode(&bytes, GroupTime(0)).unwrap();
+        assert_eq!(dedup.reply_bytes(), 0);
+        for number in [1, 2] {
+            let failed = CommandResult::Committed(LogIndex(number), FAILURE_PREFIX.to_vec().into());
+            assert_eq!(dedup.lookup(id(number), HASH), Some(failed));
+        }
     }
 
     #[test]

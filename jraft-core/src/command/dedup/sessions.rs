@@ -21,14 +21,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::owner::Owner;
 use super::request_id::RequestId;
-use super::request_table::{
-    Fingerprint, MAX_REPLY_LEN, StoredReply, expiry, max_reply_bytes, max_requests,
-};
+use super::request_table::{Fingerprint, MAX_REPLY_LEN, expiry, max_reply_bytes, max_requests};
+use super::stored_reply::StoredReply;
 use crate::command::envelope::SessionCall;
 use crate::command::result::CommandResult;
 use crate::command::wire::{get_bytes, put_bytes};
@@ -70,27 +69,22 @@ struct AppliedCall {
     sequence: u64,
     index: LogIndex,
     fingerprint: Fingerprint,
-    reply: Option<StoredReply>,
+    reply: StoredReply,
 }
 
 impl AppliedCall {
-    fn reply_len(&self) -> usize {
-        self.reply.as_ref().map_or(0, |reply| reply.len())
-    }
-
     /// Returns the result of a command with the sequence number of this one.
     fn result_for(&self, fingerprint: Fingerprint) -> CommandResult {
-        match &self.reply {
-            _ if fingerprint != self.fingerprint => CommandResult::IdReused(self.index),
-            Some(reply) => CommandResult::Committed(self.index, Bytes::copy_from_slice(reply)),
-            None => CommandResult::ReplyEvicted(self.index),
+        if fingerprint != self.fingerprint {
+            return CommandResult::IdReused(self.index);
         }
+        self.reply.to_result(self.index)
     }
 }
 
 impl Session {
     fn reply_bytes(&self) -> usize {
-        self.calls.iter().map(AppliedCall::reply_len).sum()
+        self.calls.iter().map(|call| call.reply.evictable_len()).sum()
     }
 
     /// Returns the position at which a new call would be inserted. Fails with the result of a call
@@ -150,7 +144,8 @@ impl SessionTable {
         if session.calls.is_empty() {
             usage.sessions.insert(id);
         }
-        session.calls.insert(position, AppliedCall { sequence, index, fingerprint, reply: None });
+        let reply = StoredReply::default();
+        session.calls.insert(position, AppliedCall { sequence, index, fingerprint, reply });
         self.len += 1;
         usage.len += 1;
 
@@ -161,7 +156,7 @@ impl SessionTable {
         {
             self.len -= 1;
             usage.len -= 1;
-            self.reply_bytes -= done.reply_len();
+            self.reply_bytes -= done.reply.evictable_len();
         }
         assert!(!session.calls.is_empty(), "a session must keep the call that it has admitted");
 
@@ -204,9 +199,9 @@ impl SessionTable {
             && let Ok(position) = session.find(call.sequence)
         {
             let applied = &mut session.calls[position];
-            self.reply_bytes -= applied.reply_len();
-            applied.reply = Some(StoredReply::from_slice(reply));
-            self.reply_bytes += reply.len();
+            self.reply_bytes -= applied.reply.evictable_len();
+            applied.reply = StoredReply::new(reply);
+            self.reply_bytes += applied.reply.evictable_len();
         }
         if self.reply_bytes > max_reply_bytes() {
             // Free a quarter of the space, so that the scan is rare.
@@ -258,7 +253,7 @@ impl SessionTable {
                 if self.reply_bytes <= limit || *owner_bytes <= share {
                     break;
                 }
-                let len = call.reply.take().map_or(0, |reply| reply.len());
+                let len = call.reply.evict();
                 self.reply_bytes -= len;
                 *owner_bytes -= len;
             }
@@ -342,7 +337,7 @@ impl SessionTable {
                 bytes.put_u64(*sequence);
                 bytes.put_u64(index.0);
                 bytes.put_u64(*fingerprint);
-                let reply = reply.as_ref().filter(|_| with_replies);
+                let reply = reply.bytes().filter(|_| with_replies);
                 bytes.put_u8(u8::from(reply.is_some()));
                 if let Some(reply) = reply {
                     put_bytes(bytes, reply);
@@ -396,7 +391,11 @@ fn decode_session(bytes: &mut &[u8]) -> Option<Session> {
         let index = LogIndex(bytes.try_get_u64().ok()?);
         let fingerprint = bytes.try_get_u64().ok()?;
         let has_reply = bytes.try_get_u8().ok()? != 0;
-        let reply = if has_reply { Some(get_bytes(bytes).ok()?.into()) } else { None };
+        let reply = if has_reply {
+            StoredReply::new(get_bytes(bytes).ok()?)
+        } else {
+            StoredReply::default()
+        };
         calls.push_back(AppliedCall { sequence, index, fingerprint, reply });
     }
     let is_ordered = calls.iter().is_sorted_by(|earlier, later| earlier.sequence < later.sequence);
@@ -412,7 +411,10 @@ fn stale(call: SessionCall, reason: &str) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::command::FAILURE_PREFIX;
 
     fn call(session: u64, sequence: u64, first_pending: u64) -> SessionCall {
         SessionCall { session: RequestId::new(GroupTime(session), 1, 0), sequence, first_pending }
@@ -524,6 +526,16 @@ mod tests {
         assert_eq!(apply(&mut table, call(1, 1, 1), b""), Some(evicted));
         let stored = CommandResult::Committed(LogIndex(1), reply.into());
         assert_eq!(apply(&mut table, call(last, 1, 1), b""), Some(stored));
+    }
+
+    #[test]
+    fn failed_call_is_not_reported_as_applied_after_eviction() {
+        let mut table = SessionTable::default();
+        apply(&mut table, call(1, 1, 1), &[&FAILURE_PREFIX[..], b"why"].concat());
+        table.evict_replies(0);
+        assert_eq!(table.reply_bytes(), 0);
+        let failed = CommandResult::Committed(LogIndex(1), FAILURE_PREFIX.to_vec().into());
+        assert_eq!(apply(&mut table, call(1, 1, 1), b""), Some(failed));
     }
 
     #[test]
