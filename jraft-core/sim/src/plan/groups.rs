@@ -125,14 +125,22 @@ fn limit_resources(plan: &mut Plan, rng: &mut SimRng) {
         // The retained log must outlast one transfer, but not the queue of all groups.
         if rng.chance(500) && plan.groups - plan.quiet_groups > 4 {
             rate /= 4;
-            plan.options.retain(|(name, _)| name != "raft.log_retention_for_peer_bytes");
-            plan.options.push(("raft.log_retention_for_peer_bytes".to_owned(), "60000".to_owned()));
+            set_retention_for_peer(plan, 60_000);
+        } else if plan.remote_clients > 1 {
+            // These clients write more during one transfer than the usual limits retain.
+            set_retention_for_peer(plan, 200_000);
         }
         thresholds.push(("snapshot_bytes_per_sec", rate));
         thresholds.push(("snapshot_transfers", 1));
     }
     plan.thresholds =
         thresholds.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+}
+
+fn set_retention_for_peer(plan: &mut Plan, bytes: u64) {
+    let option = "raft.log_retention_for_peer_bytes";
+    plan.options.retain(|(name, _)| name != option);
+    plan.options.push((option.to_owned(), bytes.to_string()));
 }
 
 fn generate_node_fault(rng: &mut SimRng, nodes: usize) -> Steps {
