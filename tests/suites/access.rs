@@ -304,7 +304,8 @@ fn forward_request(node: &jraft_core::Node, term: u64, envelope: &[u8]) -> UserM
     // After the term: the cluster ID, the origin, the epoch and the sequence number.
     let header = [term, 0, 2, 1, 0].map(u64::to_be_bytes).concat();
     let (sender, number) = (string(node.id().to_string().as_bytes()), 1_u64.to_be_bytes());
-    let body = [&[1][..], &header, &sender, &number, &string(envelope)].concat();
+    let age_ms = 0_u32.to_be_bytes();
+    let body = [&[1][..], &header, &sender, &number, &age_ms, &string(envelope)].concat();
     UserMessage::new(format!("jraft.Batch/g/{}", node.id()), body)
 }
 

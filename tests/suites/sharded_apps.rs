@@ -101,6 +101,9 @@ impl<const VERSION: u32> StoredApp for Database<VERSION> {
     const VERSION: u32 = VERSION;
 
     fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+        if version == 3 {
+            return Err("it always fails".into());
+        }
         if version == 2 && db.get(OBSTACLE)?.is_some() {
             return Err("there is an obstacle".into());
         }
@@ -286,6 +289,31 @@ fn new_cluster_serves_newest_schema_and_refuses_older_machine() {
     site.wait_until_active(2);
     site.assert_refused::<Database<1>>(3);
     assert_eq!(site.wait_for_status(ClusterStatus::is_healthy).machines.len(), 3);
+}
+
+#[test]
+fn machine_refuses_data_directory_of_single_group() {
+    let site = Site::new();
+    let builder = jraft_core::RaftGroupService::builder("keys", address(0).as_str())
+        .runtime(&site.runtime())
+        .data_dir(site.dir.path().join("0"));
+    let group = site.world.block_on(builder.start_stored::<Database<1>>()).unwrap();
+    site.world.block_on(group.shutdown()).unwrap();
+    let error = site.world.block_on(site.starting::<Database<1>>(0)).unwrap_err();
+    assert!(error.to_string().contains("data directory of a single group"), "{error}");
+}
+
+#[test]
+fn init_fails_if_first_migration_does() {
+    let site = Site::new();
+    let admin = site.admin();
+    let starts = try_join_all((0..3).map(|machine| site.starting::<Database<3>>(machine)));
+    let both = async {
+        tokio::join!(starts, admin.init(/* shards */ 1, InitOptions::default()))
+    };
+    let (_machines, result) = site.world.block_on(both);
+    let error = result.unwrap_err();
+    assert!(error.to_string().contains("version 3 failed: it always fails"), "{error}");
 }
 
 #[test]

@@ -49,6 +49,8 @@ pub(crate) struct Leadership {
     pub(crate) batch_order: BatchOrder,
     /// The proposals that wait to be evaluated. Empty unless the leader evaluates commands.
     pub(crate) rounds: RoundQueue,
+    /// When a round first failed, unless one has been evaluated since.
+    pub(crate) rounds_failing_since: Option<MonoTime>,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
     uncommitted_first_own_index: Option<LogIndex>,
@@ -120,6 +122,7 @@ impl Leadership {
             uncommitted_first_own_index: Some(last_index.next()),
             batch_order: BatchOrder::default(),
             rounds: RoundQueue::default(),
+            rounds_failing_since: None,
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,

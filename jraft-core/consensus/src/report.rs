@@ -29,8 +29,11 @@ pub struct NodeReport {
     /// has applied. No older binary can run. 0 for a `StateMachine`, and for a `StoredApp` before
     /// its first migration.
     pub active_app_version: u32,
-    /// The errors of a `StoredApp` that no caller may see: those of a migration, and on the leader
-    /// those of `on_time` and `wake_at`. Each is also one of the [`warnings`](Self::warnings).
+    /// Whether the node is running or replaying a migration of a `StoredApp`.
+    pub is_migrating: bool,
+    /// The problems of a `StoredApp` that concern more than one command: a failed or long
+    /// migration, and on the leader an error of `on_time` or `wake_at`, a stuck `apply`, or an
+    /// overload. Each is also one of the [`warnings`](Self::warnings).
     pub app_failures: Vec<String>,
     /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,

@@ -6,15 +6,14 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Waker};
 
+use jraft_core::memory::Network;
 use jraft_core::{ApplyContext, ApplyError, CommandError, Error, StoredApp, block_on};
 use jraft_db::sqlite::{Sqlite, Transaction, View};
 use serde::{Deserialize, Serialize};
 use tempfile::tempdir;
 
-use crate::groups::{Service, single, start};
-use crate::notes::{
-    Cluster, Command, Faulty, ON_TIME_FAILS_UNTIL, ORIGINAL, Table, WAKE_AT, WOKEN,
-};
+use crate::groups::{Service, runtime, single, start};
+use crate::notes::{Cluster, Command, Faulty, MISTAKE, Notes, ORIGINAL, Table, WAKE_AT, WOKEN};
 use crate::notes::{add, on_each_table, put};
 use crate::support::{assert_contains, wait_until};
 
@@ -22,7 +21,10 @@ on_each_table!(
     error_or_panic_undoes_only_its_command,
     retry_gets_original_reply_or_error,
     command_that_is_too_large_fails,
-    failing_on_time_fails_commands_and_shows_in_status,
+    command_is_not_evaluated_after_its_caller_has_timed_out,
+    failing_on_time_shows_in_status_and_is_repaired_by_command,
+    endless_on_time_fails_only_two_commands,
+    endless_wake_at_is_skipped_after_two_calls,
     failing_wake_at_shows_in_status,
     timer_fires_without_command_after_restart,
     fault_during_evaluation_halts_only_leader,
@@ -42,7 +44,8 @@ fn command_error<T: std::fmt::Debug>(result: Result<T, Error>) -> CommandError {
 fn error_or_panic_undoes_only_its_command<S: Table>() {
     let cluster = Cluster::of_three::<S>();
     cluster.make_leader(0);
-    let commands = vec![put("a", "kept"), add("a"), Command::Panic("c".into()), add("b")];
+    // The last command would fail if its round still had the write of the one that panics.
+    let commands = vec![put("a", "kept"), add("a"), Command::Panic("b".into()), add("b")];
     let [first, duplicate, panic, last] =
         cluster.member(1).propose_all(commands).try_into().unwrap();
     assert!(first.unwrap() < last.unwrap());
@@ -87,18 +90,60 @@ fn command_that_is_too_large_fails<S: Table>() {
     assert_eq!(cluster.keys(), ["a", "b"]);
 }
 
-fn failing_on_time_fails_commands_and_shows_in_status<S: Table>() {
+fn command_is_not_evaluated_after_its_caller_has_timed_out<S: Table>() {
+    let dir = tempdir().unwrap();
+    let service =
+        start::<Notes<S>>(single(&dir).configure(|options| options.request_timeout_ms = 1000));
+    let handle = service.handle();
+    let apply_once = |id, key| wait_until(|| block_on(handle.propose_once(id, add(key))).is_ok());
+    apply_once(handle.new_request_id(), "before");
+
+    let lock = dir.path().join("lock");
+    // On a busy machine, a command can also be rejected before it reaches the leader's queue.
+    wait_until(|| block_on(handle.propose(Command::Block(lock.clone()))).is_err() && lock.exists());
+    let id = handle.new_request_id();
+    wait_until(|| matches!(block_on(handle.propose_once(id, add("late"))), Err(Error::Unknown(_))));
+    std::fs::remove_file(lock).unwrap();
+
+    apply_once(handle.new_request_id(), "after");
+    assert!(!block_on(handle.read_local(S::contents)).unwrap().contains_key("late"));
+    assert_contains(service.node().report().app_failures.concat(), "commands time out");
+    // The rejection has not used up the request ID.
+    apply_once(id, "late");
+}
+
+fn failing_on_time_shows_in_status_and_is_repaired_by_command<S: Table>() {
     let cluster = Cluster::of_one::<S>();
     let member = cluster.member(0);
-    let index = member.propose(add("a")).unwrap();
-    member.propose(put(ON_TIME_FAILS_UNTIL, index + 10)).unwrap();
-    let message = "`on_time` failed: injected mistake";
-    assert_contains(command_error(member.propose(add("b"))), message);
-    assert!(member.has_warning(message));
+    member.propose(put(MISTAKE, "on_time fails")).unwrap();
+    member.propose(add("a")).unwrap();
+    assert!(member.has_warning("`on_time` failed: injected mistake"));
 
-    wait_until(|| member.propose(add("c")).is_ok());
+    member.propose(put(MISTAKE, "none")).unwrap();
+    member.propose(add("b")).unwrap();
     assert!(!member.has_warning("`on_time`"));
-    assert_eq!(cluster.keys(), ["a", "c", ON_TIME_FAILS_UNTIL]);
+    assert_eq!(cluster.keys(), ["a", "b", MISTAKE]);
+}
+
+fn endless_on_time_fails_only_two_commands<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    let member = cluster.member(0);
+    member.propose(put(MISTAKE, "on_time loops")).unwrap();
+    for _ in 0..2 {
+        assert_contains(command_error(member.propose(add("a"))), "`on_time` failed");
+    }
+    member.propose(put(MISTAKE, "none")).unwrap();
+    assert!(member.has_warning("evaluation_timeout_ms"));
+}
+
+fn endless_wake_at_is_skipped_after_two_calls<S: Table>() {
+    let cluster = Cluster::of_one::<S>();
+    let member = cluster.member(0);
+    member.propose(put(MISTAKE, "wake_at loops")).unwrap();
+    member.propose(add("a")).unwrap();
+    // A third call would succeed, and remove the warning.
+    member.propose(put(MISTAKE, "none")).unwrap();
+    assert!(member.has_warning("`wake_at` failed"));
 }
 
 fn failing_wake_at_shows_in_status<S: Table>() {
@@ -205,6 +250,10 @@ impl<const V: u32> StoredApp for Sql<V> {
             Statement::Query(sql) => Ok(db.query_row(&sql, [], |row| row.get(0))?),
         }
     }
+
+    fn frees_space(_: &Statement) -> bool {
+        true
+    }
 }
 
 fn write<const V: u32>(service: &Service<Sql<V>>, sql: &str) -> Result<i64, Error> {
@@ -214,6 +263,18 @@ fn write<const V: u32>(service: &Service<Sql<V>>, sql: &str) -> Result<i64, Erro
 fn count<const V: u32>(service: &Service<Sql<V>>) -> i64 {
     let query = |db: &View| db.query_row("SELECT count(*) FROM notes", [], |row| row.get(0));
     block_on(service.handle().read(query)).unwrap().unwrap()
+}
+
+#[test]
+fn stuck_apply_shows_in_status() {
+    let cluster = Cluster::stopped("a:1");
+    let service = start::<Notes<Sqlite>>(cluster.builder(0));
+    let lock = cluster.data_dir(0).with_extension("lock");
+    let proposal = service.handle().propose(Command::Block(lock.clone()));
+    wait_until(|| service.node().report().app_failures.concat().contains("wait for `apply`"));
+    std::fs::remove_file(lock).unwrap();
+    block_on(proposal).unwrap();
+    assert_eq!(service.node().report().app_failures, [""; 0]);
 }
 
 #[test]
@@ -249,6 +310,18 @@ fn endless_sql_fails_only_its_command() {
     command_error(query);
     command_error(write);
     assert_eq!([before.unwrap(), after.unwrap(), count(&service)], [1, 1, 2]);
+}
+
+#[test]
+fn command_fails_unless_its_new_pages_fit_twice() {
+    let dir = tempdir().unwrap();
+    let builder = single(&dir).runtime(&runtime(&Network::new(), /* is_low_on_space */ true));
+    let service =
+        start::<Sql<1>>(builder.configure(|options| options.evaluation_timeout_ms = 60_000));
+    write(&service, "INSERT INTO notes VALUES(1, 'small')").unwrap();
+    let result = write(&service, "INSERT INTO notes VALUES(2, zeroblob(20000000))");
+    assert_contains(command_error(result), "no room");
+    assert_eq!(write(&service, "DELETE FROM notes").unwrap(), 1);
 }
 
 /// A member runs at most 32 reads at a time.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
 use std::marker::PhantomData;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jraft_core::client::{Api, Client, GroupClient};
@@ -204,6 +204,8 @@ pub(crate) enum Command {
     Put(String, String),
     /// Writes a value of this many bytes.
     Fill(usize),
+    /// Creates this file, and waits until the test deletes it.
+    Block(PathBuf),
     NeedsVersion2,
 }
 
@@ -224,8 +226,10 @@ pub(crate) const BROKEN_MIGRATION: u8 = 2;
 /// Its `Add` needs migration 2, but does not declare that.
 pub(crate) const UNCHECKED_VERSION: u8 = 3;
 
-/// The key of the last log index at which `on_time` fails.
-pub(crate) const ON_TIME_FAILS_UNTIL: &str = "on_time fails until";
+/// The key of a mistake in the timer: `on_time fails`, `on_time loops` or `wake_at loops`.
+pub(crate) const MISTAKE: &str = "mistake";
+/// The key of a path. A migration creates that file, and waits until the test deletes it.
+pub(crate) const MIGRATION_LOCK: &str = "migration lock";
 /// The key of the group time at which `on_time` writes [`WOKEN`].
 pub(crate) const WAKE_AT: &str = "wake at";
 pub(crate) const WOKEN: &str = "woken";
@@ -244,6 +248,9 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
             S::create(db)?;
         }
         S::put(db, &format!("migration {version}"), &format!("release {RELEASE}"))?;
+        if let Some(path) = S::get(db, MIGRATION_LOCK)? {
+            wait_for_deletion(path.as_ref());
+        }
         if RELEASE == BROKEN_MIGRATION && version == V {
             return Err("injected mistake".into());
         }
@@ -272,6 +279,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
             }
             Command::Put(key, value) => S::put(db, &key, &value)?,
             Command::Fill(len) => S::put(db, "filled", &"x".repeat(len))?,
+            Command::Block(path) => wait_for_deletion(&path),
             Command::NeedsVersion2 => {}
         }
         Ok(at.id.index.0)
@@ -279,7 +287,9 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
 
     fn on_time(db: &S::Transaction, at: &ApplyContext) -> Result<(), ApplyError> {
         let number = |value: Option<String>| value?.parse::<u64>().ok();
-        if number(S::get(db, ON_TIME_FAILS_UNTIL)?).is_some_and(|last| at.id.index.0 <= last) {
+        while has_mistake::<S>(db, "on_time loops")? {}
+        if has_mistake::<S>(db, "on_time fails")? {
+            S::put(db, "undone", "")?;
             return Err("injected mistake".into());
         }
         if number(S::get(db, WAKE_AT)?).is_some_and(|time| time <= at.time.0) {
@@ -289,6 +299,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
     }
 
     fn wake_at(db: &S::Transaction, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
+        while has_mistake::<S>(db, "wake_at loops")? {}
         match (S::get(db, WAKE_AT)?, S::get(db, WOKEN)?) {
             (Some(time), None) => Ok(Some(GroupTime(time.parse()?))),
             _ => Ok(None),
@@ -301,6 +312,16 @@ impl<S: Table, const V: u32, const RELEASE: u8> StoredApp for Notes<S, V, RELEAS
         }
         Ok(())
     }
+}
+
+fn has_mistake<S: Table>(db: &S::Transaction, mistake: &str) -> Result<bool, ApplyError> {
+    Ok(S::get(db, MISTAKE)?.is_some_and(|value| value == mistake))
+}
+
+/// Creates a file, and blocks until the test has deleted it.
+fn wait_for_deletion(path: &Path) {
+    std::fs::write(path, "").unwrap();
+    wait_until(|| !path.exists());
 }
 
 /// Executes only `Put`, and replies with the number of keys.

@@ -17,6 +17,8 @@ use jraft_db::sqlite::rusqlite::{self, Connection};
 use jraft_db::sqlite::{FileOptions, Sqlite, Transaction, backup_to_file, file_to_backup};
 use tempfile::{TempDir, tempdir};
 
+use crate::groups::single;
+use crate::notes::{Cluster, ORIGINAL};
 use crate::support::{assert_contains, wait_until};
 
 const MEMBERS: [&str; 3] = ["a:1", "b:1", "c:1"];
@@ -427,4 +429,34 @@ fn group_starts_from_file_and_migrates() {
         assert_eq!(query(&db, "SELECT * FROM notes ORDER BY id"), query(&db, expected));
         assert!(query(&db, "SELECT name FROM sqlite_schema WHERE name GLOB 'jraft*'").is_empty());
     }
+}
+
+#[test]
+fn group_from_file_serves_only_newest_schema() {
+    let paths = Paths::with_source("CREATE TABLE notes(key TEXT PRIMARY KEY, value TEXT)");
+    file_to_backup(&paths.source, &paths.backup, 1, &options()).unwrap();
+    let mut cluster = Cluster::stopped("a:1,b:1,c:1");
+    for i in 0..3 {
+        let builder = cluster.builder(i).recover_from(&paths.backup);
+        cluster.start_with::<Sqlite, 2, ORIGINAL>(i, builder);
+    }
+    for member in cluster.members() {
+        assert!(member.read().unwrap().contains_key("migration 2"));
+    }
+}
+
+#[test]
+fn second_import_is_refused_unless_it_is_the_same() {
+    let [first, second] = ["", "; CREATE TABLE more(a)"].map(|more| {
+        let paths = Paths::with_source(&format!("{NOTES}{more}"));
+        file_to_backup(&paths.source, &paths.backup, 2, &options()).unwrap();
+        paths
+    });
+    let dir = tempdir().unwrap();
+    let start = |backup: &Path| block_on(single(&dir).recover_from(backup).start_stored::<Notes>());
+    assert_contains(start(&first.source).unwrap_err(), "sqlite-to-backup");
+    for _ in 0..2 {
+        block_on(start(&first.backup).unwrap().shutdown()).unwrap();
+    }
+    assert_contains(start(&second.backup).unwrap_err(), "not from this backup");
 }

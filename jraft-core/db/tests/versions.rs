@@ -7,14 +7,18 @@ use std::sync::atomic::Ordering::SeqCst;
 use jraft_core::{Error, Rejection, block_on};
 
 use crate::groups::start;
-use crate::notes::{BROKEN_MIGRATION, EDITED, ORIGINAL, UNCHECKED_VERSION};
-use crate::notes::{Cluster, Command, Notes, NotesInMemory, Table, add, on_each_table, put};
+use crate::notes::{BROKEN_MIGRATION, EDITED, MIGRATION_LOCK, ORIGINAL, UNCHECKED_VERSION};
+use crate::notes::{
+    Cluster, Command, Member, Notes, NotesInMemory, Table, add, on_each_table, put,
+};
 use crate::support::{assert_contains, wait_until};
 
 on_each_table!(
     release_that_ignores_version_keeps_exactly_acknowledged_rows,
     rolling_fix_leaves_equal_databases,
     failed_migration_keeps_old_version_and_allows_rollback,
+    rollback_during_migration_discards_it,
+    new_leader_does_not_migrate_while_its_predecessor_is_down,
     failed_first_migration_is_repeated_by_fixed_binary,
     older_binary_refuses_to_start_after_migration,
     new_member_does_not_run_edited_migration,
@@ -68,6 +72,51 @@ fn failed_migration_keeps_old_version_and_allows_rollback<S: Table>() {
     cluster.member(0).propose(add("c")).unwrap();
     assert_eq!(Vec::from_iter(cluster.contents().into_keys()), ["a", "b", "c", "migration 1"]);
     assert!(cluster.members().all(|member| member.version() == 1 && !member.has_warning(message)));
+}
+
+fn rollback_during_migration_discards_it<S: Table>() {
+    let mut cluster = Cluster::of_three::<S>();
+    let lock = cluster.data_dir(0).with_extension("lock");
+    cluster.member(0).propose(put(MIGRATION_LOCK, lock.display())).unwrap();
+    cluster.start::<S, 2, ORIGINAL>(&[0, 1]);
+    cluster.make_leader(0);
+    cluster.start::<S, 2, ORIGINAL>(&[2]);
+    wait_until(|| lock.exists());
+    assert!(cluster.member(0).node().report().is_migrating);
+
+    cluster.start::<S, 1, ORIGINAL>(&[2]);
+    // This rejection shows that the leader has noticed the rollback.
+    let error = cluster.member(0).propose(Command::NeedsVersion2).unwrap_err();
+    assert!(error.is_rejected(), "{error}");
+    std::fs::remove_file(lock).unwrap();
+    cluster.member(2).propose(add("a")).unwrap();
+    assert!(!cluster.contents().contains_key("migration 2"));
+}
+
+fn new_leader_does_not_migrate_while_its_predecessor_is_down<S: Table>() {
+    let mut cluster = Cluster::of_three::<S>();
+    cluster.start::<S, 2, BROKEN_MIGRATION>(&[0]);
+    // The others would succeed, so they must not try before member 0 has.
+    let limit = Arc::new(AtomicU32::new(1));
+    for i in [1, 2] {
+        let limit = Arc::clone(&limit);
+        cluster.stop(&[i]);
+        let builder = cluster.builder(i).version_limit(move || limit.load(SeqCst));
+        cluster.start_with::<S, 2, ORIGINAL>(i, builder);
+    }
+    wait_until(|| {
+        cluster.make_leader(0);
+        cluster.member(0).has_warning("injected mistake")
+    });
+
+    limit.store(2, SeqCst);
+    cluster.stop(&[0]);
+    let sees_member_down =
+        |member: &dyn Member| member.node().report().peers.values().any(|peer| !peer.reachable);
+    wait_until(|| cluster.members().any(sees_member_down));
+    cluster.start::<S, 1, ORIGINAL>(&[0]);
+    cluster.member(0).propose(add("a")).unwrap();
+    assert!(!cluster.contents().contains_key("migration 2"));
 }
 
 fn failed_first_migration_is_repeated_by_fixed_binary<S: Table>() {

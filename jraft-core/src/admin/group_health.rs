@@ -301,10 +301,10 @@ impl Subject<'_> {
         problems
     }
 
-    /// Returns the failures of a migration, of `on_time` or of `wake_at`.
+    /// Returns the problem that [`NodeReport::app_failures`] describes.
     fn app_problem(&self) -> Option<Problem> {
         let failures = &self.view.app_failures;
-        let cause = "the application has failed";
+        let cause = "the application has failed or is too slow";
         (!failures.is_empty())
             .then(|| Problem::new(Scope::Availability, cause, failures.join("; ")))
     }

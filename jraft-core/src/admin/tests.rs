@@ -293,7 +293,7 @@ fn failed_migration_is_reported_once_and_makes_group_unhealthy() {
         report.warnings = report.app_failures.clone();
     }
     assert!(!assess(&inventory).is_healthy());
-    assert_eq!(problems(&inventory), ["1 x the application has failed"]);
+    assert_eq!(problems(&inventory), ["1 x the application has failed or is too slow"]);
     let members = assess_g0(&inventory).members;
     let warnings: Vec<_> = members.into_iter().flat_map(|member| member.warnings).collect();
     assert_eq!(warnings, ["no such table"]);
@@ -310,6 +310,10 @@ fn rollback_is_possible_until_any_group_has_raised_its_version() {
     }
     assert_eq!(can_roll_back(&inventory), Some(true));
     assert_eq!(assess(&inventory).processes[0].app_version, Some(2));
+
+    node(&mut inventory, "g1", "a:1").is_migrating = true;
+    assert_eq!(can_roll_back(&inventory), Some(false));
+    node(&mut inventory, "g1", "a:1").is_migrating = false;
 
     for peer in ["a:1", "b:1", "c:1"] {
         node(&mut inventory, "g2", peer).status.leader = None;

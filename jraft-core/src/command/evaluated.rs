@@ -39,7 +39,8 @@ pub(super) enum Verdict {
     Applied { reply: Bytes, writes: Bytes },
     /// The key of the command has been used or evicted. Each member finds the result in its tables.
     Duplicate,
-    /// The key of the command is not accepted, or the migration of a version entry has failed.
+    /// The command has waited too long, or its key is not accepted. For a version entry, the
+    /// migration has failed.
     Rejected(Status),
 }
 

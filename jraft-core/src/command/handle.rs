@@ -61,7 +61,7 @@ impl RawHandle {
 
     /// Waits until this member's database has a schema, which a new group gets from its log.
     pub(crate) async fn wait_for_schema(&self) -> Result<(), Rejection> {
-        if self.common_version() > 0 {
+        if !self.member.forwarding.awaits_first_migration() {
             return Ok(());
         }
         let member = self.member.clone();

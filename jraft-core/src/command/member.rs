@@ -107,6 +107,13 @@ impl ForwardingState {
         SupportedVersions { protocol_version, app_version: self.recorded_app_version() }
     }
 
+    /// Returns whether this is a new group of a `StoredApp` that has not run its migrations yet.
+    /// Its database is empty, or was imported from a file.
+    pub(super) fn awaits_first_migration(&self) -> bool {
+        let SupportedVersions { protocol_version, app_version } = self.recorded_versions();
+        self.app_info.has_store && (app_version == 0 || protocol_version == 0)
+    }
+
     pub(super) fn raise_recorded_protocol_version(&self, version: u32) {
         self.recorded_protocol_version.fetch_max(version, Ordering::Relaxed);
     }
@@ -186,6 +193,14 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// Returns the age at which a command is no longer sent or evaluated.
+    ///
+    /// In the last tenth of its timeout, a command would probably time out, and its caller would
+    /// get an unknown outcome instead of a definite rejection.
+    pub(super) fn start_timeout(&self) -> Duration {
+        Duration::from_millis(self.node.options().request_timeout_ms) / 10 * 9
+    }
+
     /// Returns this member's estimate of the current group time, or its wall clock time if it has
     /// no estimate yet.
     pub(super) fn estimated_time(&self) -> GroupTime {

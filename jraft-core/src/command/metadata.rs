@@ -43,8 +43,8 @@ pub(super) fn encode(
 /// Returns the file of a group that has `app_version`, and has applied no command.
 #[cfg(feature = "wal")]
 pub(crate) fn initial_library_state(app_version: u32) -> Vec<u8> {
-    let protocol_version = jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
-    let versions = SupportedVersions { protocol_version, app_version };
+    // Without a protocol version, the group counts as new, and migrates before it serves.
+    let versions = SupportedVersions { protocol_version: 0, app_version };
     encode(GroupTime(0), versions, &DedupTable::default(), &SessionTable::default())
 }
 

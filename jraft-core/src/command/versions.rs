@@ -68,15 +68,14 @@ pub(super) fn check_key(key: RequestKey, now: GroupTime) -> Result<(), Status> {
 /// - `EINVAL`: a member runs a lower version, which the message names, or a migration has failed.
 /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
 pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Refusal> {
-    // A group at version 0 has no schema, whatever `required_version` has returned.
-    let required = required.max(1);
-    if required <= leader.forwarding.recorded_app_version() {
+    let is_new = leader.forwarding.awaits_first_migration();
+    if !is_new && required <= leader.forwarding.recorded_app_version() {
         return Ok(());
     }
     if let Some(failure) = leader.forwarding.app_info.status.failure(AppPart::Migration) {
         return Err(Refusal::Final(Status::new(RaftError::EINVAL, failure)));
     }
-    if leader.forwarding.recorded_app_version() == 0 {
+    if is_new {
         return Err(Refusal::Temporary(Status::new(RaftError::EBUSY, NO_SCHEMA)));
     }
 
@@ -87,8 +86,8 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
     let limit = leader.forwarding.version_limit();
     let status = if required <= running && required > limit {
         let message = format!(
-            "the command needs version {required}, but the group is held at version {limit}, as it \
-             is until all machines of a cluster are upgraded"
+            "the command needs version {required}, but the group is held at version {limit}, by \
+             `version_limit` or until all machines of its cluster are upgraded"
         );
         return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
     } else if required <= running {
@@ -123,7 +122,7 @@ pub(super) async fn wait_for_schema(member: Member) -> Result<(), Rejection> {
     let node = member.node.inner();
     let deadline = node.env.clock.now() + Duration::from_millis(node.options.request_timeout_ms);
     let mut backoff = Backoff::default();
-    while member.forwarding.recorded_app_version() == 0 {
+    while member.forwarding.awaits_first_migration() {
         // Without a leader, the failure may be from before a restart with a fixed binary.
         if let Some(failure) = member.forwarding.app_info.status.failure(AppPart::Migration)
             && member.node.leader().is_some()
@@ -143,9 +142,16 @@ pub(super) async fn wait_for_schema(member: Member) -> Result<(), Rejection> {
     Ok(())
 }
 
+/// Returns the highest application version that `leader` may record, or 0 while a member is down.
+pub(super) fn confirmed_app_version(leader: &Member) -> u32 {
+    if !all_members_respond(leader) {
+        return 0;
+    }
+    leader.node.inner().cluster_app_version().min(leader.forwarding.version_limit())
+}
+
 fn all_members_respond(leader: &Member) -> bool {
-    let timeout_ms = leader.node.options().election_timeout_ms;
-    leader.node.report().peers.values().all(|peer| peer.last_contact_ms <= timeout_ms)
+    leader.node.report().peers.values().all(|peer| peer.reachable)
 }
 
 /// How often the leader checks whether all members are upgraded.
@@ -172,7 +178,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
             }
             // If the entry is rejected or lost, the next iteration retries.
             recorder.record().await;
-            let is_new = recorder.leader.forwarding.recorded_app_version() == 0;
+            let is_new = recorder.leader.forwarding.awaits_first_migration();
             env.sleep(if is_new { NEW_GROUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     });
@@ -218,15 +224,35 @@ impl VersionRecorder {
     /// binary. A new group has nothing to roll back to.
     fn versions_to_record(&self, recorded: SupportedVersions) -> SupportedVersions {
         let node = self.leader.node.inner();
-        let is_new = recorded.app_version == 0;
+        let is_new = self.leader.forwarding.awaits_first_migration();
         let common = if is_new { self.first_app_version() } else { node.cluster_app_version() };
         let allowed = common.min(self.max_app_version).min(self.leader.forwarding.version_limit());
-        let supported = SupportedVersions {
+        let mut supported = SupportedVersions {
             protocol_version: recorded.protocol_version.max(node.cluster_protocol_version()),
             app_version: recorded.app_version.max(allowed),
         };
-        let can_record = supported != recorded && (is_new || all_members_respond(&self.leader));
+        if is_new {
+            // Even a member that has not responded runs this library, because it has a store.
+            supported.protocol_version = supported.protocol_version.max(1);
+            return if common > 0 { supported } else { recorded };
+        }
+
+        let can_record = supported != recorded
+            && all_members_respond(&self.leader)
+            && !self.must_delay_migration();
         if can_record { supported } else { recorded }
+    }
+
+    /// Returns whether this leader is too new to know that all members are running.
+    ///
+    /// Its predecessor may be stopping for a rollback, because the migration has failed there. That
+    /// member can respond for a moment longer, and then counts as reachable for an election
+    /// timeout.
+    fn must_delay_migration(&self) -> bool {
+        let report = self.leader.node.report();
+        self.leader.forwarding.app_info.has_store
+            && !report.peers.is_empty()
+            && report.leader_age_ms < 2 * self.leader.node.options().election_timeout_ms
     }
 
     /// Returns the version with which a new group starts, or 0 if it must wait.

@@ -1,11 +1,19 @@
 //! What a typed application adds to the report of its node.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jraft_consensus::NodeReport;
+use jraft_consensus::health::{EVALUATION_METHOD, LONG_CALL_THRESHOLD, MIGRATION_METHOD};
+use jraft_spi::env::{Env, MonoTime};
 
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU32, Ordering};
+
+/// How long the status shows that a command was rejected because of an overload.
+const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(10);
+const OVERLOAD: &str = "commands time out while they wait for the leader to run earlier ones \
+                        or a migration. If this persists, lower the load, or make `apply` faster";
 
 /// The parts of an application whose failure no caller may see, and that the status therefore
 /// reports.
@@ -24,6 +32,8 @@ pub(crate) struct AppStatus {
     /// at 1. A `StoredApp` starts at 0, because its first schema is in the log too.
     active_version: AtomicU32,
     failures: Mutex<BTreeMap<AppPart, String>>,
+    /// When this member last rejected a command that had waited too long for its round.
+    overloaded_at: Mutex<Option<MonoTime>>,
 }
 
 impl AppStatus {
@@ -48,9 +58,42 @@ impl AppStatus {
         self.failures.lock().get(&part).cloned()
     }
 
-    pub(super) fn add_to_report(&self, report: &mut NodeReport) {
+    /// Records that a command has waited too long for its round. Logs the start of an overload.
+    pub(crate) fn record_overload(&self, env: &Env) {
+        let now = env.clock.now();
+        if !self.is_overloaded(now) {
+            slog::warn!(env.log, "{OVERLOAD}");
+        }
+        *self.overloaded_at.lock() = Some(now);
+    }
+
+    fn is_overloaded(&self, now: MonoTime) -> bool {
+        self.overloaded_at.lock().is_some_and(|at| now.since(at) < OVERLOAD_REPORT_TIME)
+    }
+
+    /// `running_call` is the method that the FSM worker is in, and its duration so far.
+    pub(super) fn add_to_report(
+        &self,
+        report: &mut NodeReport,
+        running_call: Option<(&str, Duration)>,
+        now: MonoTime,
+    ) {
         report.active_app_version = self.active_version();
+        report.is_migrating = matches!(running_call, Some((MIGRATION_METHOD, _)));
         report.app_failures = self.failures.lock().values().cloned().collect();
+
+        // Commands that wait for their round are not in the log, so no member appears to lag.
+        if let Some((method @ (EVALUATION_METHOD | MIGRATION_METHOD), elapsed)) = running_call
+            && elapsed >= LONG_CALL_THRESHOLD
+        {
+            let seconds = elapsed.as_secs();
+            report
+                .app_failures
+                .push(format!("commands wait for `{method}`, which has run for {seconds} s"));
+        }
+        if self.is_overloaded(now) {
+            report.app_failures.push(OVERLOAD.to_owned());
+        }
         report.warnings.extend_from_slice(&report.app_failures);
     }
 }

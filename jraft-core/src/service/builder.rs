@@ -204,7 +204,8 @@ impl RaftGroupBuilder {
     /// then gives the reason and the remedy.
     ///
     /// Remove this call once the new group has started. If left in, it normally has no effect, but
-    /// a member that has lost its disk would start from the outdated snapshot.
+    /// a member that has lost its disk would start from the outdated snapshot. The start fails if
+    /// the directory holds data of this group that is unrelated to the snapshot.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());

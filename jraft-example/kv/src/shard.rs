@@ -22,10 +22,14 @@ impl StoredApp for Shard {
 
     fn apply(
         db: &rows::Transaction,
-        _: &ApplyContext,
+        context: &ApplyContext,
         batch: Batch,
     ) -> Result<Self::Reply, ApplyError> {
-        Ok(Keyspace::update(db, |keyspace| keyspace.write_batch(batch))?)
+        Ok(Keyspace::update(db, |keyspace| {
+            // This does nothing unless `on_time` has failed.
+            keyspace.advance_time(context.time.0)?;
+            keyspace.write_batch(batch)
+        })?)
     }
 
     fn frees_space(Batch(writes, _): &Batch) -> bool {

@@ -7,7 +7,7 @@ use jraft_spi::snapshot::{
     FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
-use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, GroupId, LogId, LogIndex};
+use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, GroupId, LogIndex};
 use slog::Logger;
 
 use super::DataDir;
@@ -17,7 +17,7 @@ use crate::snapshot::FileSnapshot;
 use crate::wal::Wal;
 
 const NOT_EMPTY_ADVICE: &str = "To keep this data, start the node without `recover_from`. To discard \
-    it, call `Runtime::destroy_stored_group` first";
+    it, call `Runtime::destroy_stored_group` first, or use an empty data directory";
 
 impl DataDir {
     /// Initializes `group` from the snapshot directory `backup_dir`, to bootstrap a new group with
@@ -35,7 +35,7 @@ impl DataDir {
     /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if `members`
     ///   is empty, if the backup is corrupt or names another group, if `backup_dir` has other
     ///   snapshots nested in it, or if the group has log entries, which may be newer than the
-    ///   backup.
+    ///   backup, or data of another history.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         &self,
@@ -49,6 +49,7 @@ impl DataDir {
         let dir = engine.open_dir()?;
         let logger = &engine.logger;
         if dir.wal.group_number(group).is_some() && !self.needs_restore(&dir, group, logger)? {
+            self.check_same_history(&dir, group, backup_dir)?;
             slog::warn!(
                 logger,
                 "data directory already has a snapshot, ignoring the backup";
@@ -103,6 +104,34 @@ impl DataDir {
         Ok(true)
     }
 
+    /// Fails if the stored data of `group` is known to be unrelated to the backup, as after an
+    /// accidental start without it. Ignoring the backup would then look like a successful restore.
+    fn check_same_history(
+        &self,
+        dir: &OpenDir,
+        group: &GroupId,
+        backup_dir: &Path,
+    ) -> Result<(), StorageError> {
+        // The operator may have deleted the backup after the restore.
+        let Some(table) = FileSnapshot::table_in(&self.disk, backup_dir) else { return Ok(()) };
+        let has_checksums = table.files.iter().all(|file| file.size_and_crc.is_some());
+        let backup_id = cluster_id_of(&table.last, &table.files).latest();
+
+        let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
+        let meta = log.storage.load_meta()?.and_then(|bytes| RaftMeta::decode(&bytes).ok());
+        let stored_id = meta.unwrap_or_default().cluster_id;
+        let can_compare = has_checksums && stored_id != ClusterId::UNKNOWN;
+        if !can_compare || [stored_id.current, stored_id.parent].contains(&backup_id) {
+            return Ok(());
+        }
+        Err(StorageError::Other(format!(
+            "cannot restore {} into {}: group {group} has data that is not from this backup, or \
+             has been recovered again since. {NOT_EMPTY_ADVICE}",
+            backup_dir.display(),
+            self.path.display()
+        )))
+    }
+
     /// Creates `group` with a copy of `source`.
     fn restore(
         &self,
@@ -124,10 +153,7 @@ impl DataDir {
         let mut draft = snapshots.create()?;
         let files = copy_files(source, &mut *draft).context("copy", backup_dir)?;
         let mut last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
-        last.cluster_id = match source.table().last.cluster_id {
-            ClusterId::UNKNOWN => cluster_id_from_content(last_id, &files),
-            known_id => known_id,
-        };
+        last.cluster_id = cluster_id_of(&source.table().last, &files);
 
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
@@ -182,11 +208,16 @@ fn meta_during_restore() -> Vec<u8> {
     meta.encode()
 }
 
-/// Derives a cluster ID for a snapshot that has none, such as one that SOFAJRaft wrote. Members
-/// then reject each other unless they were given the same snapshot.
-fn cluster_id_from_content(last: LogId, files: &[SnapshotFile]) -> ClusterId {
+/// Returns the cluster ID of the snapshot that ends at `last`.
+///
+/// If it has none, as when SOFAJRaft wrote it, the ID is derived from its files. Members then
+/// reject each other unless they were given the same snapshot.
+fn cluster_id_of(last: &ConfigurationEntry, files: &[SnapshotFile]) -> ClusterId {
+    if last.cluster_id != ClusterId::UNKNOWN {
+        return last.cluster_id;
+    }
     let checksums = files.iter().filter_map(|file| file.size_and_crc);
-    let id = checksums.fold(last.checksum(), |id, (_, crc)| id.rotate_left(17) ^ u64::from(crc));
+    let id = checksums.fold(last.id.checksum(), |id, (_, crc)| id.rotate_left(17) ^ u64::from(crc));
     ClusterId::new(id.max(1))
 }
 

@@ -76,6 +76,11 @@ impl FileSnapshot {
         })
     }
 
+    /// Returns the table of the snapshot in `dir`, if it is readable. Does not verify the files.
+    pub(crate) fn table_in(disk: &Arc<dyn Disk>, dir: &Path) -> Option<SnapshotTable> {
+        read_table(disk, dir).ok()
+    }
+
     /// Verifies every file against `table`.
     fn verify(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
         for file in &table.files {
@@ -95,8 +100,16 @@ impl FileSnapshot {
 /// to a directory that already holds an older one. Opening `dir` would silently use the older
 /// snapshot, so the operator must name the intended one.
 fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
-    // If `dir` does not exist, `read_table` fails afterwards, so the error can be ignored here.
-    let names = disk.list(dir).unwrap_or_default();
+    let names = disk.list(dir).map_err(|error| {
+        let context = format!("open the backup {}", dir.display());
+        if error.kind() != io::ErrorKind::NotADirectory {
+            return StorageError::io(context, error);
+        }
+        StorageError::Other(format!(
+            "cannot {context}: it is not a directory. To start from an SQLite file, convert it \
+             with `jraft-admin sqlite-to-backup`"
+        ))
+    })?;
     let has_table = |path: &PathBuf| disk.exists(&path.join(TABLE_NAME)).is_ok_and(|exists| exists);
     let nested_dirs = names.iter().map(|name: &OsString| dir.join(name)).filter(has_table);
     let nested_dirs: Vec<String> = nested_dirs.map(|path| path.display().to_string()).collect();

@@ -1,7 +1,7 @@
 //! Creates a cluster, and chooses the first replicas of groups.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
@@ -42,7 +42,9 @@ impl Admin {
     ///
     /// # Errors
     /// Returns [`Error::Exists`] if any of the machines knows a cluster. Fails after 20 s if too
-    /// few are up, or if one of their seeds is down, because that might have a cluster.
+    /// few are up, or if one of their seeds is down, because that might have a cluster. Returns
+    /// [`Error::Failed`] if a migration fails. The cluster then exists, and serves once its
+    /// machines run a fixed binary.
     pub async fn init(&self, shards: usize, options: InitOptions) -> Result<()> {
         self.init_boxed(shards, options).await
     }
@@ -55,8 +57,33 @@ impl Admin {
             let version = placement.version;
             self.place(&mut placement, &groups, Source::Empty)?;
             self.install(placement).await?;
-            self.wait_until_created(version).await
+            self.wait_until_created(version).await?;
+            self.wait_for_first_migrations(version).await
         })
+    }
+
+    /// Waits until the shards of a `StoredApp` have a schema. Fails if a migration does.
+    async fn wait_for_first_migrations(&self, version: Version) -> Result<()> {
+        let failure = OnceLock::new();
+        let remaining = |survey: &Survey| {
+            let leaders = survey.placement.groups().filter_map(|(group, _)| survey.leader(group));
+            let mut count = 0;
+            for leader in leaders.filter(|leader| leader.active_app_version == 0) {
+                if leader.is_migrating || leader.app_failures.is_empty() {
+                    count += 1;
+                } else {
+                    failure.get_or_init(|| leader.app_failures.join("; "));
+                }
+            }
+            count
+        };
+        self.wait(version, "shards migrated", self.timeout, remaining).await?;
+        match failure.get() {
+            Some(failure) => {
+                Err(Error::Failed(format!("the cluster was created, but {failure}").into()))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Returns a placement of the waiting machines, in which all groups are missing.

@@ -108,8 +108,14 @@ impl ClusterStatus {
         let reached = groups.iter().filter_map(|group| group.app_version);
         let active = reached.fold(placement.app_versions.active, u32::max);
         let newest = machines.iter().filter_map(|machine| machine.app_version).fold(0, u32::max);
-        let can_roll_back = newest > active;
-        let rollback = if can_roll_back {
+        let is_migrating = groups
+            .iter()
+            .flat_map(|status| survey.replicas(status.group))
+            .any(|replica| replica.is_migrating);
+        let can_roll_back = active > 0 && newest > active && !is_migrating;
+        let rollback = if is_migrating {
+            format!("the migration to version {newest} is running: do not roll back")
+        } else if can_roll_back {
             describe_pending_upgrade(&machines, newest)
         } else {
             describe_migration(&groups, active)

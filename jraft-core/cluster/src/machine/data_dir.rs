@@ -23,6 +23,8 @@ use crate::sync::random_id;
 const FILE: &str = "machine.json";
 const FORMAT: u32 = 1;
 const LOST_MARKER: &str = "LOST";
+/// Exists in the data directory of groups that run without a cluster.
+const GROUP_DIRECTORY_MARKER: &str = "FORMAT";
 
 /// The content of [`FILE`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -67,6 +69,13 @@ impl DataDir {
         let id = random_id(&root.runtime.env(), "data directory");
         let dir = Self { root, address: address.clone(), id, lock };
         if !file.exists().await? {
+            ensure!(
+                !dir.root.join(GROUP_DIRECTORY_MARKER).exists().await?,
+                InvalidInput,
+                "{} is the data directory of a single group, whose data a cluster cannot use: \
+                 choose an empty directory, and copy the data with commands",
+                dir.root.path.display()
+            );
             dir.save(None).await?;
             return Ok((dir, None));
         }

@@ -18,11 +18,13 @@ struct Suitability {
     has_space: bool,
     can_campaign_at_once: bool,
     matched: LogIndex,
+    /// A member whose state machine is stuck has all entries, but rejects a transfer.
+    is_ready: bool,
     priority: i32,
 }
 
 impl NodeState {
-    /// Returns the voter with the highest match index, breaking ties by priority and then by the
+    /// Returns the voter with the highest match index, breaking ties by readiness, priority and the
     /// group's hash, so that a process that shuts down spreads its leaderships over its peers.
     ///
     /// Skips voters that are unresponsive, whose last request failed, or whose state machine has
@@ -57,6 +59,7 @@ impl NodeState {
             has_space: !self.is_low_on_space(&successor.peer),
             can_campaign_at_once: !requests_lease || successor.contact.can_campaign(),
             matched: successor.matched(),
+            is_ready: successor.is_ready,
             priority,
         }
     }

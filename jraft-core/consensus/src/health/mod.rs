@@ -110,6 +110,9 @@ pub(super) enum ReportedHealth {
 /// time doubles.
 pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
 
+/// The name under which the watchdog reports a round of a `StoredApp`.
+pub const EVALUATION_METHOD: &str = "apply";
+
 /// The name under which the watchdog reports a migration, which may take any time.
 pub const MIGRATION_METHOD: &str = "migrate";
 

@@ -23,6 +23,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         app_version: 0,
         active_app_version: 0,
+        is_migrating: false,
         app_failures: Vec::new(),
         wall_ms: 0,
         group_time_ms: None,

@@ -23,11 +23,12 @@
 //! The design is that of CockroachDB's proposer-evaluated commands. SOFAJRaft has no equivalent.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
-use jraft_spi::{LogId, LogIndex, Status};
+use jraft_spi::{Cause, LogId, LogIndex, Status};
 
 use super::batch::{AppendedBatch, BatchError, BatchResponder, CommandBatch};
 use crate::completion::ProposedTask;
@@ -42,6 +43,8 @@ const MAX_ROUND_LEN: usize = 1024;
 const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// The memory that a queued proposal takes besides its payload.
 const PROPOSAL_OVERHEAD_BYTES: usize = 128;
+/// How long all rounds may fail before another member must lead.
+const MAX_FAILING_TIME: Duration = Duration::from_secs(3);
 
 /// The proposals that the state machine evaluates together.
 #[derive(Debug)]
@@ -184,6 +187,10 @@ impl NodeState {
         self.leadership.as_ref().map_or(0, |leadership| leadership.rounds.bytes)
     }
 
+    pub(crate) fn is_evaluating(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|leader| leader.rounds.evaluation != Evaluation::Idle)
+    }
+
     /// Fails if this leader's queue has no room. Senders give up on a slow round and send new
     /// batches, so their own limits do not bound the queue.
     pub(super) fn check_room_in_queue(&self) -> Result<(), Reason> {
@@ -249,11 +256,11 @@ impl NodeState {
         let payloads = match result {
             Ok(payloads) => payloads,
             Err(status) => {
-                let error = BatchError::CannotEvaluate(status.message().to_owned());
-                self.reject_queue(&Reason::Batch(error), step);
+                self.on_evaluation_failed(&status, step);
                 return;
             }
         };
+        leadership.rounds_failing_since = None;
         if self.log.last() != base || self.round_rejection_reason().is_some() {
             return;
         }
@@ -262,6 +269,18 @@ impl NodeState {
         assert!(count > 0, "a round must evaluate at least one proposal");
         self.append_payloads(payloads, step);
         self.leadership.required_mut().rounds.remove_appended(base, count, step);
+    }
+
+    /// Rejects the queue. If rounds keep failing, as when another process has locked this member's
+    /// database, also transfers the leadership.
+    fn on_evaluation_failed(&mut self, status: &Status, step: &mut Step) {
+        let error = BatchError::CannotEvaluate(status.message().to_owned());
+        self.reject_queue(&Reason::Batch(error), step);
+
+        let since = *self.leadership.required_mut().rounds_failing_since.get_or_insert(step.now);
+        if step.now.since(since) >= MAX_FAILING_TIME {
+            self.transfer_to_best_successor(Cause::StateMachineFailed, step);
+        }
     }
 
     /// Returns why this leader cannot append a round. A log that only fills its memory is no

@@ -80,6 +80,12 @@ fn finish(group: &mut Group, round: &Round, payloads: &[&'static str]) {
     group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
 }
 
+fn fail_round(group: &mut Group) {
+    let base = start_of_round(group).base;
+    let evaluated = EvaluatedRound { base, result: Err(Status::new(RaftError::ENOSPC, "no room")) };
+    group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
+}
+
 /// Returns the payloads in the leader's log.
 fn appended(group: &Group) -> Vec<Bytes> {
     let limit = ReadLimit { entries: 10_000, bytes: usize::MAX };
@@ -295,15 +301,65 @@ fn full_queue_rejects_proposals_until_round_is_appended() {
 fn failed_evaluation_rejects_queue_and_rest_of_epoch() {
     let mut group = stored_group();
     let failures = [submit(&mut group, (1, 0), &["a"]), submit(&mut group, (1, 1), &["b"])];
-    let base = start_of_round(&mut group).base;
-    let evaluated = EvaluatedRound { base, result: Err(Status::new(RaftError::ENOSPC, "no room")) };
-    group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
+    fail_round(&mut group);
     failures.iter().for_each(|failure| assert_rejected(failure, "no room"));
 
     // This batch was in transit. It must not be appended without the first two.
     assert_rejected(&submit(&mut group, (1, 2), &["c"]), "an earlier batch");
     submit(&mut group, (2, 0), &["a", "b", "c"]);
     assert_eq!(start_of_round(&mut group).payloads, ["a", "b", "c"]);
+}
+
+#[test]
+fn leadership_is_transferred_only_if_all_rounds_fail_for_seconds() {
+    let mut group = stored_group();
+    submit(&mut group, (1, 0), &["a"]);
+    fail_round(&mut group);
+    submit(&mut group, (2, 0), &["a"]);
+    let round = start_of_round(&mut group);
+    finish(&mut group, &round, &["A"]);
+
+    for (epoch, role) in [(3, Role::Leader), (4, Role::Follower)] {
+        group.run_heartbeat_rounds(0, 40, 100);
+        submit(&mut group, (epoch, 0), &["b"]);
+        fail_round(&mut group);
+        group.settle();
+        assert_eq!(group.state(0).role(), role);
+    }
+}
+
+#[test]
+fn successor_is_not_a_member_that_is_stuck_itself() {
+    for (stuck, healthy) in [(1, 2), (2, 1)] {
+        let mut group = stored_group();
+        group.run_heartbeat_rounds(0, 10, 100);
+        let successor = group.act(0, |state, step| {
+            for replicator in state.leadership.as_mut().unwrap().replicators.values_mut() {
+                replicator.is_ready = replicator.peer != peer(stuck);
+            }
+            state.best_successor(step.now).unwrap().peer.clone()
+        });
+        assert_eq!(successor, peer(healthy));
+    }
+}
+
+#[test]
+fn leader_that_is_low_on_space_completes_its_round_before_a_transfer() {
+    let mut group = stored_group();
+    submit(&mut group, (1, 0), &["a"]);
+    let round = start_of_round(&mut group);
+    let role_after_check = |group: &mut Group| {
+        group.act(0, |state, step| {
+            state.on_low_space(/* is_low */ true, step);
+            state.transfer_if_low_on_space(step);
+        });
+        group.settle();
+        group.state(0).role()
+    };
+    assert_eq!(role_after_check(&mut group), Role::Leader);
+    finish(&mut group, &round, &["A"]);
+    assert_eq!(role_after_check(&mut group), Role::Follower);
+    assert_eq!(appended(&group), ["A"]);
 }
 
 #[test]

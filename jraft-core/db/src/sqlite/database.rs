@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use jraft_core::store::{Location, Recording};
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
 
@@ -23,6 +24,11 @@ pub(super) const WAL_INDEX_FILE: &str = "state.sqlite-shm";
 const MAX_WAL_BYTES: u64 = 8 << 20;
 /// Reads may let that log grow to this size, or to that of the database, unless space is low.
 const MAX_WAL_BYTES_FOR_READS: u64 = 4 * MAX_WAL_BYTES;
+/// The sizes of the headers in that log: <https://sqlite.org/fileformat.html#wal_file_format>.
+const WAL_HEADER_BYTES: u64 = 32;
+const FRAME_HEADER_BYTES: u64 = 24;
+/// How often evaluations check the free space. They can write only a few MiB in this time.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// How long commands wait for the reads that have let that log grow much larger.
 const MAX_WAIT_FOR_READS: Duration = Duration::from_secs(1);
 /// This many unused pages of 4 KiB are kept for new rows.
@@ -43,6 +49,8 @@ pub(super) struct Database {
     wal: File,
     /// The size of the log when commands last waited for reads in vain.
     waited_at_bytes: AtomicU64,
+    /// When an evaluation last found room for its commit.
+    had_room_at: Mutex<Instant>,
     compaction: Mutex<Compaction>,
     /// Whether rows may have been deleted since the last compaction started.
     needs_compaction: AtomicBool,
@@ -64,8 +72,9 @@ impl Database {
             connector: connector.clone(),
             readers: Readers::new(connector.clone()),
             idle_writer: Arc::new(Mutex::new(Some(writer))),
-            wal: File::open(connector.path().with_file_name(WAL_FILE))?,
+            wal: File::options().write(true).open(connector.path().with_file_name(WAL_FILE))?,
             waited_at_bytes: AtomicU64::new(0),
+            had_room_at: Mutex::new(Instant::now()),
             compaction: Mutex::default(),
             needs_compaction: AtomicBool::new(true),
         }))
@@ -78,6 +87,55 @@ impl Database {
             None => self.connector.writable().and_then(Writer::new).map_err(io_error)?,
         };
         Ok(Transaction::new(writer, Arc::downgrade(&self.idle_writer)))
+    }
+
+    /// Fails if `transaction` adds more pages than the disk has room for.
+    ///
+    /// A new page is written twice: to the write-ahead log, and by a checkpoint to the database
+    /// file. An evaluation only does the first. Without room for the second, SQLite could never
+    /// reuse its log, so that not even a deletion would fit.
+    pub(super) fn check_room_to_commit(
+        &self,
+        transaction: &Transaction,
+        recording: &Recording,
+        location: &Location,
+    ) -> io::Result<()> {
+        let has_writes = matches!(recording, Recording::Writes(writes) if !writes.is_empty());
+        if !has_writes || self.had_room_at.lock().elapsed() < ROOM_CHECK_INTERVAL {
+            return Ok(());
+        }
+        if !self.has_room_for(transaction, location)? {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        *self.had_room_at.lock() = Instant::now();
+        Ok(())
+    }
+
+    fn has_room_for(&self, transaction: &Transaction, location: &Location) -> io::Result<bool> {
+        // `min_free_disk_bytes` leaves room for a small transaction.
+        if self.wal.metadata()?.len() <= MAX_WAL_BYTES {
+            return Ok(true);
+        }
+
+        let bytes = transaction.writer().unrestricted(page_bytes).map_err(io_error)?;
+        let space = location.disk_space()?;
+        let room = space.free_bytes.saturating_sub(space.min_free_bytes / 2);
+        if bytes <= self.file_bytes()? + room {
+            return Ok(true);
+        }
+
+        // The pages may be those of earlier commits, which must not prevent a deletion.
+        let committed = self.connector.read_only().map_err(io_error)?;
+        Ok(bytes <= page_bytes(&committed).map_err(io_error)?)
+    }
+
+    /// Rolls `transaction` back, and frees its disk space for the next command.
+    pub(super) fn abort(&self, transaction: &Transaction) -> io::Result<()> {
+        let writer = transaction.writer();
+        let rollback = writer.reset();
+        writer.abort();
+        rollback.map_err(io_error)?;
+        self.remove_uncommitted_frames(writer)
     }
 
     pub(super) fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
@@ -107,6 +165,7 @@ impl Database {
 
     pub(super) fn maintain(&self, is_low_on_space: bool) -> io::Result<()> {
         self.readers.check_not_corrupt()?;
+        self.remove_uncommitted_frames(self.begin()?.writer())?;
         if !self.truncate_large_wal(is_low_on_space)? {
             return Ok(());
         }
@@ -127,6 +186,31 @@ impl Database {
             db.busy_timeout(BUSY_TIMEOUT)?;
             Ok(is_busy? == 0)
         })
+    }
+
+    /// Cuts a large log off after its last commit.
+    ///
+    /// A transaction that was rolled back leaves its pages there, and may have filled the disk.
+    /// SQLite truncates the log only after a checkpoint, which itself needs space.
+    fn remove_uncommitted_frames(&self, writer: &Writer) -> io::Result<()> {
+        let bytes = self.wal.metadata()?.len();
+        if bytes <= MAX_WAL_BYTES {
+            return Ok(());
+        }
+        // No commit can intervene, because the library calls the store one method at a time.
+        assert!(writer.db.is_autocommit(), "an open transaction needs its uncommitted frames");
+        let count_frames =
+            |db: &Connection| db.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get(1));
+        let frames: i64 = writer.unrestricted(count_frames).map_err(io_error)?;
+        // SQLite returns -1 if the log is locked.
+        let Ok(frames) = u64::try_from(frames) else { return Ok(()) };
+        let page_size =
+            writer.unrestricted(|db| pragma(db, "page_size")).map_err(io_error)?.cast_unsigned();
+        let committed_bytes = WAL_HEADER_BYTES + frames * (FRAME_HEADER_BYTES + page_size);
+        if committed_bytes + MAX_WAL_BYTES < bytes {
+            self.wal.set_len(committed_bytes)?;
+        }
+        Ok(())
     }
 
     /// Overlapping reads keep SQLite from ever restarting its log, but none starts during this
@@ -153,13 +237,13 @@ impl Database {
     /// Returns the pages without rows to the file system.
     fn vacuum(&self) -> io::Result<()> {
         let deadline = Instant::now() + MAX_VACUUM_TIME;
-        let file_bytes = self.file_bytes()?.cast_signed();
+        let file_bytes = self.file_bytes()?;
         self.with_writer(|db| {
             while pragma(db, "freelist_count")? > MAX_FREE_PAGES && Instant::now() < deadline {
                 db.pragma(None, "incremental_vacuum", MAX_FREE_PAGES, |_| Ok(()))?;
             }
             // Only a checkpoint truncates the file.
-            if pragma(db, "page_count")? * pragma(db, "page_size")? < file_bytes {
+            if page_bytes(db)? < file_bytes {
                 pragma(db, "wal_checkpoint")?;
             }
             Ok(())
@@ -195,6 +279,11 @@ impl Database {
     fn with_writer<T>(&self, f: impl FnOnce(&Connection) -> rusqlite::Result<T>) -> io::Result<T> {
         self.begin()?.writer().unrestricted(f).map_err(io_error)
     }
+}
+
+/// Returns the size of all pages that `db` sees, including those in the write-ahead log.
+fn page_bytes(db: &Connection) -> rusqlite::Result<u64> {
+    Ok((pragma(db, "page_count")? * pragma(db, "page_size")?).cast_unsigned())
 }
 
 /// Returns whether another program has created the database. The store's first transaction creates

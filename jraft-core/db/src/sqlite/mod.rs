@@ -50,17 +50,20 @@
 //! - Use `ORDER BY` wherever the order of rows affects a write. Another version of SQLite may
 //!   choose another plan.
 //! - Functions and collations from [`Sqlite::open_with`] must be deterministic, and must not change
-//!   between releases.
+//!   between releases. Write with a new one only once all members have it, for example by raising
+//!   `VERSION` and checking `context.version`.
+//! - Do not write the row IDs or page numbers of `sqlite_schema`, which a snapshot changes.
 //!
 //! A member halts, and names the statement, if a write changes other rows than on the leader. Only
 //! the periodic hash check detects other values in the same rows.
 //!
 //! # Resources
 //!
-//! A transaction needs as much free disk space as the pages that it changes. **Change or delete a
-//! large table in several commands:** a member on which a command does not fit serves nothing until
-//! it gets more space. A migration or a restore also needs room for SQLite's temporary files, in
-//! `SQLITE_TMPDIR`, `TMPDIR` or `/var/tmp`.
+//! A transaction needs as much free disk space as the pages that it changes, and twice as much as
+//! those that it adds. A command or a migration fails if the leader lacks that space. **Change or
+//! delete a large table in several commands:** another member on which a command does not fit
+//! serves nothing until it gets more space. A migration or a restore also needs room for SQLite's
+//! temporary files, in `SQLITE_TMPDIR`, `TMPDIR` or `/var/tmp`.
 //!
 //! Pages without rows return to the file system within seconds. While space is low, the store also
 //! packs the rows of partly empty pages. To pack an index, run `REINDEX` in a command.
@@ -211,7 +214,16 @@ impl Store for Sqlite {
         call: &Call,
         run: &mut dyn FnMut() -> Result<(), ApplyError>,
     ) -> io::Result<Recording> {
-        transaction.record(call, run).map_err(retry_if_transient)
+        let database = self.database();
+        let result = transaction.record(call, run).and_then(|recording| {
+            database.check_room_to_commit(transaction, &recording, &self.location)?;
+            Ok(recording)
+        });
+        if matches!(result, Err(_) | Ok(Recording::Aborted(_))) {
+            // If this fails, the next maintenance frees the space.
+            drop(database.abort(transaction));
+        }
+        result.map_err(retry_if_transient)
     }
 
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {

@@ -80,10 +80,7 @@ impl Recorder {
     /// Must precede each use of the connection. Fails once the call has failed.
     pub(super) fn before_statement(&mut self, writer: &Writer) -> Result<()> {
         self.check_not_failed()?;
-        if writer.is_past_deadline() {
-            let error = self.timeout_error();
-            return Err(self.fail(writer, error));
-        }
+        self.check_deadline(writer)?;
         if self.progress == Progress::Unused {
             self.progress = Progress::HasRead;
             let result = writer.start_call(self.call.kind, self.call.time, self.call.seed);
@@ -123,6 +120,9 @@ impl Recorder {
         }
         let check = writer.check_write().and_then(|()| self.check_size(self.encoder.position()));
         self.fail_on_error(writer, check)?;
+        // SQLite cannot interrupt one slow instruction, such as `LIKE` on a long text. No other
+        // member should have to repeat it.
+        self.check_deadline(writer)?;
         result
     }
 
@@ -219,6 +219,7 @@ impl Recorder {
         writer: &Writer,
         result: Result<(), ApplyError>,
     ) -> Result<Recording> {
+        let has_timed_out = self.failure.is_some() && writer.is_past_deadline();
         writer.set_deadline(None);
         let result = result.and_then(|()| {
             let writes = self.complete(writer);
@@ -234,7 +235,7 @@ impl Recorder {
         };
 
         let is_undone = self.undo(writer);
-        if matches!(is_undone, Ok(true)) {
+        if matches!(is_undone, Ok(true)) && !has_timed_out {
             return Ok(Recording::Failed(error));
         }
         writer.abort();
@@ -257,6 +258,7 @@ impl Recorder {
 
         if self.has_altered_table {
             writer.check_virtual_columns()?;
+            writer.check_indexes_with_quotes()?;
         }
         if self.is_migration() {
             writer.check_foreign_keys()?;
@@ -350,6 +352,14 @@ impl Recorder {
         result.map_err(|error| self.fail(writer, error))
     }
 
+    fn check_deadline(&mut self, writer: &Writer) -> Result<()> {
+        if writer.is_past_deadline() {
+            let error = self.timeout_error();
+            return Err(self.fail(writer, error));
+        }
+        Ok(())
+    }
+
     fn check_not_failed(&self) -> Result<()> {
         match &self.failure {
             Some(cause) => Err(sql_error(format!("an earlier error has failed the call: {cause}"))),
@@ -371,7 +381,7 @@ impl Recorder {
     fn timeout_error(&self) -> Error {
         let timeout = self.call.timeout.unwrap_or_default();
         sql_error(format!(
-            "the SQL exceeded the time limit of {timeout:?} (`evaluation_timeout_ms`)"
+            "its SQL and Rust code exceeded the time limit of {timeout:?} (`evaluation_timeout_ms`)"
         ))
     }
 }

@@ -239,7 +239,8 @@ fn failed(writer: &Writer, sql: &str, error: Error) -> io::Error {
 fn diverged(sql: &str, result: &str) -> io::Error {
     io::Error::other(format!(
         "the statement `{sql:.300}` has another result than on the leader ({result}); the data, \
-         an SQL function or the version of SQLite differs"
+         an SQL function or the version of SQLite differs. If all followers report this, discard \
+         no data: the leader may be the one that differs"
     ))
 }
 

@@ -18,7 +18,9 @@ use super::writer::Writer;
 /// What `apply` and `migrate` write through. It records each write for the other members.
 ///
 /// The methods behave like those of [`rusqlite::Connection`], but cache their statements, and
-/// explain why one is [refused](super#statements-that-are-refused).
+/// explain why one is [refused](super#statements-that-are-refused). This type does not
+/// dereference to a connection, because writes through that would not be recorded. To port a
+/// function that takes a `&Connection`, change the type of that parameter.
 ///
 /// The application may handle a violated constraint, a failed query, and a statement that cannot be
 /// prepared. Any other failed write fails the whole call, even if its error is ignored. So do
@@ -66,6 +68,11 @@ impl Transaction {
     /// Prepares one statement.
     pub fn prepare(&self, sql: &str) -> Result<Statement<'_>> {
         Statement::prepare(self, sql)
+    }
+
+    /// The same as [`prepare`](Self::prepare), which always uses the cache.
+    pub fn prepare_cached(&self, sql: &str) -> Result<Statement<'_>> {
+        self.prepare(sql)
     }
 
     /// Returns the row ID of the last row that this call has inserted, or -1 if there is none.

@@ -21,7 +21,7 @@ use super::{dump, sql};
 
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 /// How many instructions SQLite executes between two checks of the deadline.
-const DEADLINE_CHECK_INTERVAL: i32 = 1000;
+const DEADLINE_CHECK_INTERVAL: i32 = 100;
 
 /// A transaction writes its pages to the log early once it has changed about 8 MiB.
 const SETTINGS: &str = "
@@ -210,6 +210,28 @@ impl Writer {
         self.inputs.lock().end_write();
         result?;
         self.check_derived_dates()
+    }
+
+    /// Fails if a new column has changed the meaning of an index, which every member would later
+    /// report as corrupt. SQLite reads `"word"` as a string only while no column has that name.
+    pub(super) fn check_indexes_with_quotes(&self) -> Result<()> {
+        // These are the partial indexes, and those on an expression, whose column number is -2.
+        let tables = r#"
+            SELECT DISTINCT tbl_name FROM sqlite_schema AS s WHERE type = 'index' AND sql LIKE '%"%'
+            AND (sql LIKE '%where%' OR -2 IN (SELECT cid FROM pragma_index_xinfo(s.name)))"#;
+        let problems =
+            "SELECT * FROM pragma_integrity_check(?1) WHERE integrity_check LIKE '% index %'";
+        for table in self.unrestricted(|db| dump::strings(db, tables, []))? {
+            if let Some(problem) =
+                self.unrestricted(|db| dump::strings(db, problems, [table]))?.pop()
+            {
+                return Err(sql_error(format!(
+                    "an index no longer matches its table ({problem}); if it has a string in \
+                     double quotes, create it again with single quotes"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Checks all rows, because a migration runs without enforcement. A key whose parent table does

@@ -9,7 +9,7 @@ use jraft_core::store::{Call, Store};
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::rusqlite::{self, Error, ffi};
 
-use super::{Member, NUMBERS, command, writes};
+use super::{Member, NUMBERS, command, text, writes};
 use crate::support::assert_contains;
 
 /// Runs `sql` as a command that ignores its error, and returns why the command fails anyway.
@@ -80,6 +80,22 @@ fn endless_statement_fails_at_time_limit() {
 }
 
 #[test]
+fn write_that_cannot_be_interrupted_fails_after_time_limit() {
+    const TIMEOUT: Duration = Duration::from_millis(100);
+    let member = Member::prepared(|db| {
+        db.create_scalar_function("slow", 0, FunctionFlags::SQLITE_UTF8, |_| {
+            std::thread::sleep(TIMEOUT);
+            Ok(0)
+        })
+    });
+    member.migrate("CREATE TABLE t(a)").unwrap();
+    let mut call = command();
+    call.timeout = Some(TIMEOUT);
+    let error = failure_despite_ignoring(&member, &call, "INSERT INTO t VALUES(slow())");
+    assert_contains(error, "time limit of 100ms");
+}
+
+#[test]
 fn recording_stops_at_size_limit() {
     let member = Member::with_schema("CREATE TABLE t(a)");
     let mut call = command();
@@ -93,6 +109,33 @@ fn recording_stops_at_size_limit() {
     });
     assert_contains(result.unwrap_err(), "limit of 10000 bytes");
     assert_eq!(count, 9);
+}
+
+#[test]
+fn space_of_failed_call_returns_without_checkpoint() {
+    let member = Member::with_schema("CREATE TABLE t(a)");
+    // This view prevents a checkpoint, as a full disk would.
+    let _view = member.store.view().unwrap();
+    member.execute("INSERT INTO t VALUES(1)").unwrap();
+    let committed_bytes = member.wal_bytes();
+    member.execute("INSERT INTO t VALUES(zeroblob(30000000)); DROP TABLE missing").unwrap_err();
+    assert!(member.wal_bytes() > 20_000_000);
+
+    member.store.maintain().unwrap();
+    assert_eq!(member.wal_bytes(), committed_bytes);
+
+    // An aborted call does not wait for the maintenance.
+    member.migrate("INSERT INTO t VALUES(zeroblob(30000000)); DROP TABLE missing").unwrap_err();
+    assert_eq!(member.wal_bytes(), committed_bytes);
+    member.execute("INSERT INTO t VALUES(2)").unwrap();
+
+    // SQLite recovers a copy of the files from the log alone, as after a crash.
+    let copy = tempfile::tempdir().unwrap();
+    for name in ["state.sqlite", "state.sqlite-wal"] {
+        std::fs::copy(member.file(name), copy.path().join(name)).unwrap();
+    }
+    let db = rusqlite::Connection::open(copy.path().join("state.sqlite")).unwrap();
+    assert_eq!(text(&db, "SELECT group_concat(a) FROM t"), "1,2");
 }
 
 #[test]

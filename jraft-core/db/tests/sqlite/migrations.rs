@@ -25,6 +25,7 @@ fn scripts_have_result_of_plain_sqlite() {
         REBUILD,
         &format!("PRAGMA foreign_keys=OFF; BEGIN; {REBUILD} COMMIT; PRAGMA foreign_keys=ON;"),
         &format!("BEGIN TRANSACTION; PRAGMA foreign_keys = 1; {REBUILD} END TRANSACTION"),
+        r#"CREATE INDEX i ON c("a" + 1) WHERE "a" > 1; ALTER TABLE c ADD k"#,
         "PRAGMA foreign_keys = 'on'; DELETE FROM p WHERE a = 1",
         "PRAGMA foreign_keys = ON; BEGIN IMMEDIATE; PRAGMA defer_foreign_keys = ON;
          INSERT INTO c VALUES(3); INSERT INTO p VALUES(3); PRAGMA foreign_key_check; COMMIT",
@@ -84,6 +85,10 @@ fn failed_migration_says_why_and_changes_nothing() {
         ("within a transaction", "BEGIN; BEGIN"),
         ("no such savepoint", "RELEASE jraft_inner"),
         ("malformed JSON", "ALTER TABLE p ADD COLUMN k AS (json_extract('{' || a, '$.k'))"),
+        (
+            "single quotes",
+            r#"CREATE INDEX i ON c(a) WHERE a != "k"; ALTER TABLE c ADD k DEFAULT 1"#,
+        ),
         ("PRAGMA", "PRAGMA writable_schema = ON"),
         ("AUTOINCREMENT", "CREATE TEMP TABLE t(a INTEGER PRIMARY KEY AUTOINCREMENT)"),
         ("virtual", "CREATE VIRTUAL TABLE t USING fts5(a)"),
@@ -106,6 +111,17 @@ fn migration_leaves_nothing_on_connection() {
     for member in [leader, follower] {
         assert_contains(member.execute("INSERT INTO t VALUES(0)").unwrap_err(), "CHECK");
         assert_contains(member.execute("INSERT INTO c VALUES(9)").unwrap_err(), "FOREIGN KEY");
+    }
+}
+
+#[test]
+fn next_migration_of_same_entry_sees_no_temporary_table() {
+    let member = Member::new();
+    let db = member.store.begin().unwrap();
+    let migration = call(CallKind::Migration);
+    for _ in 0..2 {
+        let script = "CREATE TEMP TABLE saved(a)";
+        writes(member.record(&db, &migration, |db| Ok(db.execute_batch(script)?))).unwrap();
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use super::backoff::AbortBackoff;
 use super::machine::DynStore;
 use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
 use crate::app::codec::{decode_committed, encode_failure, encode_reply};
@@ -30,6 +31,7 @@ pub(super) struct StoredRound<'a, A: StoredApp> {
     store: &'a DynStore<A>,
     transaction: TransactionOf<A>,
     status: &'a AppStatus,
+    on_time_backoff: &'a mut AbortBackoff,
     reply_buffer: BytesMut,
 }
 
@@ -48,11 +50,16 @@ impl Failure {
 }
 
 impl<'a, A: StoredApp> StoredRound<'a, A> {
-    pub(super) fn begin(store: &'a DynStore<A>, status: &'a AppStatus) -> io::Result<Self> {
-        Ok(Self { store, transaction: store.begin()?, status, reply_buffer: BytesMut::new() })
+    pub(super) fn begin(
+        store: &'a DynStore<A>,
+        status: &'a AppStatus,
+        on_time_backoff: &'a mut AbortBackoff,
+    ) -> io::Result<Self> {
+        let transaction = store.begin()?;
+        Ok(Self { store, transaction, status, on_time_backoff, reply_buffer: BytesMut::new() })
     }
 
-    /// Runs `on_time` and, unless that fails, `apply`.
+    /// Runs `on_time` and, unless that aborts the transaction, `apply`.
     fn run_command(
         &mut self,
         context: &EvaluationContext,
@@ -60,22 +67,28 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<Bytes, Failure>> {
         match self.on_time(context, writes)? {
-            Ok(()) => self.apply(context, command, writes),
-            Err(failure) => Ok(Err(failure)),
+            Err(failure) if failure.is_aborted => Ok(Err(failure)),
+            // Only a command can repair the rows on which `on_time` fails.
+            Ok(()) | Err(_) => self.apply(context, command, writes),
         }
     }
 
     /// Runs `on_time`, and adds its writes to `writes`.
     fn on_time(
-        &self,
+        &mut self,
         context: &EvaluationContext,
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<(), Failure>> {
+        if !self.on_time_backoff.allows_call_at(context.entry.time) {
+            return Ok(Ok(()));
+        }
+
         // The command must not repeat the random numbers of `on_time`.
         let call = Call { seed: !context.seed, ..command_call(context, writes) };
         let result = record::<A, _>(self.store, &self.transaction, &call, "on_time", || {
             A::on_time(&self.transaction, &context.entry)
         })?;
+        self.on_time_backoff.record_call(context.entry.time, is_aborted(&result));
         let result = match result {
             Ok(((), recording)) => {
                 add_recording(writes, &recording);
@@ -125,15 +138,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
-        let result = match self.run_command(context, command, &mut writes) {
-            // A retry would fill the disk again, and delay the commands that could free space.
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-                let message = "the leader's disk has no room for its writes".to_owned();
-                Err(Failure { message, is_aborted: true })
-            }
-            result => result?,
-        };
-        Ok(match result {
+        Ok(match self.run_command(context, command, &mut writes)? {
             Ok(reply) => Evaluation { writes, reply, ends_round: false },
             Err(Failure { message, is_aborted }) => {
                 let reply = encode_failure(truncated(&message));
@@ -145,7 +150,7 @@ impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
     fn time(&mut self, context: &EvaluationContext) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
         let result = self.on_time(context, &mut writes)?;
-        let ends_round = result.is_err_and(|failure| failure.is_aborted);
+        let ends_round = is_aborted(&result);
         Ok(Evaluation { writes, reply: Bytes::new(), ends_round })
     }
 
@@ -233,11 +238,14 @@ pub(super) fn wake_at<A: StoredApp>(
     version: u32,
     time: GroupTime,
     timeout: Option<Duration>,
+    backoff: &mut AbortBackoff,
 ) -> io::Result<Result<Option<GroupTime>, String>> {
     let transaction = store.begin()?;
     let call = Call { time, timeout, ..Call::new(CallKind::Command) };
     let run = || A::wake_at(&transaction, version);
-    Ok(match record::<A, _>(store, &transaction, &call, "wake_at", run)? {
+    let result = record::<A, _>(store, &transaction, &call, "wake_at", run)?;
+    backoff.record_call(time, is_aborted(&result));
+    Ok(match result {
         Ok((wake_at, _)) => Ok(wake_at),
         Err(failure) => Err(truncated(&failure.of("wake_at").message).to_owned()),
     })
@@ -256,7 +264,16 @@ fn record<A: StoredApp, T>(
         let result = catch_unwind(AssertUnwindSafe(&mut run));
         value = Some(result.map_err(|panic| ApplyError::from_panic(function, &*panic))??);
         Ok(())
-    })?;
+    });
+    let recording = match recording {
+        // A retry would fill the disk again, and delay the commands that could free space.
+        Err(error)
+            if error.kind() == io::ErrorKind::StorageFull && call.kind == CallKind::Command =>
+        {
+            Recording::Aborted(ApplyError::new("the leader's disk has no room for its writes"))
+        }
+        recording => recording?,
+    };
     match (recording, value) {
         (Recording::Writes(writes), Some(value)) => Ok(Ok((value, writes))),
         (Recording::Writes(_), None) => {
@@ -269,6 +286,10 @@ fn record<A: StoredApp, T>(
             Ok(Err(Failure { message: error.to_string(), is_aborted: true }))
         }
     }
+}
+
+fn is_aborted<T>(result: &Result<T, Failure>) -> bool {
+    result.as_ref().is_err_and(|failure| failure.is_aborted)
 }
 
 fn add_recording(writes: &mut Vec<u8>, recording: &[u8]) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Buf;
 use jraft_spi::{RaftError, Status, Term};
 
+use super::backoff::AbortBackoff;
 use super::evaluation::{self, StoredRound};
 use super::space::{FullDiskRetry, export, export_if_room};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
@@ -27,6 +28,7 @@ use crate::worker::fsm::shutdown_status;
 
 /// The first byte of the header.
 const FORMAT: u8 = 2;
+const OPENED_FIRST: &str = "`on_open` must be the first call";
 
 /// The store of `A`, or the simulator's wrapper around it.
 pub(super) type DynStore<A> = dyn Store<Transaction = TransactionOf<A>, View = ViewOf<A>>;
@@ -56,6 +58,8 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     is_leader: bool,
     /// The last result of `wake_at`. Only a leader has one.
     wake_at: Option<GroupTime>,
+    on_time_backoff: AbortBackoff,
+    wake_at_backoff: AbortBackoff,
 }
 
 /// Why the writes of a transaction were not stored.
@@ -81,6 +85,8 @@ impl<A: StoredApp> StoredMachine<A> {
             time: GroupTime(0),
             is_leader: false,
             wake_at: None,
+            on_time_backoff: AbortBackoff::default(),
+            wake_at_backoff: AbortBackoff::default(),
         }
     }
 
@@ -120,7 +126,7 @@ impl<A: StoredApp> StoredMachine<A> {
     }
 
     pub(super) fn store(&self) -> &Arc<DynStore<A>> {
-        self.store.as_ref().expect("`on_open` must be the first call")
+        self.store.as_ref().expect(OPENED_FIRST)
     }
 
     /// Returns the schema version and the position, unless the database holds no entry.
@@ -155,13 +161,18 @@ impl<A: StoredApp> StoredMachine<A> {
 
     /// Asks the application for its next wake-up, if this member is the leader.
     fn update_wake_at(&mut self) -> io::Result<()> {
-        if !self.is_leader || self.schema_version == 0 {
+        if !self.is_leader
+            || self.schema_version == 0
+            || !self.wake_at_backoff.allows_call_at(self.time)
+        {
             return Ok(());
         }
         let timeout_ms = self.node.get().map(|node| node.options().evaluation_timeout_ms);
         let timeout = timeout_ms.map(Duration::from_millis);
+        let store = self.store.as_deref().expect(OPENED_FIRST);
+        let backoff = &mut self.wake_at_backoff;
         let result =
-            evaluation::wake_at::<A>(&**self.store(), self.schema_version, self.time, timeout);
+            evaluation::wake_at::<A>(store, self.schema_version, self.time, timeout, backoff);
         let result = match result {
             // The next entry causes another attempt.
             Err(error) if can_retry(&error) => return Ok(()),
@@ -217,7 +228,8 @@ fn replay_entry<A: StoredApp>(
 
 impl<A: StoredApp> Evaluator for StoredMachine<A> {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
-        Ok(Box::new(StoredRound::<A>::begin(&**self.store(), &self.status)?))
+        let store = self.store.as_deref().expect(OPENED_FIRST);
+        Ok(Box::new(StoredRound::<A>::begin(store, &self.status, &mut self.on_time_backoff)?))
     }
 
     fn replay(&mut self, mut entries: &[EntryWrites]) -> Result<usize, ApplyError> {
@@ -271,6 +283,8 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
     fn on_leader_stop(&mut self, _reason: &Status) {
         self.is_leader = false;
         self.wake_at = None;
+        self.on_time_backoff = AbortBackoff::default();
+        self.wake_at_backoff = AbortBackoff::default();
         self.status.set_failure(AppPart::OnTime, None);
         self.status.set_failure(AppPart::WakeAt, None);
     }

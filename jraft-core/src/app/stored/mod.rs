@@ -1,5 +1,6 @@
 //! Typed state in a database: an application whose commands run in the transactions of a `Store`.
 
+mod backoff;
 mod backup;
 mod evaluation;
 pub(super) mod machine;
@@ -117,8 +118,14 @@ pub trait StoredApp: 'static {
     /// command, and when the time returned by [`Self::wake_at`] is reached.
     ///
     /// # Errors
-    /// An error or a panic undoes the writes of this call, fails the command, and shows in the
-    /// leader's status. If only the command fails, the writes of this call stay.
+    /// An error or a panic undoes the writes of this call, and shows in the leader's status. **The
+    /// command still runs**, so that one bad row cannot stop the group. If a command must never use
+    /// an expired row, compare its expiry with `context.time` in `apply`.
+    ///
+    /// A call that exceeds the time limit or rolls the transaction back also fails its command. If
+    /// that repeats, the leader skips this function for 10 to 60 seconds at a time.
+    ///
+    /// If only the command fails, the writes of this call stay.
     fn on_time(_db: &TransactionOf<Self>, _context: &ApplyContext) -> Result<(), ApplyError> {
         Ok(())
     }
@@ -130,6 +137,7 @@ pub trait StoredApp: 'static {
     ///
     /// # Errors
     /// An error or a panic shows in the leader's status. No wake-up happens until a call succeeds.
+    /// Like `on_time`, this function is skipped for a while if it keeps exceeding the time limit.
     fn wake_at(_db: &TransactionOf<Self>, _version: u32) -> Result<Option<GroupTime>, ApplyError> {
         Ok(None)
     }

@@ -71,6 +71,9 @@ pub trait Store: Send + Sync + 'static {
     /// # Errors
     /// Fails if the database itself has failed during the call, as with an I/O error or corruption,
     /// even if the application has ignored that. The library then drops the transaction.
+    ///
+    /// Return [`io::ErrorKind::StorageFull`] if the disk would have no room to commit the writes.
+    /// Once they are in the log, every member must store them.
     fn record(
         &self,
         transaction: &Self::Transaction,
@@ -200,8 +203,8 @@ pub struct Call {
     /// The call fails if its encoded writes exceed this size. Stop recording there, so that it
     /// cannot exhaust the memory.
     pub max_bytes: usize,
-    /// The call fails if it still uses the database after this time. `None` means no limit. A store
-    /// that cannot interrupt the application may ignore this.
+    /// The call is [aborted](Recording::Aborted) if it still uses the database after this time.
+    /// `None` means no limit. A store that cannot interrupt the application may ignore this.
     pub timeout: Option<Duration>,
 }
 

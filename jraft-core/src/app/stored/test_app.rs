@@ -80,6 +80,9 @@ impl<A: StoredApp> TestApp<A> {
     /// # Errors
     /// Returns [`Error::Command`] if the command fails, which changes nothing. Returns
     /// [`Error::Rejected`] if it cannot be encoded, or requires a later version of the schema.
+    ///
+    /// # Panics
+    /// Panics if `on_time` or `wake_at` fails. A group would show that only in its status.
     pub fn apply(&mut self, command: A::Command) -> Result<A::Reply, Error> {
         let invalid = |message| Rejection::Invalid(Status::new(RaftError::EINVAL, message));
         let required = A::required_version(&command);
@@ -96,6 +99,9 @@ impl<A: StoredApp> TestApp<A> {
         let evaluation = round.command(&context, &encoded).expect(DATABASE_FAILED);
         drop(round);
         self.replay(context.entry, evaluation.writes);
+        if let Err(error) = self.check_timers() {
+            panic!("{error}");
+        }
         decode_reply(&evaluation.reply, context.entry.id.index)
     }
 
@@ -118,16 +124,20 @@ impl<A: StoredApp> TestApp<A> {
             drop(round);
             self.replay(context.entry, evaluation.writes);
         }
-        let status = &self.machine.status;
-        match status.failure(AppPart::OnTime).or_else(|| status.failure(AppPart::WakeAt)) {
-            Some(failure) => Err(ApplyError::new(failure)),
-            None => Ok(()),
-        }
+        self.check_timers()
     }
 
     /// Returns the group time that the next command gets.
     pub const fn time(&self) -> GroupTime {
         self.last.time
+    }
+
+    fn check_timers(&self) -> Result<(), ApplyError> {
+        let status = &self.machine.status;
+        match status.failure(AppPart::OnTime).or_else(|| status.failure(AppPart::WakeAt)) {
+            Some(failure) => Err(ApplyError::new(failure)),
+            None => Ok(()),
+        }
     }
 
     fn next_context(&self) -> EvaluationContext {

@@ -45,32 +45,44 @@ impl<'a> RoundKeys<'a> {
         Self { dedup, sessions, time, new_ids, new_future_ids: 0, new_calls: BTreeMap::new() }
     }
 
-    /// Records the key of a command that will be evaluated. Fails with the verdict for a command
-    /// that must not be.
-    pub(in crate::command) fn admit(
-        &mut self,
+    /// Fails with the verdict for a command that must not be evaluated.
+    pub(in crate::command) fn check(
+        &self,
         key: RequestKey,
         owner: Owner,
         fingerprint: Fingerprint,
     ) -> Result<(), Verdict> {
         match key {
-            RequestKey::Id(id) => self.admit_id(id, owner.bind(fingerprint)),
-            RequestKey::Call(call) => self.admit_call(call, owner, fingerprint),
+            RequestKey::Id(id) => self.check_id(id, owner.bind(fingerprint)),
+            RequestKey::Call(call) => self.check_call(call, owner, fingerprint),
         }
     }
 
-    fn admit_id(&mut self, id: RequestId, fingerprint: Fingerprint) -> Result<(), Verdict> {
+    /// Records the key of a command that has passed the [check](Self::check), and is evaluated.
+    pub(in crate::command) fn insert(&mut self, key: RequestKey, owner: Owner) {
+        match key {
+            RequestKey::Id(id) => {
+                self.new_ids.insert(id);
+                self.new_future_ids += usize::from(is_future_at(id, self.time));
+            }
+            RequestKey::Call(SessionCall { session, sequence, first_pending }) => {
+                let new_session = || NewCalls { owner, ..NewCalls::default() };
+                let calls = self.new_calls.entry(session).or_insert_with(new_session);
+                calls.sequences.insert(sequence);
+                calls.first_pending = calls.first_pending.max(first_pending.min(sequence));
+            }
+        }
+    }
+
+    fn check_id(&self, id: RequestId, fingerprint: Fingerprint) -> Result<(), Verdict> {
         if self.new_ids.contains(&id) || self.dedup.earlier_result(id, fingerprint).is_some() {
             return Err(Verdict::Duplicate);
         }
-        self.dedup.check_room(id, self.time, self.new_future_ids).map_err(Verdict::Rejected)?;
-        self.new_ids.insert(id);
-        self.new_future_ids += usize::from(is_future_at(id, self.time));
-        Ok(())
+        self.dedup.check_room(id, self.time, self.new_future_ids).map_err(Verdict::Rejected)
     }
 
-    fn admit_call(
-        &mut self,
+    fn check_call(
+        &self,
         call: SessionCall,
         owner: Owner,
         fingerprint: Fingerprint,
@@ -81,17 +93,11 @@ impl<'a> RoundKeys<'a> {
             Some(_) => return Err(Verdict::Duplicate),
         }
 
-        let SessionCall { session, sequence, first_pending } = call;
-        let new_session = || NewCalls { owner, ..NewCalls::default() };
-        let calls = self.new_calls.entry(session).or_insert_with(new_session);
-        if calls.owner != owner || sequence < calls.first_pending {
-            return Err(Verdict::Duplicate);
-        }
-        if !calls.sequences.insert(sequence) {
-            return Err(Verdict::Duplicate);
-        }
-        calls.first_pending = calls.first_pending.max(first_pending.min(sequence));
-        Ok(())
+        let Some(calls) = self.new_calls.get(&call.session) else { return Ok(()) };
+        let is_new = calls.owner == owner
+            && call.sequence >= calls.first_pending
+            && !calls.sequences.contains(&call.sequence);
+        if is_new { Ok(()) } else { Err(Verdict::Duplicate) }
     }
 }
 
@@ -114,11 +120,17 @@ mod tests {
     }
 
     fn admit_id(keys: &mut RoundKeys<'_>, created_at: u64) -> Result<(), Verdict> {
-        keys.admit(RequestKey::Id(id(created_at)), OWNER, HASH)
+        admit(keys, RequestKey::Id(id(created_at)))
     }
 
     fn admit_call(keys: &mut RoundKeys<'_>, call: SessionCall) -> Result<(), Verdict> {
-        keys.admit(RequestKey::Call(call), OWNER, HASH)
+        admit(keys, RequestKey::Call(call))
+    }
+
+    fn admit(keys: &mut RoundKeys<'_>, key: RequestKey) -> Result<(), Verdict> {
+        keys.check(key, OWNER, HASH)?;
+        keys.insert(key, OWNER);
+        Ok(())
     }
 
     #[test]
@@ -129,8 +141,8 @@ mod tests {
         let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
         assert_eq!(admit_id(&mut keys, 2), Ok(()));
         for key in [id(1), id(2)].map(RequestKey::Id) {
-            assert_eq!(keys.admit(key, OWNER, HASH), Err(Verdict::Duplicate));
-            assert_eq!(keys.admit(key, OWNER, HASH + 1), Err(Verdict::Duplicate));
+            assert_eq!(keys.check(key, OWNER, HASH), Err(Verdict::Duplicate));
+            assert_eq!(keys.check(key, OWNER, HASH + 1), Err(Verdict::Duplicate));
         }
     }
 
@@ -188,10 +200,10 @@ mod tests {
         let second_call = RequestKey::Call(call(2, 1));
         let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
         assert_eq!(admit_call(&mut keys, call(1, 1)), Ok(()));
-        assert_eq!(keys.admit(second_call, Owner(9), HASH), Err(Verdict::Duplicate));
+        assert_eq!(keys.check(second_call, Owner(9), HASH), Err(Verdict::Duplicate));
 
         sessions.admit(call(1, 1), OWNER, LogIndex(1), HASH).unwrap();
-        let mut keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
-        assert!(matches!(keys.admit(second_call, Owner(9), HASH), Err(Verdict::Rejected(_))));
+        let keys = RoundKeys::new(&dedup, &sessions, GroupTime(0));
+        assert!(matches!(keys.check(second_call, Owner(9), HASH), Err(Verdict::Rejected(_))));
     }
 }

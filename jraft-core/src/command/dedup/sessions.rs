@@ -411,8 +411,6 @@ fn stale(call: SessionCall, reason: &str) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::command::FAILURE_PREFIX;
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! request:  01, term u64, cluster ID u64, origin u64, epoch u64, sequence u64, sender string,
-//!           then for each command: number u64, envelope string
+//!           then for each command: number u64, age in milliseconds u32, envelope string
 //!           A request without commands is a fence.
 //! response: 00, index u64, term u64                  committed up to this entry
 //!           01, status                               rejected
@@ -25,7 +25,7 @@ use crate::command::wire::{
 /// The maximum number of commands in a batch.
 pub(crate) const MAX_COMMANDS: usize = 1024;
 /// The bytes that a request adds to each command.
-pub(crate) const COMMAND_OVERHEAD: usize = 12;
+pub(crate) const COMMAND_OVERHEAD: usize = 16;
 const VERSION: u8 = 1;
 
 // The first byte of a response.
@@ -45,6 +45,8 @@ pub(crate) fn request_name(group: &GroupId, leader: &PeerId) -> String {
 pub(crate) struct BatchCommand<'a> {
     /// Identifies the command among those of its origin.
     pub(crate) number: u64,
+    /// How long its caller had waited when the batch was sent.
+    pub(crate) age_ms: u32,
     /// The command, in an envelope without a timestamp or forward ID.
     pub(crate) envelope: &'a [u8],
     /// What the command requires, if this process has validated it.
@@ -62,6 +64,7 @@ pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]
     put_bytes(&mut bytes, sender.to_smolstr().as_bytes());
     for command in commands {
         bytes.put_u64(command.number);
+        bytes.put_u32(command.age_ms);
         put_bytes(&mut bytes, command.envelope);
     }
     bytes
@@ -85,8 +88,9 @@ pub(crate) fn decode_request(
             return Err(MalformedMessage::TooManyItems(MAX_COMMANDS));
         }
         let number = bytes.try_get_u64()?;
+        let age_ms = bytes.try_get_u32()?;
         let envelope = get_bytes(&mut bytes)?;
-        commands.push(BatchCommand { number, envelope, requirements: None });
+        commands.push(BatchCommand { number, age_ms, envelope, requirements: None });
     }
     Ok((header, commands))
 }
@@ -178,12 +182,12 @@ mod tests {
     }
 
     const COMMAND: BatchCommand<'_> =
-        BatchCommand { number: 6, envelope: b"\x01\x00body", requirements: None };
+        BatchCommand { number: 6, age_ms: 7, envelope: b"\x01\x00body", requirements: None };
 
     #[test]
     fn request_encoding_is_stable() {
         let numbers = [1_u64, 2, 3, 4, 5].map(u64::to_be_bytes).concat();
-        let rest = b"\0\0\0\x03a:1\0\0\0\0\0\0\0\x06\0\0\0\x06\x01\x00body";
+        let rest = b"\0\0\0\x03a:1\0\0\0\0\0\0\0\x06\0\0\0\x07\0\0\0\x06\x01\x00body";
         let bytes = [&[1][..], &numbers, rest].concat();
         assert_eq!(encode_request(&header(), &[COMMAND]), bytes);
         assert_eq!(decode_request(&bytes).unwrap(), (header(), vec![COMMAND]));

@@ -95,7 +95,15 @@ pub(crate) fn prepare_payloads(
     }
     let time = versions::timestamp(leader).map_err(BatchResponse::rejected)?;
     validate_all(leader, commands, time)?;
-    Ok(to_payloads(commands, header.origin, time).map(with_checksum).collect())
+    let timestamp = |command: &BatchCommand<'_>| {
+        if leader.forwarding.app_info.has_store {
+            // The round computes the age from this, and then replaces it with its own time.
+            GroupTime(time.0.saturating_sub(command.age_ms.into()))
+        } else {
+            time
+        }
+    };
+    Ok(to_payloads(commands, header.origin, timestamp).map(with_checksum).collect())
 }
 
 /// Rejects the whole batch if any command cannot be appended. The log therefore always holds a
@@ -174,13 +182,14 @@ fn validate(
 fn to_payloads(
     commands: &[BatchCommand<'_>],
     origin: u64,
-    time: GroupTime,
+    timestamp: impl Fn(&BatchCommand<'_>) -> GroupTime,
 ) -> impl Iterator<Item = Bytes> {
     let payload_len =
         |command: &BatchCommand<'_>| command.envelope.len() + envelope::LEADER_FIELDS_LEN;
     let mut buffer = Vec::with_capacity(commands.iter().map(payload_len).sum());
     for command in commands {
         let forward_id = ForwardId { origin, number: command.number };
+        let time = timestamp(command);
         envelope::put_with_leader_fields(&mut buffer, command.envelope, time, forward_id);
     }
     let mut buffer = Bytes::from(buffer);

@@ -196,7 +196,7 @@ impl Sender {
             && stream.can_send()
             && !self.unsent.is_empty()
         {
-            stream.send_batch(&self.member, &mut self.unsent);
+            stream.send_batch(&self.member, &mut self.unsent, now);
         }
 
         let retry_deadline = if self.is_stream_open() { None } else { self.end_retries(now) };
@@ -323,9 +323,7 @@ impl Sender {
 
     /// Rejects the unsent commands that have timed out, and returns the next deadline.
     fn expire_unsent(&mut self, now: MonoTime) -> Option<MonoTime> {
-        // Send no command in the last tenth of its timeout. It would probably time out, and the
-        // caller would get an unknown outcome instead of a definite rejection.
-        let send_timeout = self.command_timeout() / 10 * 9;
+        let send_timeout = self.member.start_timeout();
         let send_deadline = |command: &Command| command.queued_at + send_timeout;
         let expired =
             self.unsent.iter().take_while(|command| send_deadline(command) <= now).count();

@@ -136,7 +136,12 @@ impl Stream {
     }
 
     /// Sends the first commands of `unsent`, which must not be empty, as one batch.
-    pub(super) fn send_batch(&mut self, member: &Member, unsent: &mut VecDeque<Command>) {
+    pub(super) fn send_batch(
+        &mut self,
+        member: &Member,
+        unsent: &mut VecDeque<Command>,
+        now: MonoTime,
+    ) {
         assert!(self.is_open(), "a closed stream must send no batch");
 
         let len = self.batch_len(member, unsent);
@@ -144,6 +149,7 @@ impl Stream {
             .range(..len)
             .map(|command| BatchCommand {
                 number: command.number,
+                age_ms: now.since(command.queued_at).as_millis().try_into().unwrap_or(u32::MAX),
                 envelope: &command.envelope,
                 requirements: Some(command.requirements),
             })

@@ -13,10 +13,12 @@ use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
 
 use super::EnvelopeMachine;
-use crate::command::dedup::request_table::fingerprint;
+use crate::command::dedup::request_table::{Fingerprint, fingerprint};
 use crate::command::dedup::round_keys::RoundKeys;
 use crate::command::envelope::{Content, Envelope};
 use crate::command::evaluated::{self, Verdict};
+use crate::command::member::Member;
+use crate::command::versions::confirmed_app_version;
 use crate::node::NodeImpl;
 use crate::state_machine::{
     ApplyContext, Evaluation, EvaluationContext, GroupTime, RoundEvaluator,
@@ -42,6 +44,7 @@ impl EnvelopeMachine {
         let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
 
         let mut builder = RoundBuilder {
+            leader: &member,
             node,
             evaluator: evaluator.begin_round()?,
             keys: RoundKeys::new(&self.dedup, &self.sessions, time),
@@ -67,6 +70,7 @@ impl EnvelopeMachine {
 
 /// A round that is being evaluated.
 struct RoundBuilder<'a> {
+    leader: &'a Member,
     node: &'a NodeImpl,
     evaluator: Box<dyn RoundEvaluator + 'a>,
     keys: RoundKeys<'a>,
@@ -92,12 +96,8 @@ impl RoundBuilder<'_> {
             _ => (payload, &[][..]),
         };
         let fingerprint = if envelope.key.is_some() { fingerprint(command) } else { 0 };
-        let admission = match envelope.key {
-            Some(key) => self.keys.admit(key, envelope.owner, fingerprint),
-            None => Ok(()),
-        };
 
-        let verdict = match (admission, envelope.content) {
+        let verdict = match (self.admit(&envelope, fingerprint), envelope.content) {
             (Err(verdict), _) => verdict,
             (Ok(()), Content::Command(_)) => {
                 let context = self.next_context(header);
@@ -127,14 +127,48 @@ impl RoundBuilder<'_> {
         Ok(())
     }
 
+    /// Fails with the verdict for a proposal that must not be evaluated.
+    fn admit(&mut self, envelope: &Envelope, fingerprint: Fingerprint) -> Result<(), Verdict> {
+        // A retry must get the result of its first attempt, however long it has waited.
+        if let Some(key) = envelope.key {
+            self.keys.check(key, envelope.owner, fingerprint)?;
+        }
+
+        // An overloaded leader would otherwise work only for callers that have already left.
+        let age = self.time - envelope.time.unwrap_or(self.time);
+        if matches!(envelope.content, Content::Command(_)) && age >= self.leader.start_timeout() {
+            self.leader.forwarding.app_info.status.record_overload(&self.node.env);
+            let message = format!(
+                "the leader is busy with earlier commands or a migration, so this command was not \
+                 started within {age:?} (`request_timeout_ms`)"
+            );
+            return Err(Verdict::Rejected(Status::new(RaftError::EBUSY, message)));
+        }
+
+        if let Some(key) = envelope.key {
+            self.keys.insert(key, envelope.owner);
+        }
+        Ok(())
+    }
+
     fn migrate(&mut self, header: &[u8], version: u32) -> io::Result<Verdict> {
         let mut context = self.next_context(header);
         context.entry.version = version;
         self.node.mark_call_as_migration();
-        Ok(match self.evaluator.migrate(&context, self.version)? {
-            Ok(writes) => Verdict::with_writes(writes),
-            Err(failure) => Verdict::Rejected(Status::new(RaftError::ESTATEMACHINE, failure)),
-        })
+        let is_upgrade = !self.leader.forwarding.awaits_first_migration();
+        match self.evaluator.migrate(&context, self.version)? {
+            // A migration can take minutes, in which the operator may have begun a rollback.
+            Ok(_) if is_upgrade && confirmed_app_version(self.leader) < version => {
+                let message = format!(
+                    "discarded the migration to version {version}, because a member has stopped or \
+                     was rolled back"
+                );
+                slog::warn!(self.node.env.log, "{message}");
+                Err(io::Error::new(io::ErrorKind::ResourceBusy, message))
+            }
+            Ok(writes) => Ok(Verdict::with_writes(writes)),
+            Err(failure) => Ok(Verdict::Rejected(Status::new(RaftError::ESTATEMACHINE, failure))),
+        }
     }
 
     /// Returns the context of the next entry, whose envelope is `header`.

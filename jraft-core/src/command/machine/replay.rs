@@ -144,8 +144,8 @@ impl EnvelopeMachine {
             version => format!("The group stays at version {version}"),
         };
         let message = format!(
-            "{}. {consequence} until a new leader succeeds: fix the migration or the data, and then \
-             restart the leader or transfer its leadership",
+            "{}. {consequence} until a new leader succeeds: fix the migration, or the data with \
+             commands, and then restart the leader or transfer its leadership",
             failure.message()
         );
         if let Some(member) = self.forwarding.member()

@@ -302,7 +302,7 @@ fn leader_rejects_batches_of_non_members_and_other_terms_and_malformed_commands(
         let encode = |header: &BatchHeader, envelope| {
             batch::encode_request(
                 header,
-                &[BatchCommand { number: 1, envelope, requirements: None }],
+                &[BatchCommand { number: 1, age_ms: 0, envelope, requirements: None }],
             )
         };
         for header in [

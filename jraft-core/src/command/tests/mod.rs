@@ -38,7 +38,7 @@ pub(crate) async fn send_forward_request(
     let (term, cluster_id) = (node.status().term, node.status().cluster_id);
     let sender = node.id().clone();
     let header = BatchHeader { term, cluster_id, sender, origin: 2, epoch: 1, sequence: 0 };
-    let command = BatchCommand { number: 1, envelope: &envelope, requirements: None };
+    let command = BatchCommand { number: 1, age_ms: 0, envelope: &envelope, requirements: None };
     let name = batch::request_name(node.group(), node.id());
     let request = UserMessage::new(name, batch::encode_request(&header, &[command]));
     let response = client.invoke(node.id().endpoint(), request, Duration::from_secs(30));

@@ -32,7 +32,7 @@ impl Node {
         report.leader_age_ms = in_millis(now.since(node.view.leader_since()));
         node.metrics.add_to_report(&mut report);
         if let Some(app_status) = node.app_status.get() {
-            app_status.add_to_report(&mut report);
+            app_status.add_to_report(&mut report, node.current_fsm_call(), now);
         }
         report
     }

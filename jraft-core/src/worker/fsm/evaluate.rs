@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use jraft_consensus::Halted;
 use jraft_consensus::event::Event;
+use jraft_consensus::health::EVALUATION_METHOD;
 use jraft_consensus::replication::rounds::{EvaluatedRound, Round};
 use jraft_spi::{LogId, RaftError, Status, sim_point};
 
@@ -29,7 +30,7 @@ impl FsmWorker {
             return Err(Status::new(RaftError::EBUSY, message));
         }
 
-        let cause = match self.call("apply", |machine| machine.evaluate(round)) {
+        let cause = match self.call(EVALUATION_METHOD, |machine| machine.evaluate(round)) {
             Ok(Ok(payloads)) => return Ok(payloads),
             Ok(Err(error)) if can_retry(&error) => {
                 return Err(Status::new(RaftError::EBUSY, error.to_string()));
