@@ -35,6 +35,8 @@ fn write(store: &Rows, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
     }
     store.commit(db, b"header").unwrap();
     store.sync().unwrap();
+    // A sync can return just before its flush is published. Until then, reads use the buffer.
+    wait_until(|| store.database().state.lock().flushing.by_group.is_empty());
 }
 
 fn flip_bit(dir: &Path, position: usize, bit: u8) {
@@ -143,8 +145,6 @@ fn read_that_holds_too_much_space_is_interrupted_but_not_an_export() {
     let exported = store.view().unwrap();
     write(&store, large_rows());
 
-    // A sync can return just before its flush is published.
-    wait_until(|| store.database().state.lock().flushing.by_group.is_empty());
     let file = Arc::downgrade(store.database().state.lock().file.as_ref().unwrap());
     let view = store.view().unwrap();
     let _interrupt = Rows::start_read(&view);
