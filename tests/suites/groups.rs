@@ -14,6 +14,7 @@ mod counter_options;
 #[path = "../../jraft-example/examples/locks.rs"]
 mod locks;
 mod members;
+mod paused_timers;
 mod releases;
 mod sharded_apps;
 mod sharded_errors;

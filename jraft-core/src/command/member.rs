@@ -47,6 +47,8 @@ pub(crate) struct ForwardingState {
     pub(super) app_info: AppInfo,
     /// See `RaftGroupBuilder::version_limit`.
     version_limit: Option<VersionLimit>,
+    /// See `RaftGroupBuilder::pause_timers`.
+    pub(super) are_timers_paused: bool,
     /// The highest protocol version that a version entry in the applied log records, or 0.
     recorded_protocol_version: AtomicU32,
     pub(super) hashes: Arc<LocalHashes>,
@@ -60,7 +62,11 @@ pub(crate) struct ForwardingState {
 }
 
 impl ForwardingState {
-    pub(super) fn new(app_info: AppInfo, version_limit: Option<VersionLimit>) -> Arc<Self> {
+    pub(super) fn new(
+        app_info: AppInfo,
+        version_limit: Option<VersionLimit>,
+        are_timers_paused: bool,
+    ) -> Arc<Self> {
         let initial_version = if app_info.has_store { 0 } else { 1 };
         app_info.status.set_active_version(initial_version);
         Arc::new(Self {
@@ -69,6 +75,7 @@ impl ForwardingState {
             clock: Arc::new(LeaderClock::new()),
             app_info,
             version_limit,
+            are_timers_paused,
             recorded_protocol_version: AtomicU32::new(0),
             hashes: Arc::default(),
             node: Mutex::new(None),
@@ -90,6 +97,13 @@ impl ForwardingState {
     /// Returns the highest application version that this member may record as the leader.
     pub(super) fn version_limit(&self) -> u32 {
         self.version_limit.as_ref().map_or(u32::MAX, |limit| limit())
+    }
+
+    /// Returns the timestamp of an entry that this member appends at the group time `now`.
+    pub(super) const fn entry_time(&self, now: GroupTime) -> GroupTime {
+        // All members run the timers of an `App`, so only the log can pause them. A state machine
+        // ignores a timestamp that is lower than its time.
+        if self.are_timers_paused && !self.app_info.has_store { GroupTime(0) } else { now }
     }
 
     /// Returns the application version that all members run, according to the applied log.
@@ -173,6 +187,9 @@ impl ForwardingState {
     /// Sets the group time at which the state machine is woken, even if no command arrives, and
     /// the time at which the next request ID expires.
     pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>, id_expiry: Option<GroupTime>) {
+        if self.are_timers_paused {
+            return;
+        }
         let needs_alarm_task = self.clock.set_alarm(wake_at, id_expiry);
         if needs_alarm_task {
             let node = self.node.lock().clone();

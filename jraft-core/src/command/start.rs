@@ -26,7 +26,8 @@ impl RaftGroupBuilder {
         app_info: AppInfo,
     ) -> BoxFuture<'static, Result<RaftGroupService<RawHandle>, StartError>> {
         Box::pin(async move {
-            let forwarding = ForwardingState::new(app_info, self.version_limit.take());
+            let forwarding =
+                ForwardingState::new(app_info, self.version_limit.take(), self.are_timers_paused);
             let extract_command: ExtractCommand = if forwarding.app_info.has_store {
                 // The log has only the writes of commands.
                 |_| Ok(None)

@@ -207,6 +207,7 @@ impl VersionRecorder {
         if versions == recorded {
             return;
         }
+        let time = forwarding.entry_time(time);
         if !node.submit(envelope::raise_version(versions, time).into()).await.is_committed() {
             return;
         }

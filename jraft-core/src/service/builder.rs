@@ -84,6 +84,7 @@ pub struct RaftGroupBuilder {
     options: NodeOptions,
     app_version: u32,
     pub(crate) version_limit: Option<VersionLimit>,
+    pub(crate) are_timers_paused: bool,
     extract_command: Option<ExtractCommand>,
     option_changes: Vec<ChangeOptions>,
     runtime: Option<Runtime>,
@@ -110,6 +111,7 @@ impl RaftGroupBuilder {
             options: NodeOptions::default(),
             app_version: 1,
             version_limit: None,
+            are_timers_paused: false,
             extract_command: None,
             option_changes: Vec::new(),
             runtime: None,
@@ -262,6 +264,19 @@ impl RaftGroupBuilder {
     /// Has no effect with [`start`](Self::start).
     pub fn version_limit(mut self, limit: impl Fn() -> u32 + Send + Sync + 'static) -> Self {
         self.version_limit = Some(Box::new(limit));
+        self
+    }
+
+    /// Keeps the application's timers from firing while this member is the leader.
+    ///
+    /// Use this to change restored data with commands before anything in it expires, and then
+    /// restart the member without this call. The leader ignores `wake_at`, and does not call
+    /// [`StoredApp::on_time`](crate::StoredApp::on_time). [`App::on_time`](crate::App::on_time)
+    /// still runs before each command, but the time that it receives does not advance.
+    ///
+    /// Has no effect with [`start`](Self::start).
+    pub const fn pause_timers(mut self) -> Self {
+        self.are_timers_paused = true;
         self
     }
 

@@ -73,6 +73,8 @@ pub struct EvaluationContext {
     pub max_bytes: usize,
     /// The option `evaluation_timeout_ms`.
     pub timeout: Duration,
+    /// Whether the application's `on_time` is skipped.
+    pub are_timers_paused: bool,
 }
 
 /// The effect of a command.

@@ -79,7 +79,7 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
         context: &EvaluationContext,
         writes: &mut Vec<u8>,
     ) -> io::Result<Result<(), Failure>> {
-        if !self.on_time_backoff.allows_call_at(context.entry.time) {
+        if context.are_timers_paused || !self.on_time_backoff.allows_call_at(context.entry.time) {
             return Ok(Ok(()));
         }
 
@@ -220,8 +220,13 @@ pub(super) fn convert<A: StoredApp>(
     snapshot: &SnapshotReader,
     entry: &ApplyContext,
 ) -> io::Result<()> {
-    let context =
-        EvaluationContext { entry: *entry, seed: 0, max_bytes: usize::MAX, timeout: Duration::MAX };
+    let context = EvaluationContext {
+        entry: *entry,
+        seed: 0,
+        max_bytes: usize::MAX,
+        timeout: Duration::MAX,
+        are_timers_paused: false,
+    };
     migrate::<A>(store, transaction, &context, /* from */ 0)?.map_err(io::Error::other)?;
 
     let call = Call { time: entry.time, ..Call::new(CallKind::Conversion) };

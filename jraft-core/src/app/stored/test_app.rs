@@ -149,6 +149,7 @@ impl<A: StoredApp> TestApp<A> {
             seed: entry.id.index.0.into(),
             max_bytes: options.runtime.max_frame_bytes as usize / 2,
             timeout: Duration::from_millis(options.evaluation_timeout_ms),
+            are_timers_paused: false,
         }
     }
 

@@ -152,6 +152,7 @@ fn trimmed_len(len: usize, bytes: usize, other_bytes: usize, target: usize) -> u
 /// Appends a trim entry, and waits for its outcome.
 async fn append_trim(leader: &Member, sizes: TableSizes) {
     if let Ok(time) = timestamp(leader) {
+        let time = leader.forwarding.entry_time(time);
         drop(leader.node.submit(envelope::trim(sizes, time).into()).await);
     }
 }

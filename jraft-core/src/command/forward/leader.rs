@@ -100,7 +100,7 @@ pub(crate) fn prepare_payloads(
             // The round computes the age from this, and then replaces it with its own time.
             GroupTime(time.0.saturating_sub(command.age_ms.into()))
         } else {
-            time
+            leader.forwarding.entry_time(time)
         }
     };
     Ok(to_payloads(commands, header.origin, timestamp).map(with_checksum).collect())

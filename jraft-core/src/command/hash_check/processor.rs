@@ -44,8 +44,8 @@ impl HashCheckProcessor {
 /// Proposes a hash check entry, and returns its index once it is committed. Each member hashes its
 /// state when it applies that entry.
 fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    let submission =
-        timestamp(leader).map(|time| leader.node.submit(envelope::hash_check(time).into()));
+    let time = timestamp(leader).map(|now| leader.forwarding.entry_time(now));
+    let submission = time.map(|time| leader.node.submit(envelope::hash_check(time).into()));
     async move {
         match submission?.await {
             Outcome::Committed(committed) => Ok(committed.id.index),

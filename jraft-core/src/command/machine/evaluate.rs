@@ -180,6 +180,7 @@ impl RoundBuilder<'_> {
             seed: u128::from((self.seeds)()) << 64 | u128::from((self.seeds)()),
             max_bytes: self.node.max_payload_bytes().saturating_sub(overhead),
             timeout: Duration::from_millis(self.node.options.evaluation_timeout_ms),
+            are_timers_paused: self.leader.forwarding.are_timers_paused,
         }
     }
 
