@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, try_join_all};
-use jraft_cluster::admin::{Admin, ClusterStatus, InitOptions};
+use jraft_cluster::admin::{Admin, ClusterStatus, InitOptions, RestoreOptions};
 use jraft_cluster::{BoxError, Cluster, ClusterClient, InDatabase, InMemory, Replica, Sharded};
 use jraft_core::client::Api;
 use jraft_core::members::Endpoint;
@@ -368,7 +368,8 @@ fn older_binary_cannot_restore_backup() {
     let target = Site::new();
     let admin = target.admin();
     let starts = try_join_all([0, 1, 2].map(|machine| target.starting::<Memory<1>>(machine)));
-    let both = async { tokio::try_join!(starts, admin.restore(&backup, InitOptions::default())) };
+    let both =
+        async { tokio::try_join!(starts, admin.restore(&backup, RestoreOptions::default())) };
     let error = target.world.block_on(both).unwrap_err();
     assert!(error.to_string().starts_with("the backup has version 2"), "{error}");
 }

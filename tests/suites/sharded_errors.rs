@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jraft_cluster::admin::{Admin, InitOptions};
+use jraft_cluster::admin::{Admin, InitOptions, RestoreOptions};
 use jraft_cluster::{
     BoxError, Cluster, ClusterBuilder, ClusterClient, Error, InMemory, Replica, Sharded,
 };
@@ -206,7 +206,40 @@ fn corrupt_backup_is_storage_error() {
     let site = Site::new();
     let manifest = site.path("manifest.json");
     fs::write(&manifest, "{").unwrap();
-    let result = site.world.block_on(site.admin(FIRST).restore(site.dir.path(), on_one_machine()));
+    let result =
+        site.world.block_on(site.admin(FIRST).restore(site.dir.path(), RestoreOptions::default()));
     let error = expect_error!(result, Storage);
     assert!(error.to_string().contains(manifest.to_str().unwrap()), "{error}");
+}
+
+#[test]
+fn impossible_number_of_shards_is_invalid_input() {
+    let site = Site::new();
+    let old = site.machine("a", FIRST).create_for_development(2).start::<Nothing>();
+    let _old = site.world.block_on(old).unwrap();
+    site.world.block_on(site.admin(FIRST).backup(site.path("backup"))).unwrap();
+
+    let admin = site.admin(SECOND).timeout(Duration::from_secs(30));
+    let restore = async {
+        let mut options = RestoreOptions::default();
+        options.min_machines = Some(1);
+        for (shards, reason) in [
+            (0, "a multiple of the 2 in the backup, but it is 0"),
+            (1, "a multiple of the 2 in the backup, but it is 1"),
+            (3, "a multiple of the 2 in the backup, but it is 3"),
+            (2048, "1 to 1024 shards"),
+            (4, "the application on 127.0.0.1:8082 does not implement `Sharded::prune`"),
+        ] {
+            options.shards = Some(shards);
+            let result = admin.restore(site.path("backup"), options).await;
+            let error = expect_error!(result, InvalidInput);
+            assert!(error.to_string().contains(reason), "{error}");
+        }
+        // None of the attempts has created a cluster.
+        options.shards = Some(2);
+        admin.restore(site.path("backup"), options).await
+    };
+    let both = async { tokio::try_join!(site.machine("a", SECOND).start::<Nothing>(), restore) };
+    let (_new, info) = site.world.block_on(both).unwrap();
+    assert_eq!(info.shards, 2);
 }

@@ -9,6 +9,7 @@ use indicatif::{HumanBytes, ProgressBar};
 use jraft_cluster::Error;
 use jraft_cluster::admin::{
     Admin, BackupInfo, ClusterStatus, InitOptions, MachineStatus, Progress, Recovery,
+    RestoreOptions,
 };
 use jraft_cluster::placement::Group;
 use jraft_core::members::Endpoint;
@@ -21,8 +22,8 @@ use crate::output::{Failure, Output, align, confirm, count_of, or_dash};
 pub(crate) enum ClusterCommand {
     /// Create an empty cluster on the machines that wait for one. Run this once
     Init {
-        /// The number of shards, which can never change. Allow at least four per machine, for the
-        /// largest size of the cluster
+        /// The number of shards, which only a restore into a new cluster can raise. Allow at least
+        /// four per machine, for the largest size of the cluster
         #[arg(long, value_name = "N")]
         shards: usize,
         /// Succeed if a cluster exists already
@@ -59,13 +60,18 @@ pub(crate) enum ClusterCommand {
     },
     /// Create a cluster from a backup, in place of `init`
     ///
+    /// To give a cluster more shards, stop its clients, back it up, start machines with empty data
+    /// directories, and restore with --shards. Each new shard is loaded as a copy of an old one,
+    /// and then deletes the keys of the others. In addition to its share of the data, a machine
+    /// needs room to load one shard of the backup.
+    ///
     /// If the cluster exists, this fills only the shards without data: after an interrupted
     /// restore, or after `recover`. The shards of a backup are from different moments.
     Restore {
         /// The directory of `cluster backup`
         dir: PathBuf,
         #[command(flatten)]
-        options: InitArgs,
+        options: RestoreArgs,
     },
     /// Continue without machines that are lost for good. Unsafe: acknowledged writes may be lost
     ///
@@ -110,6 +116,35 @@ impl InitArgs {
         options.min_machines = self.machines;
         options.settings.replicas = self.replicas;
         options.settings.replace_after = self.replace_after.time;
+        options
+    }
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// The number of shards: a multiple of that of the backup. To have more, the application must
+    /// implement `Sharded::prune`, as jraft-kv does [default: as in the backup]
+    #[arg(long, value_name = "N")]
+    shards: Option<usize>,
+    /// The number of replicas of each shard: 3 or 5 [default: as in the backup]
+    #[arg(long, value_name = "N")]
+    replicas: Option<usize>,
+    /// The number of machines that must be up [default: the number of replicas]
+    #[arg(long, value_name = "N")]
+    machines: Option<usize>,
+    /// Drain a machine automatically once it has been down for this long, such as 10m, or `never`
+    /// [default: as in the backup]
+    #[arg(long, value_name = "TIME")]
+    replace_after: Option<ReplaceAfter>,
+}
+
+impl RestoreArgs {
+    fn options(&self) -> RestoreOptions {
+        let mut options = RestoreOptions::default();
+        options.shards = self.shards;
+        options.replicas = self.replicas;
+        options.replace_after = self.replace_after.as_ref().map(|setting| setting.time);
+        options.min_machines = self.machines;
         options
     }
 }

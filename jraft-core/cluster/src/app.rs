@@ -1,6 +1,7 @@
 //! What an application implements to run as a cluster.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jraft_core::client::{Api, Request};
@@ -68,6 +69,29 @@ pub trait Sharded: Sized + 'static {
     /// runtime that has started the machine, or else on a worker thread.
     fn lead(_leader: &Leader<Self>) -> impl Future<Output = Result<(), BoxError>> + Send {
         async { Ok(()) }
+    }
+
+    /// Returns the next command that deletes data outside the hash slots `keep`, or `None` if all
+    /// such data is deleted. Implement this to allow a [restore with more
+    /// shards](crate#more-shards).
+    ///
+    /// In such a restore, each shard starts as a copy of a larger one. Its leader calls this
+    /// function without a `previous` reply, proposes the command, and calls the function again with
+    /// the reply, until it returns `None`. The reply can hold a cursor, or the number of deleted
+    /// rows. Until then, the shard serves no calls, does not run [`lead`](Self::lead), and has its
+    /// [timers paused](RaftGroupBuilder::pause_timers).
+    ///
+    /// Each command should do a bounded amount of work, such as 1,000 rows. After a restart or a
+    /// failed command, pruning starts again without a reply. `cluster status` shows a failure that
+    /// persists. This function must not block.
+    ///
+    /// Without a `previous` reply, it must return a command. The default does not, so a restore
+    /// with more shards is rejected.
+    fn prune(
+        _keep: RangeInclusive<usize>,
+        _previous: Option<<Self::Api as Api>::Reply>,
+    ) -> Option<<Self::Api as Api>::Command> {
+        None
     }
 }
 

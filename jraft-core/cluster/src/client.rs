@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::directory::{Directory, parse_addresses};
 use crate::error::{ErrorDetails, ensure};
-use crate::placement::{Assignment, Change, Group, Placement, PlacementApp, Version};
+use crate::placement::{Assignment, Change, Group, Placement, PlacementApp, Version, slot_of};
 use crate::sync::{TaskGuard, guarded, timeout};
 
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,10 +88,9 @@ impl<P: Api> ClusterClient<P> {
         Self { router: Router::new(&self.router.directory, timeout), ..self.clone() }
     }
 
-    /// Returns the shard that stores `key`. Its hash slot is its CRC-32, modulo
-    /// [`SLOTS`](crate::placement::SLOTS).
+    /// Returns the shard that stores `key`, according to its [hash slot](slot_of).
     pub fn shard_for(&self, key: impl AsRef<[u8]>) -> Shard<P> {
-        self.shard(self.placement().shard_of(crc32fast::hash(key.as_ref()) as usize))
+        self.shard(self.placement().shard_of(slot_of(key)))
     }
 
     /// Returns a shard by its number. If there is no such shard, its calls fail.

@@ -104,6 +104,8 @@ pub(crate) struct Report {
     /// The highest application version that its shards have reached. It is 0 while the placement
     /// records the version of the binary as active, because no shard can then be ahead of that.
     pub(crate) shard_app_version: u32,
+    /// Whether its application implements `Sharded::prune`.
+    pub(crate) can_prune: bool,
     /// Whether it stored any group when it started.
     pub(crate) has_data: bool,
     /// The placement on which it acts, once it is a member.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
-use jraft_cluster::admin::InitOptions;
+use jraft_cluster::admin::RestoreOptions;
 use jraft_core::block_on;
 
 use crate::support::client::{call, check, check_all};
@@ -41,7 +41,7 @@ fn backup_under_load_is_consistent_per_shard_and_keeps_expiry() {
 
     let mut target = Cluster::new(3, 0, &[]);
     target.machines.iter_mut().for_each(Machine::spawn);
-    block_on(target.admin().restore(dir, InitOptions::default())).unwrap();
+    block_on(target.admin().restore(dir, RestoreOptions::default())).unwrap();
     let connection = &mut target[0].connect();
     let saved = call(connection, "GET {a}0");
     assert!(versions.contains(&saved.parse().unwrap()), "{saved} is not in {versions:?}");

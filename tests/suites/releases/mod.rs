@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use jraft_cluster::admin::{Admin, InitOptions};
+use jraft_cluster::admin::{Admin, RestoreOptions};
 use jraft_cluster::{Cluster, ClusterBuilder, ClusterClient, Sharded};
 use jraft_test_support::process;
 use jraft_tests::programs::root;
@@ -47,7 +47,7 @@ fn restarts_with_data_directory() {
 #[test]
 fn restores_backup() {
     fn check<S: Sharded<Api = Sum>>(dir: &Path) {
-        let (world, mut options) = (World::with_virtual_time(), InitOptions::default());
+        let (world, mut options) = (World::with_virtual_time(), RestoreOptions::default());
         options.min_machines = Some(1);
         let admin = Admin::new(&world.runtime().build().unwrap(), FIRST).unwrap();
         world.block_on(async {

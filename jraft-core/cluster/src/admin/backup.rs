@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::service::{Admin, POLL_INTERVAL};
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::{Assignment, Group};
+use crate::placement::{Assignment, Group, Settings};
 use crate::protocol::{
     FileInfo, Probe, ReadSnapshot, ReleaseSnapshot, SaveSnapshot, SavedSnapshot, call,
 };
@@ -37,6 +37,7 @@ pub(super) struct Manifest {
     pub(super) first_cluster_id: u32,
     /// The cluster's active application version at the end of the backup.
     pub(super) app_version: u32,
+    pub(super) settings: Settings,
     pub(super) shard_count: usize,
     pub(super) shards: Vec<Vec<FileInfo>>,
 }
@@ -79,6 +80,13 @@ impl Admin {
         Box::pin(async move {
             let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
             let placement = self.directory.fetch().await?;
+            let unpruned = placement.groups_where(Assignment::is_being_pruned);
+            ensure!(
+                unpruned.is_empty(),
+                Unavailable,
+                "a restore is still pruning {}",
+                Group::describe(&unpruned)
+            );
             let missing = placement.groups_where(Assignment::is_missing);
             ensure!(
                 missing.is_empty(),
@@ -113,6 +121,7 @@ impl Admin {
                 name: placement.name.clone(),
                 first_cluster_id: placement.first_cluster_id,
                 app_version: self.directory.current()?.app_versions.active,
+                settings: placement.settings,
                 shard_count,
                 shards,
             };

@@ -16,7 +16,7 @@ use crate::placement::{
 use crate::protocol::Report;
 use crate::sync::random_id;
 
-/// How [`Admin::init`] and [`Admin::restore`] create a cluster.
+/// How [`Admin::init`] creates a cluster.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct InitOptions {
@@ -37,8 +37,8 @@ pub(super) struct NewGroup {
 impl Admin {
     /// Creates an empty cluster on the machines that wait for one, and waits until it serves.
     ///
-    /// `shards` is at most 1,024, and can never change. Allow at least four per machine, for the
-    /// largest size that the cluster may reach.
+    /// `shards` is at most 1,024, and only a [restore](Self::restore) into a new cluster can raise
+    /// it. Allow at least four per machine, for the largest size that the cluster may reach.
     ///
     /// # Errors
     /// Returns [`Error::Exists`] if any of the machines knows a cluster. Fails after 20 s if too

@@ -11,5 +11,6 @@ mod survey;
 pub use self::backup::BackupInfo;
 pub use self::create::InitOptions;
 pub use self::recover::{ForcedShard, Recovery};
+pub use self::restore::RestoreOptions;
 pub use self::service::{Admin, Progress};
 pub use self::status::{ClusterStatus, GroupStatus, MachineStatus};

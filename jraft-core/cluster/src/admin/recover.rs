@@ -258,6 +258,7 @@ fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
             joining: BTreeSet::new(),
             leaving,
             origin,
+            needs_pruning: assignment.needs_pruning,
         };
     }
     placement.placement_group = Assignment::default();

@@ -1,8 +1,10 @@
 //! Fills the shards that are missing, from a backup or with empty state.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
 
@@ -11,23 +13,54 @@ use super::create::{InitOptions, NewGroup};
 use super::service::Admin;
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::{Assignment, Change, Group, Origin, Placement, Source, Version};
+use crate::placement::{Assignment, Change, Group, Origin, Placement, Settings, Source, Version};
 use crate::protocol::{FileInfo, Upload, call};
+
+/// How [`Admin::restore`] creates a cluster. By default, it has the shards and the settings of the
+/// cluster that was backed up.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The number of shards: a multiple of that of the backup, and at most 1,024. For more shards
+    /// than the backup has, the application must implement [`prune`](crate::Sharded::prune).
+    pub shards: Option<usize>,
+    /// Overrides [`Settings::replicas`].
+    pub replicas: Option<usize>,
+    /// Overrides [`Settings::replace_after`]. `Some(None)` disables automatic replacement.
+    pub replace_after: Option<Option<Duration>>,
+    /// The number of machines that must be up. Default: the number of replicas.
+    pub min_machines: Option<usize>,
+}
+
+impl RestoreOptions {
+    fn override_settings(&self, settings: Settings) -> Settings {
+        Settings {
+            replicas: self.replicas.unwrap_or(settings.replicas),
+            replace_after: self.replace_after.unwrap_or(settings.replace_after),
+        }
+    }
+}
 
 impl Admin {
     /// Creates a cluster from the backup in `dir`, like [`init`](Self::init), and waits until it
-    /// serves. It has the shards of the backup, and may have other machines.
+    /// serves. It may have other machines, and [more shards](crate#more-shards).
     ///
     /// If the cluster exists, this fills only the shards that have no data: after an interrupted
-    /// restore, or after a recovery that found no copy of them.
+    /// restore, or after a recovery that found no copy of them. The backup may have fewer shards
+    /// than the cluster.
     ///
     /// # Errors
-    /// Fails without a change if the backup is incomplete or corrupt, if it has a newer application
-    /// version than a machine, or if all shards have data.
+    /// Fails without a change if the backup is incomplete or corrupt. Returns
+    /// [`Error::InvalidInput`], also without a change, in these cases:
+    ///
+    /// - The backup has a newer application version than a machine.
+    /// - The number of shards is not a multiple of that of the backup, or it is greater and the
+    ///   application does not implement [`prune`](crate::Sharded::prune).
+    /// - The cluster exists, and all its shards have data, or `options` contradict it.
     pub async fn restore(
         &self,
         dir: impl Into<PathBuf>,
-        options: InitOptions,
+        options: RestoreOptions,
     ) -> Result<BackupInfo> {
         self.restore_boxed(dir.into(), options).await
     }
@@ -36,34 +69,78 @@ impl Admin {
     fn restore_boxed(
         &self,
         path: PathBuf,
-        options: InitOptions,
+        options: RestoreOptions,
     ) -> BoxFuture<'_, Result<BackupInfo>> {
         Box::pin(async move {
             let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
             let manifest = &self.verify(dir).await?;
-            let placement = &*self.target_of(manifest, options).await?;
+            let mut placement = self.target_of(manifest, options).await?;
 
-            let missing = placement.groups_where(Assignment::is_missing);
-            let load = |new: NewGroup| async move {
-                let files = self.retry(|| self.upload(dir, manifest, &new)).await?;
-                Ok((files, self.fill(placement, &new).await?))
-            };
-            let groups =
-                self.place(&mut placement.clone(), &missing, Source::Backup(manifest.id))?;
-            let loaded =
-                self.for_shards("shards uploaded", groups.into_iter().map(load).collect()).await;
             let incomplete = |error: Error| {
                 error.into_incomplete().map_message(|message| {
                     format!("{message}. Run the restore again to continue it")
                 })
             };
-            let (files, versions): (Vec<_>, Vec<_>) =
-                loaded.map_err(incomplete)?.into_iter().unzip();
-
-            let latest = versions.into_iter().max_by_key(|version| version.changes);
-            self.wait_until_created(latest.unwrap_or(placement.version)).await?;
-            Ok(BackupInfo::new(&files))
+            let mut files = Vec::new();
+            loop {
+                let loaded = self.restore_batch(dir, manifest, &placement).await;
+                files.extend(loaded.map_err(incomplete)?);
+                placement = self.directory.current()?;
+                if placement.are_all_shards_created() {
+                    return Ok(BackupInfo::new(&files));
+                }
+            }
         })
+    }
+
+    /// Uploads the next missing shards, and waits until they serve. Returns the files of each.
+    async fn restore_batch(
+        &self,
+        dir: &DiskPath,
+        backup: &Manifest,
+        placement: &Placement,
+    ) -> Result<Vec<Vec<FileInfo>>> {
+        let missing = placement.groups_where(Assignment::is_missing);
+        let needs_pruning = placement.shards.len() > backup.shard_count;
+        let source = Source::Backup(backup.id);
+        let batch = if needs_pruning {
+            self.place_one_per_machine(placement, &missing, source)?
+        } else {
+            self.place(&mut placement.clone(), &missing, source)?
+        };
+
+        let unit = match missing.len() - batch.len() {
+            0 => "shards uploaded".to_owned(),
+            later => format!("shards uploaded, {later} more to follow"),
+        };
+        let load = |new: NewGroup| async move {
+            let files = self.retry(|| self.upload(dir, backup, &new)).await?;
+            Ok((files, self.fill(placement, &new, needs_pruning).await?))
+        };
+        let loaded = self.for_shards(&unit, batch.into_iter().map(load).collect()).await?;
+        let (files, versions): (Vec<_>, Vec<_>) = loaded.into_iter().unzip();
+
+        let latest = versions.into_iter().max_by_key(|version| version.changes);
+        self.wait_until_created(latest.unwrap_or(placement.version)).await?;
+        Ok(files)
+    }
+
+    /// Places the first of the `missing` shards, so that no machine has more than one that is not
+    /// pruned. Each of those is as large as its parent in the backup.
+    fn place_one_per_machine(
+        &self,
+        placement: &Placement,
+        missing: &[Group],
+        source: Source,
+    ) -> Result<Vec<NewGroup>> {
+        // The batch of an interrupted restore must finish first.
+        if placement.shards.iter().any(Assignment::is_being_pruned) {
+            return Ok(Vec::new());
+        }
+        let first = &missing[..missing.len().min(placement.machines.len())];
+        let placed = self.place(&mut placement.clone(), first, source)?;
+        let mut machines = BTreeSet::new();
+        Ok(placed.into_iter().take_while(|new| machines.insert(new.machine.clone())).collect())
     }
 
     /// Starts the shards that have no data with **empty** state, and returns them.
@@ -87,7 +164,7 @@ impl Admin {
             let missing = placement.groups_where(Assignment::is_missing);
             let mut version = placement.version;
             for new in self.place(&mut placement.clone(), &missing, Source::Recreated)? {
-                version = self.fill(placement, &new).await?;
+                version = self.fill(placement, &new, /* needs_pruning */ false).await?;
             }
             self.wait_until_created(version).await?;
             Ok(missing)
@@ -124,22 +201,55 @@ impl Admin {
     }
 
     /// Returns the placement of the cluster that receives a backup, and creates it if necessary.
-    async fn target_of(&self, backup: &Manifest, options: InitOptions) -> Result<Arc<Placement>> {
-        match self.new_placement(backup.shard_count, options).await {
+    async fn target_of(
+        &self,
+        backup: &Manifest,
+        options: RestoreOptions,
+    ) -> Result<Arc<Placement>> {
+        let shards = options.shards.unwrap_or(backup.shard_count);
+        check_shard_count(shards, backup)?;
+        let settings = options.override_settings(backup.settings);
+        let init_options = InitOptions { settings, min_machines: options.min_machines };
+        match self.new_placement(shards, init_options).await {
             Ok(mut placement) => {
                 placement.restoring = Some(backup.id);
                 placement.first_cluster_id = backup.first_cluster_id;
                 check_target(&placement, backup)?;
+                self.check_can_prune(&placement, backup)?;
                 placement.app_versions.active = backup.app_version;
                 self.place(&mut placement, &[Group::Placement], Source::Empty)?;
                 let version = placement.version;
                 self.install(placement).await?;
                 self.wait_until_created(version).await?;
             }
-            Err(Error::Exists) => check_target(&*self.directory.current()?, backup)?,
+            Err(Error::Exists) => {
+                let placement = self.directory.current()?;
+                check_target(&placement, backup)?;
+                check_options(&placement, options)?;
+                self.check_can_prune(&placement, backup)?;
+            }
             Err(error) => return Err(error),
         }
         self.directory.current()
+    }
+
+    /// Fails if the shards of `backup` must be pruned, and a machine that is up cannot do that.
+    fn check_can_prune(&self, cluster: &Placement, backup: &Manifest) -> Result<()> {
+        if cluster.shards.len() == backup.shard_count {
+            return Ok(());
+        }
+        for report in cluster.machines.keys().flat_map(|machine| self.directory.report(machine)) {
+            ensure!(
+                report.can_prune,
+                InvalidInput,
+                "cannot raise the number of shards from {} to {}: the application on {} does not \
+                 implement `Sharded::prune`",
+                backup.shard_count,
+                cluster.shards.len(),
+                report.address
+            );
+        }
+        Ok(())
     }
 
     async fn upload(
@@ -151,8 +261,9 @@ impl Admin {
         let Group::Shard(shard) = new.group else {
             return Err(Error::InvalidInput("a backup has only shards".into()));
         };
-        for file in &backup.shards[shard] {
-            let path = &shard_dir(dir, shard).join_checked(&file.name)?;
+        let parent = self.directory.current()?.parent_of(shard, backup.shard_count);
+        for file in &backup.shards[parent] {
+            let path = &shard_dir(dir, parent).join_checked(&file.name)?;
             let write = |offset, data| async move {
                 let request = Upload {
                     directory_id: new.directory_id,
@@ -166,14 +277,48 @@ impl Admin {
             };
             copy(file, path, |offset| path.read_chunk(offset), write).await?;
         }
-        Ok(backup.shards[shard].clone())
+        Ok(backup.shards[parent].clone())
     }
 
-    async fn fill(&self, placement: &Placement, new: &NewGroup) -> Result<Version> {
-        self.placement_group
-            .change(placement, Change::Fill(new.group, new.assignment.clone()))
-            .await
+    async fn fill(
+        &self,
+        placement: &Placement,
+        new: &NewGroup,
+        needs_pruning: bool,
+    ) -> Result<Version> {
+        let assignment = Assignment { needs_pruning, ..new.assignment.clone() };
+        self.placement_group.change(placement, Change::Fill(new.group, assignment)).await
     }
+}
+
+/// Fails unless each of `shards` shards has all its slots in one shard of `backup`.
+fn check_shard_count(shards: usize, backup: &Manifest) -> Result<()> {
+    ensure!(
+        shards > 0 && shards.is_multiple_of(backup.shard_count),
+        InvalidInput,
+        "the number of shards must be a multiple of the {} in the backup, but it is {shards}",
+        backup.shard_count
+    );
+    Ok(())
+}
+
+/// Fails if `options` ask for another cluster than the one that exists.
+fn check_options(cluster: &Placement, options: RestoreOptions) -> Result<()> {
+    let existing = cluster.shards.len();
+    let requested = options.shards.unwrap_or(existing);
+    ensure!(
+        requested == existing,
+        InvalidInput,
+        "the cluster exists with {existing} shards, not {requested}: continue with {existing}, or \
+         start its machines with empty data directories"
+    );
+    ensure!(
+        options.override_settings(cluster.settings) == cluster.settings,
+        InvalidInput,
+        "the cluster exists with other settings, which `cluster status` shows: omit `--replicas` \
+         and `--replace-after`"
+    );
+    Ok(())
 }
 
 /// Fails unless `backup` belongs to `cluster`, and some shard still needs it.
@@ -195,14 +340,13 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
         "the backup is of another cluster"
     );
     ensure!(
-        backup.name == cluster.name && backup.shard_count == cluster.shards.len(),
+        backup.name == cluster.name,
         OtherCluster,
-        "the backup has {} shards of {}, but the cluster has {} shards of {}",
-        backup.shard_count,
+        "the backup is of {}, but the cluster runs {}",
         backup.name,
-        cluster.shards.len(),
         cluster.name
     );
+    check_shard_count(cluster.shards.len(), backup)?;
     ensure!(
         backup.app_version <= cluster.app_versions.allowed,
         InvalidInput,
@@ -215,6 +359,8 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
 }
 
 fn is_loading(shard: &Assignment, backup: &Manifest) -> bool {
-    let Some(Origin::Bootstrap { source, .. }) = shard.origin else { return false };
-    source == Source::Backup(backup.id)
+    match shard.origin {
+        Some(Origin::Bootstrap { source, .. }) => source == Source::Backup(backup.id),
+        _ => shard.is_being_pruned(),
+    }
 }

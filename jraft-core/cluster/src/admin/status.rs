@@ -11,6 +11,9 @@ use super::survey::Survey;
 use crate::error::list;
 use crate::placement::{Assignment, Group, Origin, Placement, Settings};
 
+/// The number of shards per machine with which a cluster can be balanced well.
+const SHARDS_PER_MACHINE: usize = 4;
+
 /// The result of [`Admin::status`](super::Admin::status).
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
@@ -103,6 +106,7 @@ impl ClusterStatus {
         problems.extend(by_cause(survey, app_problem));
         let mut warnings = by_cause(survey, group_warning);
         warnings.extend(missing_zones_warning(placement));
+        warnings.extend(too_few_shards_warning(placement));
 
         // The placement records a migration only after a delay.
         let reached = groups.iter().filter_map(|group| group.app_version);
@@ -242,6 +246,9 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
             "the machine that creates it is down or wiped: start it, or run `cluster recover`";
         return Some(problem.into());
     }
+    if assignment.is_being_pruned() {
+        return Some("being loaded and pruned".into());
+    }
     if assignment.is_new() {
         return Some("being created".into());
     }
@@ -284,6 +291,21 @@ fn missing_zones_warning(placement: &Placement) -> Option<String> {
         placement.machines.keys().partition(|machine| placement.zone(machine).is_some());
     let is_mixed = !with_zone.is_empty() && !without_zone.is_empty();
     is_mixed.then(|| format!("no zone is set on {}", list(without_zone)))
+}
+
+/// Warns if there are more machines than replicas of all shards together.
+fn too_few_shards_warning(placement: &Placement) -> Option<String> {
+    let machines = placement.count_active_machines();
+    let shards = placement.shards.len();
+    let used = shards * placement.settings.replicas;
+    let suggested = (SHARDS_PER_MACHINE * machines / shards) * shards;
+    (used < machines).then(|| {
+        format!(
+            "too few shards: only {used} of {machines} machines can store data. To use all, run \
+             `cluster backup DIR`, and then `cluster restore DIR --shards {suggested}` on a new \
+             cluster"
+        )
+    })
 }
 
 /// Returns one line for each distinct cause, with its groups.

@@ -22,7 +22,7 @@ use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, OwnMachine, parse_addresses};
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::Machine;
+use crate::placement::{Machine, SLOTS};
 use crate::protocol::Report;
 use crate::sync::{TaskGuard, Watch, random_id, until};
 
@@ -195,7 +195,8 @@ impl ClusterBuilder {
     pub async fn start<S: Sharded>(self) -> Result<Cluster<S::Api>> {
         let development_shards = self.development_shards;
         let app_version = <<S::State as ShardState<S>>::App as Application>::version();
-        let (host, membership) = self.open(app_version).await?;
+        let can_prune = S::prune(0..=SLOTS - 1, /* previous */ None).is_some();
+        let (host, membership) = self.open(app_version, can_prune).await?;
         handlers::register::<S>(&host)?;
         monitor::register(&host);
 
@@ -216,7 +217,11 @@ impl ClusterBuilder {
     }
 
     #[inline(never)]
-    fn open(self, app_version: u32) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
+    fn open(
+        self,
+        app_version: u32,
+        can_prune: bool,
+    ) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
         Box::pin(async move {
             let Self { name, machine, options, .. } = self;
             let me = self.me.parse::<Endpoint>()?.validate_port()?;
@@ -256,6 +261,7 @@ impl ClusterBuilder {
                 machine: Machine { id: data.id, ..machine },
                 app_version,
                 shard_app_version: 0,
+                can_prune,
                 has_data: membership.is_some()
                     || !runtime.stored_groups(data.raft()).await?.is_empty(),
                 version: None,

@@ -329,11 +329,23 @@ async fn adopt_newest(host: &Host, saved: &mut Membership) -> Arc<Placement> {
     }
     saved.placement = Arc::clone(&newest);
 
+    delete_unused_uploads(host, &old, &newest).await;
+    newest
+}
+
+async fn delete_unused_uploads(host: &Host, old: &Placement, newest: &Placement) {
     if newest.are_all_shards_created() {
         // The next placement repeats this.
         drop(host.data.uploads().remove().await);
+        return;
     }
-    newest
+    // After an interruption, a restore may have chosen another machine for a shard.
+    for (group, assignment) in newest.groups() {
+        let was_missing = old.assignment(group).is_some_and(Assignment::is_missing);
+        if was_missing && replica::own_origin(host, newest, group).is_none() {
+            replica::delete_upload(host, group, assignment.origin.as_ref()).await;
+        }
+    }
 }
 
 fn bootstraps_any_group(host: &Host, placement: &Placement) -> bool {

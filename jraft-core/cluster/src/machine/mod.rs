@@ -6,6 +6,7 @@
 //! | `lifecycle` | joining, following the placement, and leaving |
 //! | `replica` | starting and deleting one replica, with the applications in `services` |
 //! | `membership` | how the leader of a group changes its members |
+//! | `pruning` | how a shard that was restored from a larger one deletes the data of other slots |
 //! | `controller` | the tasks of the placement group's leader |
 //! | `upgrade` | when the shards raise their application version |
 //! | `handlers`, `monitor` | requests of other processes; readiness and metrics |
@@ -19,6 +20,7 @@ mod host;
 mod lifecycle;
 mod membership;
 mod monitor;
+mod pruning;
 mod replica;
 mod services;
 mod upgrade;

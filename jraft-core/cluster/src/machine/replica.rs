@@ -8,7 +8,7 @@ use slog::info;
 
 use super::host::{Host, INTERVAL};
 use super::membership::{self, NO_HISTORY};
-use super::services::{self, Service, StartShard};
+use super::services::{self, Mode, Service, StartShard};
 use super::upgrade::version_limit;
 use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::placement::{Group, Origin, Placement, Source};
@@ -35,8 +35,9 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
         let placement = host.placement()?;
         let name = placement.group_name(group);
         let origin = own_origin(host, &placement, group);
-        let is_gone = match start(host, group, &name, origin, start_shard).await {
-            Ok(service) => run_once(host, group, service, origin).await?,
+        let mode = Mode::of(&placement, group);
+        let is_gone = match start(host, group, &name, origin, mode, start_shard).await {
+            Ok(service) => run_once(host, group, service, origin, mode).await?,
             Err(error) => {
                 host.record(group, "start its replica", Err(error));
                 host.env.sleep(RETRY_DELAY).await;
@@ -58,12 +59,15 @@ async fn run_once(
     group: Group,
     service: Service,
     origin: Option<&Origin>,
+    mode: Mode,
 ) -> Result<bool> {
     let Service { node, tasks, destroy } = service;
     host.on_replica_started(group, &node);
+    // The replica has persisted its own copy of the backup.
+    delete_upload(host, group, origin).await;
     let end = tokio::select! {
         biased;
-        end = serve(host, group, &node, origin) => end?,
+        end = serve(host, group, &node, origin, mode) => end?,
         never = tasks => match never {},
     };
     host.replicas.lock().insert(group, None);
@@ -101,6 +105,16 @@ async fn delete(
     true
 }
 
+/// Deletes this machine's upload of the backup from which `origin` bootstraps a shard, if any.
+pub(super) async fn delete_upload(host: &Host, group: Group, origin: Option<&Origin>) {
+    if let Some(Origin::Bootstrap { source: Source::Backup(backup_id), .. }) = origin
+        && let Group::Shard(shard) = group
+    {
+        // If this fails, the upload is deleted at the end of the restore.
+        drop(host.data.upload(*backup_id, shard).remove().await);
+    }
+}
+
 fn is_hosted(host: &Host, group: Group) -> bool {
     let Ok(placement) = host.placement() else { return false };
     placement.assignment(group).is_some_and(|assignment| assignment.is_hosted_on(&host.me))
@@ -127,6 +141,7 @@ async fn start(
     group: Group,
     name: &GroupId,
     origin: Option<&Origin>,
+    mode: Mode,
     start_shard: &StartShard,
 ) -> Result<Service> {
     let mut builder = RaftGroupService::builder(name.clone(), PeerId::from(host.me.clone()))
@@ -145,11 +160,19 @@ async fn start(
     }
     match group {
         Group::Placement => services::start_placement(host, builder).await,
-        Group::Shard(shard) => start_shard(builder.version_limit(version_limit(host)), shard).await,
+        Group::Shard(shard) => {
+            start_shard(builder.version_limit(version_limit(host)), shard, mode).await
+        }
     }
 }
 
-async fn serve(host: &Host, group: Group, node: &Node, origin: Option<&Origin>) -> Result<End> {
+async fn serve(
+    host: &Host,
+    group: Group,
+    node: &Node,
+    origin: Option<&Origin>,
+    mode: Mode,
+) -> Result<End> {
     if !host.record(group, "force its members", force(host, node, origin).await) {
         // A node that has just started follows no leader, and so does not refuse.
         return Ok(End::Restart);
@@ -163,6 +186,7 @@ async fn serve(host: &Host, group: Group, node: &Node, origin: Option<&Origin>) 
         biased;
         _ = host.wait_until(is_superseded) => Ok(End::Superseded),
         _ = host.wait_until(has_new_origin) => Ok(End::Restart),
+        _ = host.wait_until(|newest| Mode::of(newest, group) != mode) => Ok(End::Restart),
         error = wait_for_failure(node) => Err(error),
         result = run_until_removed(host, group, node) => result.map(|()| End::Removed),
     }
@@ -213,6 +237,9 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
     loop {
         host.env.sleep(INTERVAL).await;
         let placement = host.placement()?;
+        if placement.needs_pruning(group) {
+            continue;
+        }
         // A leader that can connect to others, but not they to it, would otherwise stay one.
         let is_unreachable =
             placement.machines.len() > 1 && *host.unprobed_for.lock() >= UNREACHABLE_AFTER;

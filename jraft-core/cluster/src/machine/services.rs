@@ -15,12 +15,12 @@ use jraft_core::{
 };
 use tokio::runtime::Handle;
 
-use super::controller;
 use super::host::Host;
+use super::{controller, pruning};
 use crate::app::{BoxError, Leader, ShardState, Sharded};
 use crate::client::ClusterClient;
 use crate::error::Result;
-use crate::placement::PlacementApp;
+use crate::placement::{Group, Placement, PlacementApp};
 use crate::protocol::is_trusted;
 use crate::sync::guarded;
 
@@ -48,20 +48,38 @@ impl Service {
     }
 }
 
+/// What a replica is started for. It restarts when the placement requires the other mode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Serving,
+    Pruning,
+}
+
+impl Mode {
+    pub(super) fn of(placement: &Placement, group: Group) -> Self {
+        if placement.needs_pruning(group) { Self::Pruning } else { Self::Serving }
+    }
+}
+
 pub(super) type StartShard =
-    Box<dyn Fn(RaftGroupBuilder, usize) -> BoxFuture<'static, Result<Service>> + Send + Sync>;
+    Box<dyn Fn(RaftGroupBuilder, usize, Mode) -> BoxFuture<'static, Result<Service>> + Send + Sync>;
 
 pub(super) fn shards<S: Sharded>(host: &Arc<Host>, cluster: &ClusterClient<S::Api>) -> StartShard {
     let host = Arc::clone(host);
     let cluster = cluster.clone();
     let tokio = Handle::try_current().ok();
-    Box::new(move |builder, shard| {
+    Box::new(move |builder, shard, mode| {
         let host = Arc::clone(&host);
         let cluster = cluster.clone();
         let tokio = tokio.clone();
         Box::pin(async move {
+            let builder = if mode == Mode::Pruning { builder.pause_timers() } else { builder };
             let service = <S::State as ShardState<S>>::start(builder).await?;
             let replica = service.handle().clone();
+            if mode == Mode::Pruning {
+                return Ok(Service::new(service, pruning::run::<S>(host, shard, replica)));
+            }
+
             let leader =
                 Leader::<S> { shard, replica: replica.clone(), cluster, env: host.env.clone() };
             service.serve_async::<S::Api, _>(S::allow, move |query| {

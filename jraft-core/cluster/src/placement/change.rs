@@ -27,6 +27,8 @@ pub(crate) enum Change {
     Assign(Vec<(Group, BTreeSet<Endpoint>)>),
     /// Gives replicas to a shard that is missing.
     Fill(Group, Assignment),
+    /// Reports that a restored shard has only the data of its own slots.
+    FinishPruning(Group),
     /// Reports that the members of a group are the desired replicas of this epoch.
     Settle(Group, u64),
     /// Reports that all machines run this application version.
@@ -94,6 +96,7 @@ impl Placement {
                 ensure!(old.is_missing(), InvalidInput, "{group} has replicas");
                 *old = Assignment { epoch: old.epoch + 1, ..new };
             }
+            Change::FinishPruning(group) => self.existing(group)?.needs_pruning = false,
             Change::Settle(group, epoch) => self.settle(group, epoch)?,
             Change::AllowAppVersion(version) => {
                 self.app_versions.allowed = self.app_versions.allowed.max(version);

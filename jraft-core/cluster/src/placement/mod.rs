@@ -27,6 +27,6 @@ mod tests;
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
 pub use self::state::{
-    AppVersions, Assignment, Group, Machine, Placement, SLOTS, Settings, Version,
+    AppVersions, Assignment, Group, Machine, Placement, SLOTS, Settings, Version, slot_of,
 };
 pub(crate) use self::state::{DrainedMachine, MAX_MACHINES, MAX_SHARDS, Origin, Source};

@@ -18,6 +18,12 @@ pub(crate) const MAX_MACHINES: usize = 256;
 /// The limit of the numbers in a [`Version`], up to which JSON can represent them exactly.
 const VERSION_LIMIT: u64 = 1 << 53;
 
+/// Returns the hash slot by which [`shard_for`](crate::ClusterClient::shard_for) routes `key`: its
+/// CRC-32, modulo [`SLOTS`]. Unlike the number of its shard, the slot of a key never changes.
+pub fn slot_of(key: impl AsRef<[u8]>) -> usize {
+    crc32fast::hash(key.as_ref()) as usize % SLOTS
+}
+
 /// A Raft group of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -180,6 +186,8 @@ pub struct Assignment {
     pub leaving: BTreeSet<Endpoint>,
     /// Set until the group has settled after its creation or a recovery.
     pub(crate) origin: Option<Origin>,
+    /// Whether the shard was restored from a larger one, and may still have data of other slots.
+    pub(crate) needs_pruning: bool,
 }
 
 /// How a group gets its first leader. Any other replica starts empty, and waits to be added.
@@ -254,6 +262,16 @@ impl Placement {
     pub fn slots(&self, shard: usize) -> RangeInclusive<usize> {
         let first = |shard: usize| (shard * SLOTS).div_ceil(self.shards.len());
         first(shard)..=first(shard + 1) - 1
+    }
+
+    /// Returns the shard that stores all slots of `shard` in a cluster of `parent_count` shards.
+    /// That number must divide the number of shards.
+    pub(crate) const fn parent_of(&self, shard: usize, parent_count: usize) -> usize {
+        shard / (self.shards.len() / parent_count)
+    }
+
+    pub(crate) fn needs_pruning(&self, group: Group) -> bool {
+        self.assignment(group).is_some_and(|assignment| assignment.needs_pruning)
     }
 
     /// Returns the groups whose assignment satisfies `condition`.
@@ -393,8 +411,14 @@ impl Assignment {
     }
 
     /// Returns whether the group is being created. It receives no calls until it has all replicas.
-    pub(crate) const fn is_new(&self) -> bool {
-        matches!(self.origin, Some(Origin::Bootstrap { .. }))
+    pub(crate) fn is_new(&self) -> bool {
+        matches!(self.origin, Some(Origin::Bootstrap { .. })) || self.is_being_pruned()
+    }
+
+    /// Returns whether a machine is loading or pruning the copy of a larger shard.
+    pub(crate) fn is_being_pruned(&self) -> bool {
+        // A missing shard keeps `needs_pruning`, because a later recovery may find its copy.
+        self.needs_pruning && !self.is_missing()
     }
 
     /// Returns whether the group has been created or restored.

@@ -189,6 +189,23 @@ fn slots_of_shards_cover_all_slots() {
 }
 
 #[test]
+fn each_shard_has_one_parent() {
+    let with_shards =
+        |count| Placement { shards: vec![Assignment::default(); count], ..Placement::default() };
+    for parent_count in [1, 3, 7, 100, 341] {
+        let old = with_shards(parent_count);
+        for count in (parent_count..=MAX_SHARDS).step_by(parent_count) {
+            let new = with_shards(count);
+            for shard in 0..count {
+                let (first, last) = new.slots(shard).into_inner();
+                let parent = new.parent_of(shard, parent_count);
+                assert_eq!([old.shard_of(first), old.shard_of(last)], [parent; 2]);
+            }
+        }
+    }
+}
+
+#[test]
 fn drained_machine_is_serialized_as_pair() {
     let machine = DrainedMachine { address: address(1), id: 7 };
     let json = serde_json::to_string(&machine).unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_cluster::admin::{InitOptions, Recovery};
+use jraft_cluster::admin::{Recovery, RestoreOptions};
 use jraft_cluster::placement::Group;
 use jraft_cluster::{Error, Sharded};
 use jraft_core::{GroupId, LogId, LogIndex, Runtime, Term};
@@ -121,7 +121,7 @@ impl<S: Sharded> World<S> {
             world.note(format_args!("fill the missing shards from {backup:?}"));
             let backup = backup.clone();
             world.admin(async move |admin| match backup {
-                Some(path) => admin.restore(path, InitOptions::default()).await.map(drop),
+                Some(path) => admin.restore(path, RestoreOptions::default()).await.map(drop),
                 None => admin.recreate().await.map(drop),
             })
         })

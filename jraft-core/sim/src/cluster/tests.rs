@@ -1,11 +1,13 @@
 //! Runs clusters whose shards record each write.
 
+mod more_shards;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jraft_cluster::admin::{InitOptions, Recovery};
+use jraft_cluster::admin::{InitOptions, Recovery, RestoreOptions};
 use jraft_cluster::{BoxError, ClusterClient, Error, InMemory, Replica, Sharded};
 use jraft_core::client::Api;
 use jraft_core::{App, ApplyContext, LogId};
@@ -411,8 +413,9 @@ fn interrupted_restore_continues_with_same_backup_only() {
         let mut restore = |dir: &str, seconds| {
             let (dir, limit) = (dir.to_owned(), Duration::from_secs(seconds));
             world.sleep_ms(3000, 3000)?;
-            world
-                .admin(async move |it| it.timeout(limit).restore(dir, InitOptions::default()).await)
+            world.admin(async move |it| {
+                it.timeout(limit).restore(dir, RestoreOptions::default()).await
+            })
         };
         assert!(matches!(restore(&new, 0)?, Err(Error::Incomplete(_))));
         assert!(restore(&old, 60)?.unwrap_err().to_string().contains("restoring another backup"));
