@@ -12,82 +12,130 @@
 //! There are no transactions across shards. A transfer debits one account and adds a row to an
 //! *outbox*, in one transaction. The leader of that shard delivers the row until it is confirmed,
 //! and the receiver ignores repetitions. Once the outboxes are empty, all balances add up to zero.
+//!
+//! Rows name hash slots and never shards, so they stay valid after `cluster restore --shards N`.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use clap::Parser;
 use futures_util::future::join_all;
 use jraft_cluster::cli::{MachineArgs, TlsArgs};
+use jraft_cluster::placement::slot_of;
 use jraft_cluster::{BoxError, ClusterClient, InDatabase, Leader, Replica, Shard, Sharded};
 use jraft_core::{ApplyContext, ApplyError, StoredApp, client::Api};
 use jraft_db::sqlite::{Sqlite, Transaction, View, rusqlite};
 use serde::{Deserialize, Serialize};
 
+/// A row of `accounts` or `outbox` belongs to the shard of its `slot`. `received` has the ID of the
+/// last credit from each slot to any slot of this shard. That also holds for each part of the
+/// shard, so this table is not pruned.
 const SCHEMA: &str = "
-    CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT CHECK(balance >= 0 OR name = 'cash'));
-    CREATE TABLE outbox(shard INT, id INT, name TEXT, amount INT, PRIMARY KEY(shard, id));
-    CREATE TABLE received(shard INTEGER PRIMARY KEY, last_id INT)";
+    CREATE TABLE accounts(
+        name TEXT PRIMARY KEY, slot INT, balance INT CHECK(balance >= 0 OR name = 'cash'));
+    CREATE TABLE outbox(id INTEGER PRIMARY KEY, slot INT, to_slot INT, name TEXT, amount INT);
+    CREATE TABLE received(from_slot INTEGER PRIMARY KEY, last_id INT);
+    CREATE INDEX accounts_by_slot ON accounts(slot);
+    CREATE INDEX outbox_by_receiver ON outbox(to_slot)";
 
 pub(crate) struct Bank;
 
-/// An ID that grows within the sending shard, an account and an amount.
-type Credit = (i64, String, u32);
+/// An ID that grows within the sending shard, the sender's slot, an account and an amount.
+pub(crate) type Credit = (i64, u16, String, u32);
+
+/// The first and the last hash slot of a shard.
+pub(crate) type Slots = (u16, u16);
 
 /// Clients are trusted to name the right shards, as [`transfer`] does.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
-    Transfer { from: String, to: String, to_shard: u32, amount: u32 },
-    Receive { from_shard: u32, credits: Vec<Credit> },
-    Confirm { to_shard: u32, last_id: i64 },
+    Transfer { from: String, to: String, amount: u32 },
+    Receive { credits: Vec<Credit> },
+    Confirm { to: Slots, last_id: i64 },
+    Prune { keep: Slots },
 }
 
 impl StoredApp for Bank {
     type Store = Sqlite;
     type Command = Command;
-    type Reply = ();
+    type Reply = usize; // the number of rows that `Prune` has deleted
 
     fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(SCHEMA)?)
     }
 
     // An error, such as the `CHECK` of an overdrawn account, undoes the command and fails its call.
-    fn apply(db: &Transaction, context: &ApplyContext, command: Command) -> Result<(), ApplyError> {
+    fn apply(
+        db: &Transaction,
+        context: &ApplyContext,
+        command: Command,
+    ) -> Result<usize, ApplyError> {
         match command {
-            Command::Transfer { from, to, to_shard, amount } => {
+            Command::Transfer { from, to, amount } => {
                 add_to_balance(db, &from, -i64::from(amount))?;
                 let id = context.id.fencing_token().cast_signed();
-                let send = "INSERT INTO outbox VALUES(?1, ?2, ?3, ?4)";
-                db.execute(send, (to_shard, id, to, amount))?;
+                let send = "INSERT INTO outbox VALUES(?1, ?2, ?3, ?4, ?5)";
+                db.execute(send, (id, slot(&from), slot(&to), to, amount))?;
             }
-            Command::Receive { from_shard, credits } => {
+            Command::Receive { credits } => {
                 let advance = "INSERT INTO received VALUES(?1, ?2)
                                ON CONFLICT DO UPDATE SET last_id = ?2 WHERE last_id < ?2";
-                for (id, name, amount) in credits {
-                    let is_new = db.execute(advance, (from_shard, id))? == 1;
+                for (id, from_slot, name, amount) in credits {
+                    let is_new = db.execute(advance, (from_slot, id))? == 1;
                     if is_new {
                         add_to_balance(db, &name, amount.into())?;
                     }
                 }
             }
-            Command::Confirm { to_shard, last_id } => {
-                let delete = "DELETE FROM outbox WHERE shard = ?1 AND id <= ?2";
-                db.execute(delete, (to_shard, last_id))?;
+            Command::Confirm { to: (first, last), last_id } => {
+                let delete = "DELETE FROM outbox WHERE to_slot BETWEEN ?1 AND ?2 AND id <= ?3";
+                db.execute(delete, (first, last, last_id))?;
+            }
+            Command::Prune { keep } => {
+                return Ok(prune_table(db, "accounts", keep)? + prune_table(db, "outbox", keep)?);
             }
         }
-        Ok(())
+        Ok(0)
+    }
+
+    fn frees_space(command: &Command) -> bool {
+        matches!(command, Command::Confirm { .. } | Command::Prune { .. })
     }
 }
 
+fn slot(name: &str) -> u16 {
+    slot_of(name) as u16
+}
+
+pub(crate) const fn bounds(slots: &RangeInclusive<usize>) -> Slots {
+    (*slots.start() as u16, *slots.end() as u16)
+}
+
+/// Deletes up to 1,000 rows outside the slots `keep`, and returns their number.
+fn prune_table(db: &Transaction, table: &str, keep: Slots) -> rusqlite::Result<usize> {
+    let select = format!(
+        "SELECT rowid FROM {table} WHERE slot < ?1
+         UNION ALL SELECT rowid FROM {table} WHERE slot > ?2 LIMIT 1000"
+    );
+    let rows: Vec<i64> =
+        db.prepare(&select)?.query_map(keep, |row| row.get(0))?.collect::<Result<_, _>>()?;
+    let delete = format!("DELETE FROM {table} WHERE rowid = ?1");
+    for row in &rows {
+        db.execute(&delete, [row])?;
+    }
+    Ok(rows.len())
+}
+
 fn add_to_balance(db: &Transaction, name: &str, amount: i64) -> rusqlite::Result<()> {
-    db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, 0)", [name])?;
+    db.execute("INSERT OR IGNORE INTO accounts VALUES(?1, ?2, 0)", (name, slot(name)))?;
     db.execute("UPDATE accounts SET balance = balance + ?2 WHERE name = ?1", (name, amount))?;
     Ok(())
 }
 
 impl Api for Bank {
     type Command = Command;
-    type Reply = ();
+    type Reply = usize;
     type Query = String; // a pattern for the names of accounts, such as `ann` or `*`
     type Answer = i64; // the sum of their balances
 }
@@ -108,6 +156,10 @@ impl Sharded for Bank {
         join_all(receivers.into_iter().map(|to| keep_delivering(leader, to))).await;
         Ok(())
     }
+
+    fn prune(keep: RangeInclusive<usize>, deleted: Option<usize>) -> Option<Command> {
+        (deleted != Some(0)).then(|| Command::Prune { keep: bounds(&keep) })
+    }
 }
 
 async fn keep_delivering(leader: &Leader<Bank>, to: Shard<Bank>) {
@@ -120,22 +172,23 @@ async fn keep_delivering(leader: &Leader<Bank>, to: Shard<Bank>) {
 
 /// Waits until the outbox has credits for the shard `to`, sends them, and then deletes them.
 async fn deliver(leader: &Leader<Bank>, to: &Shard<Bank>) -> Result<(), BoxError> {
-    let from_shard = leader.shard as u32;
-    let to_shard = to.number() as u32;
+    let slots = bounds(&leader.cluster.topology().placement.slots(to.number()));
     let pending = leader.replica.wait_for(move |db: &View| {
-        let credits = read_outbox(db, to_shard).ok()?;
-        let &(last_id, _, _) = credits.last()?;
+        let credits = read_outbox(db, slots).ok()?;
+        let &(last_id, ..) = credits.last()?;
         Some((last_id, credits))
     });
     let (last_id, credits) = pending.await?;
 
-    to.propose(Command::Receive { from_shard, credits }).await?;
-    Ok(leader.replica.propose(Command::Confirm { to_shard, last_id }).await?)
+    to.propose(Command::Receive { credits }).await?;
+    leader.replica.propose(Command::Confirm { to: slots, last_id }).await?;
+    Ok(())
 }
 
-fn read_outbox(db: &View, to_shard: u32) -> rusqlite::Result<Vec<Credit>> {
-    let sql = "SELECT id, name, amount FROM outbox WHERE shard = ?1 ORDER BY id LIMIT 1000";
-    db.prepare(sql)?.query_map([to_shard], |row| row.try_into())?.collect()
+pub(crate) fn read_outbox(db: &View, to: Slots) -> rusqlite::Result<Vec<Credit>> {
+    let sql = "SELECT id, slot, name, amount FROM outbox WHERE to_slot BETWEEN ?1 AND ?2
+               ORDER BY id LIMIT 1000";
+    db.prepare(sql)?.query_map(to, |row| row.try_into())?.collect()
 }
 
 pub(crate) async fn transfer(
@@ -144,9 +197,9 @@ pub(crate) async fn transfer(
     to: &str,
     amount: u32,
 ) -> Result<(), BoxError> {
-    let to_shard = bank.shard_for(to).number() as u32;
-    let command = Command::Transfer { from: from.into(), to: to.into(), to_shard, amount };
-    Ok(bank.shard_for(from).propose(command).await?)
+    let command = Command::Transfer { from: from.into(), to: to.into(), amount };
+    bank.shard_for(from).propose(command).await?;
+    Ok(())
 }
 
 pub(crate) async fn balance(bank: &ClusterClient<Bank>, pattern: &str) -> Result<i64, BoxError> {

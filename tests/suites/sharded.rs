@@ -4,6 +4,7 @@
 #[allow(dead_code, reason = "the tests do not use its `main`")]
 #[path = "../../jraft-example/examples/sharded_bank.rs"]
 mod bank;
+mod more_shards;
 
 use std::fs;
 use std::io::{Read, Write};

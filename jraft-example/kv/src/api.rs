@@ -2,6 +2,7 @@
 //! their encoding must stay readable by later versions.
 #![expect(missing_docs, reason = "fields are named after the arguments of their commands")]
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -171,6 +172,9 @@ pub enum Write {
     StoreScript(String, Bytes),
     /// `SCRIPT FLUSH`.
     FlushScripts,
+    /// Deletes the keys outside the slots `keep` from the page at `cursor`, after a restore with
+    /// more shards. Returns the cursor of the next page, or 0 at the end.
+    Prune { keep: RangeInclusive<usize>, cursor: u64 },
 }
 
 /// A change of the fields of a hash.
@@ -201,7 +205,9 @@ impl Write {
                     Operation::Read(_) | Operation::Constant(_) => true,
                 })
             }
-            Self::Delete(_) | Self::GetDelete(_) | Self::DeleteIfEqual(..) => true,
+            Self::Delete(_) | Self::GetDelete(_) | Self::DeleteIfEqual(..) | Self::Prune { .. } => {
+                true
+            }
             Self::Hash(_, HashWrite::Delete(_)) | Self::Flush | Self::FlushScripts => true,
             _ => false,
         }

@@ -1,5 +1,6 @@
 //! The application of a shard: its state machine, and its queries.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use jraft_cluster::{BoxError, InDatabase, Sharded};
@@ -68,6 +69,17 @@ impl Sharded for Shard {
                 Ok(Answer::Evaluate(evaluations.map_err(failed)?))
             }
         }
+    }
+
+    fn prune(keep: RangeInclusive<usize>, previous: Option<Option<Vec<Reply>>>) -> Option<Batch> {
+        let cursor = match previous.flatten().as_deref() {
+            Some([Reply::Integer(0)]) => return None,
+            Some([Reply::Integer(next)]) => next.cast_unsigned(),
+            // If the shard was reserved for a script at the time of the backup, the first page is
+            // repeated until that reservation has expired.
+            _ => 0,
+        };
+        Some(Batch(vec![Write::Prune { keep, cursor }], /* sender */ 0))
     }
 }
 

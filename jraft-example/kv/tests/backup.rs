@@ -55,3 +55,43 @@ fn backup_under_load_is_consistent_per_shard_and_keeps_expiry() {
         GETRANGE {a}large5 599998 -1 => \0x";
     check_all(connection, script);
 }
+
+#[test]
+#[ignore = "starts three clusters"]
+fn one_shard_becomes_four_and_then_sixteen() {
+    let mut cluster = Cluster::new(1, 1, &[]);
+    cluster.start_all();
+    let connection = &mut cluster[0].connect();
+    let strings: Vec<_> = (0..5000).map(|i| format!("s{i}")).collect();
+    let pairs: String = strings.iter().map(|key| format!(" {key} {key}")).collect();
+    check(connection, &format!("MSET{pairs}"), "OK");
+    let hashes: Vec<_> = (0..50).map(|i| format!("h{i}")).collect();
+    for key in &hashes {
+        check(connection, &format!("HSET {key} field {key}"), ":1");
+        check(connection, &format!("PEXPIREAT {key} 9000000000123"), ":1");
+    }
+    let sha = call(connection, "SCRIPT LOAD `return 7`");
+
+    for shards in [4, 16] {
+        let dir = cluster.dir.path().join("backup");
+        block_on(cluster.admin().backup(&dir)).unwrap();
+        let mut target = Cluster::new(4, 0, &[]);
+        target.machines.iter_mut().for_each(Machine::spawn);
+        let mut options = RestoreOptions::default();
+        options.shards = Some(shards);
+        assert_eq!(block_on(target.admin().restore(dir, options)).unwrap().shards, shards);
+        cluster = target;
+        cluster.wait_until_replicated();
+
+        // Each key is in its own shard, and the count over all shards leaves no room for a copy.
+        let connection = &mut cluster[0].connect();
+        check(connection, "DBSIZE", ":5050");
+        let keys = strings.join(" ");
+        check(connection, &format!("MGET {keys}"), &format!("[{keys}]"));
+        for key in &hashes {
+            check(connection, &format!("HGET {key} field"), key);
+            check(connection, &format!("PEXPIRETIME {key}"), ":9000000000123");
+        }
+        check(connection, &format!("EVALSHA {sha} 0"), ":7");
+    }
+}

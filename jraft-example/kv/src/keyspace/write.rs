@@ -2,14 +2,20 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::layout::{Item, SCRIPTS, Value, script_key};
+use super::layout::{ITEMS, Item, SCRIPTS, Value, script_key};
 use super::state::{Keyspace, ROW_OVERHEAD, Result};
-use crate::api::{Amount, Condition, ExpireCondition, Expiry, SetReply, Ttl, TtlChange, Write};
+use crate::api::{
+    Amount, Condition, ExpireCondition, Expiry, Scan, SetReply, Ttl, TtlChange, Write,
+};
 use crate::limits::{MAX_SCRIPT_CACHE_BYTES, MAX_VALUE_BYTES};
 use crate::resp::{Reply, parse_float, parse_integer};
+
+/// The maximum number of keys that one [`Write::Prune`] examines.
+const PRUNE_PAGE_KEYS: u64 = 1000;
 
 /// The new value of a key and the reply, or the reply alone if the key stays as it is.
 type Update = std::result::Result<(Bytes, Reply), Reply>;
@@ -58,11 +64,32 @@ impl Keyspace<'_> {
             Write::Replay(replay) => self.replay(replay),
             Write::StoreScript(sha, source) => self.store_script(&script_key(&sha), &source),
             Write::FlushScripts => {
-                self.db.clear_prefix(SCRIPTS);
-                self.header.script_bytes = 0;
+                self.clear_scripts();
                 Ok(Reply::Ok)
             }
+            Write::Prune { keep, cursor } => self.prune(&keep, cursor),
         }
+    }
+
+    fn clear_scripts(&mut self) {
+        self.db.clear_prefix(SCRIPTS);
+        self.header.script_bytes = 0;
+    }
+
+    fn prune(&mut self, keep: &RangeInclusive<usize>, cursor: u64) -> Result {
+        // Only the first shard stores scripts.
+        if cursor == 0 && !keep.contains(&0) {
+            self.clear_scripts();
+        }
+        let page = Scan { cursor, count: PRUNE_PAGE_KEYS, ..Scan::default() };
+        let (next, rows) = self.scan(ITEMS, &page)?;
+        for (key, _) in rows {
+            if !keep.contains(&usize::from(resp_rs::cluster::hash_slot(&key))) {
+                let lookup = self.lookup(&key)?;
+                self.store(lookup, None);
+            }
+        }
+        Ok(Reply::count(next))
     }
 
     fn put(&mut self, key: &[u8], value: Bytes) -> Result {

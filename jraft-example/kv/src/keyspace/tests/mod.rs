@@ -276,3 +276,30 @@ fn msetnx_does_not_read_expired_value_for_each_repetition() {
     let work = database.commit(|it| it.write_batch(batch).map(|_| it.work));
     assert!(work < 300_000, "{work}");
 }
+
+#[test]
+fn pruning_deletes_keys_of_other_slots_in_pages() {
+    use jraft_cluster::Sharded;
+
+    for keep in [0..=4095, 4096..=8191] {
+        let database = Database::new();
+        for kind in ["set s# v", "set e# v px 10", "hset h# a 1 b 2", "watch w#"] {
+            let writes = (0..300).map(|i| write(&kind.replace('#', &i.to_string())));
+            assert_eq!(database.execute(writes.collect()).len(), 300);
+        }
+        database.execute(vec![Write::StoreScript("sha".into(), "return 1".into())]);
+        let mut expected = checked_records(&database.rows());
+        expected
+            .retain(|record| keep.contains(&usize::from(resp_rs::cluster::hash_slot(&record.0))));
+
+        let mut previous = None;
+        let mut pages = 0;
+        while let Some(batch) = crate::shard::Shard::prune(keep.clone(), previous) {
+            previous = Some(database.commit(|keyspace| keyspace.write_batch(batch)));
+            pages += 1;
+        }
+        assert_eq!(pages, 2);
+        assert_eq!(checked_records(&database.rows()), expected);
+        assert_eq!(header(&database.rows()).script_bytes > 0, keep.contains(&0));
+    }
+}
