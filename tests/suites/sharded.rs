@@ -424,3 +424,44 @@ fn recovery_needs_all_seeds_and_names_unreadable_copy() {
     assert!(plan["warnings"].to_string().contains("cannot read its copy of shard 0"), "{plan}");
     assert_eq!(sum(&site.connect(2), "cash"), 0);
 }
+
+#[test]
+#[ignore = "starts real processes"]
+fn all_machines_restart_at_other_addresses_with_every_write() {
+    let mut site = Site::new(&[""; 4]);
+    site.admin("init --shards=6 --machines=4");
+    site.wait_until_balanced(4);
+    // This machine misses all writes.
+    site.kill(0);
+    let paid = Load::start(site.connect(1)).finish();
+    (1..4).for_each(|index| site.kill(index));
+
+    // Two machines swap their addresses, and two get unused ones.
+    let [third, fourth] = free_addresses();
+    let addresses = [site.addresses(&[1]), site.addresses(&[0]), third, fourth];
+    let mut pairs = Vec::new();
+    for (machine, new) in site.machines.iter_mut().zip(&addresses) {
+        pairs.push(format!("{}={new}", machine.raft));
+        machine.raft.clone_from(new);
+        machine.args.retain(|arg| !arg.starts_with("--raft=") && !arg.starts_with("--seeds="));
+        machine.args.extend([format!("--raft={new}"), format!("--seeds={}", addresses.join(","))]);
+    }
+    site.start(0);
+    let (is_success, log) = site.wait_for_exit(0);
+    assert!(!is_success && log.contains("`jraft-admin cluster readdress`"), "{log}");
+
+    for index in 0..4 {
+        for (pairs, code) in [(&pairs[1..], 1), (&pairs[..], 0), (&pairs[..], 0)] {
+            let args = ["cluster", "readdress", &site.path(index), &pairs.join(",")];
+            let output = run("jraft-admin", &args);
+            assert_eq!(output.status.code(), Some(code), "{output:?}");
+        }
+    }
+    (0..3).for_each(|index| site.start(index));
+    site.wait_for_status(|it| it.to_string().contains(&format!("waits for {}", addresses[3])));
+    site.start(3);
+    site.wait_until_balanced(4);
+    let bank = site.connect(0);
+    assert_eq!([sum(&bank, "account*"), sum(&bank, "cash")], [paid, -paid]);
+    Load::start(bank).finish();
+}

@@ -243,3 +243,37 @@ fn impossible_number_of_shards_is_invalid_input() {
     let (_new, info) = site.world.block_on(both).unwrap();
     assert_eq!(info.shards, 2);
 }
+
+#[test]
+fn invalid_address_mapping_changes_nothing() {
+    let site = Site::new();
+    let readdress = |dir, pairs: &[(&str, &str)]| {
+        let pairs = pairs.iter().map(|(old, new)| (old.parse().unwrap(), new.parse().unwrap()));
+        site.world.block_on(site.admin("").readdress(site.path(dir), &Vec::from_iter(pairs)))
+    };
+    let cluster = site.start(site.machine("a", FIRST)).unwrap();
+    expect_error!(readdress(FIRST, &[(FIRST, SECOND)]), Storage);
+    site.world.block_on(cluster.shutdown()).unwrap();
+
+    let read_file = || fs::read(site.path(FIRST).join("machine.json")).unwrap();
+    let before = read_file();
+    for (dir, pairs, reason) in [
+        (FIRST, &[("b:1", SECOND)][..], "lacks 127.0.0.1:8081"),
+        (FIRST, &[(FIRST, SECOND), (FIRST, "b:1")], "lists 127.0.0.1:8081 twice"),
+        (FIRST, &[(FIRST, SECOND), ("b:1", SECOND)], "gives 127.0.0.1:8082 to two machines"),
+        (FIRST, &[(FIRST, "0.0.0.0:1")], "cannot connect to 0.0.0.0:1"),
+        (SECOND, &[(FIRST, SECOND)], "is not the data directory of a machine"),
+    ] {
+        let error = expect_error!(readdress(dir, pairs), InvalidInput);
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    assert!(read_file() == before && !site.path(SECOND).exists());
+
+    readdress(FIRST, &[(FIRST, SECOND)]).unwrap();
+    let cluster = site.start(site.machine("a", SECOND).data_dir(site.path(FIRST))).unwrap();
+    site.world.block_on(cluster.shard(0).propose(())).unwrap();
+    site.world.block_on(cluster.shutdown()).unwrap();
+    let completed = read_file();
+    assert_eq!(readdress(FIRST, &[(FIRST, SECOND)]).unwrap().to_string(), SECOND);
+    assert_eq!(read_file(), completed);
+}

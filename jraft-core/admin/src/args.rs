@@ -23,7 +23,7 @@ const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 #[command(name = "jraft-admin", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Some or all of the processes: host:port,host:port,host:port. Required unless the command
-    /// converts a file
+    /// works on local files
     #[arg(value_parser = parse_peers)]
     pub(crate) peers: Option<Configuration>,
     #[command(subcommand)]
@@ -58,6 +58,10 @@ impl Args {
             }
             #[cfg(feature = "sqlite")]
             (Command::Sqlite(_), _) => return args,
+            (Command::Cluster(ClusterCommand::Readdress { .. }), None) => match args.peers {
+                Some(_) => "this command works on a local directory: omit PEERS",
+                None => return args,
+            },
             _ if args.peers.is_none() => "write <PEERS> before the command: host:port,host:port",
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
             (Command::Cluster(_), Some(_)) => "this command applies to all shards: omit `--group`",

@@ -1,7 +1,7 @@
 //! The commands under `cluster`, for programs that are built on `jraft-cluster`.
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -73,6 +73,16 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         options: RestoreArgs,
     },
+    /// Change the addresses in the data directory of a stopped machine. Takes no PEERS
+    #[command(long_about = READDRESS)]
+    Readdress {
+        /// The data directory of one machine
+        dir: PathBuf,
+        /// The old and the new Raft address of EVERY machine, even if they are equal
+        #[arg(required = true, value_name = "OLD=NEW", value_delimiter = ',')]
+        #[arg(value_parser = parse_address_pair)]
+        mapping: Vec<(Endpoint, Endpoint)>,
+    },
     /// Continue without machines that are lost for good. Unsafe: acknowledged writes may be lost
     ///
     /// Use this if `cluster status` shows groups without a quorum, and `drain` otherwise. All other
@@ -95,6 +105,28 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         yes: bool,
     },
+}
+
+const READDRESS: &str = "\
+Change the addresses in the data directory of a stopped machine. Takes no PEERS
+
+Use this if machines have kept their disks, but not their Raft addresses:
+
+  1. Stop all machines, including those that keep their address.
+  2. On each, run this command with the same mapping, as the user that owns the directory:
+       jraft-admin cluster readdress data a:8081=x:8081,b:8081=y:8081,c:8081=c:8081
+  3. Start each machine with its new --raft and --seeds.
+  4. Wait until `jraft-admin x:8081 cluster status` exits with 0.
+
+The change completes once ALL machines run, and loses no acknowledged write. Until then,
+`cluster status` names what is missing, and you can repeat the command or correct the mapping.
+If a machine or its disk is lost, map it too, and name its new address in `cluster recover`.
+
+Never use this on a copy of a cluster that still exists: restore a backup instead.";
+
+fn parse_address_pair(text: &str) -> Result<(Endpoint, Endpoint), jraft_cluster::BoxError> {
+    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW, such as a:8081=x:8081")?;
+    Ok((old.parse()?, new.parse()?))
 }
 
 #[derive(clap::Args, Debug)]
@@ -205,6 +237,9 @@ impl ClusterCommand {
             Self::Restore { dir, options } => {
                 Ok(backup_output("restored", admin.restore(dir, options.options()).await?))
             }
+            Self::Readdress { dir, mapping } => {
+                Ok(readdress_output(dir, &admin.readdress(dir, mapping).await?))
+            }
             Self::Recover { lost, dry_run, yes } => {
                 let plan = admin.plan_recovery(lost).await?;
                 if *dry_run {
@@ -256,6 +291,12 @@ fn show_progress(bar: ProgressBar) -> impl Fn(Progress<'_>) {
 fn backup_output(action: &str, info: BackupInfo) -> Output {
     let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
     Output::new(text, json!(info))
+}
+
+fn readdress_output(dir: &Path, address: &Endpoint) -> Output {
+    let text = format!("{} belongs to the machine {address}", dir.display());
+    let hint = "Apply the same mapping on every machine, and start each at its new address.";
+    Output { hint: Some(hint.to_owned()), ..Output::new(text, json!({ "address": address })) }
 }
 
 fn status_output(status: &ClusterStatus) -> Output {

@@ -299,6 +299,11 @@ impl<P: Api> Router<P> {
 impl Router<PlacementApp> {
     /// Returns a client of the placement group in the generation of `placement`, or a later one.
     pub(crate) fn group(&self, placement: &Placement) -> crate::Result<GroupClient<PlacementApp>> {
+        ensure!(
+            placement.pending_mapping.is_none(),
+            Unavailable,
+            "an address change is incomplete: see `cluster status`"
+        );
         Ok(self.client(placement, Group::Placement, &placement.placement_group)?)
     }
 

@@ -206,10 +206,23 @@ impl Directory {
                 .any(|seed| placement.machines.contains_key(seed) || placement.has_drained(seed))
     }
 
+    /// Returns `false` for an address change that the operator has not made on this machine too.
+    /// Such a machine would otherwise stop as lost, discard its placement although that may be the
+    /// newest, or count as present without its data.
+    fn may_adopt(&self, new: &Placement) -> bool {
+        let Some(me) = self.me() else { return true };
+        if new.pending_mapping.is_none() {
+            return true;
+        }
+        let own_id = |placement: &Placement| placement.machines.get(me).map(|machine| machine.id);
+        let Some(known) = self.placement.get() else { return false };
+        known.pending_mapping.is_some() && own_id(&known) == own_id(new)
+    }
+
     /// Adopts the placement in a response. Returns its report, unless that is of another cluster.
     fn accept(&self, from: &Endpoint, response: ProbeResponse) -> Result<Arc<Report>> {
         let ProbeResponse { report, placement } = response;
-        if let Some(placement) = placement {
+        if let Some(placement) = placement.filter(|placement| self.may_adopt(placement)) {
             let is_expected =
                 self.own.is_none() || self.version().is_some() || self.seeds.contains(from);
             ensure!(

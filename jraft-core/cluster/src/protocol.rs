@@ -112,6 +112,8 @@ pub(crate) struct Report {
     pub(crate) version: Option<Version>,
     /// Until then, its seeds and the machines that have probed it.
     pub(crate) peers: BTreeSet<Endpoint>,
+    /// The checksum of the pending address mapping in its placement, if there is one.
+    pub(crate) mapping_checksum: Option<u32>,
     pub(crate) replicas: BTreeMap<Group, ReplicaState>,
     pub(crate) is_low_on_space: bool,
     /// Why some of its replicas cannot start, move or be deleted.

@@ -2,6 +2,7 @@
 
 mod backup;
 mod create;
+mod readdress;
 mod recover;
 mod restore;
 mod service;

@@ -74,10 +74,10 @@ impl ForcedShard {
 }
 
 /// A recovery, and the placement that executes it.
-struct Plan {
-    recovery: Recovery,
+pub(super) struct Plan {
+    pub(super) recovery: Recovery,
     /// It has no replicas for the placement group yet.
-    placement: Placement,
+    pub(super) placement: Placement,
 }
 
 /// How a shard continues after a recovery. The default is a shard that is missing.
@@ -132,17 +132,25 @@ impl Admin {
                 return Ok(());
             }
 
-            // If two sides of a partition are recovered, the later recovery wins.
-            let old_version = placement.version;
-            placement.version.generation =
-                self.directory.env.wall_ms().max(old_version.generation + 1);
-            self.place(&mut placement, &[Group::Placement], Source::Empty)?;
+            self.start_generation(&mut placement)?;
             let version = placement.version;
-            assert!(version.supersedes(Some(old_version)), "a recovery supersedes its placement");
             self.install(placement).await?;
             self.wait(version, "groups have a leader", 3 * RETRY_TIME, count_groups_not_serving)
                 .await
         })
+    }
+
+    /// Makes a planned placement supersede all earlier ones, and gives it a new placement group.
+    pub(super) fn start_generation(&self, placement: &mut Placement) -> Result<()> {
+        // If two sides of a partition are recovered, the later recovery wins.
+        let old_version = placement.version;
+        placement.version.generation = self.directory.env.wall_ms().max(old_version.generation + 1);
+        self.place(placement, &[Group::Placement], Source::Empty)?;
+        assert!(
+            placement.version.supersedes(Some(old_version)),
+            "a recovery supersedes its placement"
+        );
+        Ok(())
     }
 
     /// Plans a recovery. If it would lose more than `accepted`, first waits for elections.
@@ -198,7 +206,7 @@ fn count_groups_not_serving(survey: &Survey) -> usize {
 
 /// Returns whether a machine is in the current generation, and each of its replicas either is in
 /// the survey or cannot start.
-fn has_started_replicas(survey: &Survey, report: &Report) -> bool {
+pub(super) fn has_started_replicas(survey: &Survey, report: &Report) -> bool {
     report.generation() == Some(survey.placement.version.generation)
         && report.replicas.iter().all(|(group, state)| {
             survey.replica(*group, &report.address).is_some() || *state == ReplicaState::Failed
@@ -227,7 +235,7 @@ fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Resu
 }
 
 /// Plans the recovery from the loss of `lost`, according to one survey.
-fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
+pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
     let mut placement = Placement::clone(&survey.placement);
     placement.machines.retain(|machine, _| !lost.contains(machine));
     let mut recovery = Recovery {
@@ -262,6 +270,7 @@ fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
         };
     }
     placement.placement_group = Assignment::default();
+    placement.pending_mapping = None;
 
     // A new shard serves once it has settled, so it needs all its replicas by then.
     let availability = Availability::default();

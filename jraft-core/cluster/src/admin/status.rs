@@ -7,6 +7,7 @@ use jraft_core::status::NodeReport;
 use jraft_core::{GroupId, PeerId};
 use serde::Serialize;
 
+use super::readdress::plan_completion;
 use super::survey::Survey;
 use crate::error::list;
 use crate::placement::{Assignment, Group, Origin, Placement, Settings};
@@ -233,6 +234,12 @@ fn machine_problem(
 
 fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Option<String> {
     let Placement { restoring, settings, .. } = &*survey.placement;
+    if group == Group::Placement && survey.placement.pending_mapping.is_some() {
+        return Some(match plan_completion(survey) {
+            Ok(_) => "the address change is about to complete".into(),
+            Err(reason) => format!("the address change is incomplete: {reason}"),
+        });
+    }
     if assignment.is_missing() {
         return Some(match restoring {
             Some(_) => "not restored yet".into(),

@@ -22,7 +22,7 @@ use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, OwnMachine, parse_addresses};
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::{Machine, SLOTS};
+use crate::placement::{Machine, SLOTS, check_machine_address};
 use crate::protocol::Report;
 use crate::sync::{TaskGuard, Watch, random_id, until};
 
@@ -46,7 +46,8 @@ impl Cluster {
     /// Returns a builder for the machine at `me`, in the cluster `name`.
     ///
     /// `me` is the `host:port` at which others reach this machine. It identifies the machine, and
-    /// cannot change. `name` has letters, digits, `-` and `_`, and is the same on all machines.
+    /// only [`Admin::readdress`] can change it. `name` has letters, digits, `-` and `_`, and is the
+    /// same on all machines.
     pub fn builder(name: &str, me: &str) -> ClusterBuilder {
         ClusterBuilder { name: name.into(), me: me.into(), ..ClusterBuilder::default() }
     }
@@ -224,14 +225,9 @@ impl ClusterBuilder {
     ) -> BoxFuture<'static, Result<(Arc<Host>, Option<Membership>)>> {
         Box::pin(async move {
             let Self { name, machine, options, .. } = self;
-            let me = self.me.parse::<Endpoint>()?.validate_port()?;
+            let me = self.me.parse::<Endpoint>()?;
+            check_machine_address(&me)?;
             let listen = self.listen.unwrap_or(self.me).parse()?;
-            let is_wildcard = ["", "0.0.0.0", "[::]"].contains(&me.host());
-            ensure!(
-                !is_wildcard,
-                InvalidInput,
-                "other machines cannot connect to {me}: use it only to listen"
-            );
             ensure!(
                 !self.data_dir.as_os_str().is_empty(),
                 InvalidInput,
@@ -265,6 +261,7 @@ impl ClusterBuilder {
                 has_data: membership.is_some()
                     || !runtime.stored_groups(data.raft()).await?.is_empty(),
                 version: None,
+                mapping_checksum: None,
                 peers: directory.addresses(),
                 replicas: [].into(),
                 is_low_on_space: false,

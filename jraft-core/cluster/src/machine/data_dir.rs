@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::Placement;
+use crate::placement::{AddressMapping, Placement};
 use crate::sync::random_id;
 
 const FILE: &str = "machine.json";
@@ -90,7 +90,9 @@ impl DataDir {
         ensure!(
             owner == *address,
             InvalidInput,
-            "{path} belongs to the machine {owner}, but this is {address}"
+            "{path} belongs to the machine {owner}, but this is {address}. If the addresses of \
+             the cluster have changed, stop all its machines, and run `jraft-admin cluster \
+             readdress` on each data directory: see its `--help`"
         );
         if let Some(membership) = &membership {
             membership.placement.validate().map_err(Error::storage)?;
@@ -158,4 +160,34 @@ impl DataDir {
             "a machine changes its directory only while it is locked"
         );
     }
+}
+
+/// Applies `mapping` to the data directory of a stopped machine, with one atomic write. Returns the
+/// new address of the machine.
+pub(crate) async fn readdress_directory(
+    root: DiskPath,
+    mapping: AddressMapping,
+) -> Result<Endpoint> {
+    let file = root.join(FILE);
+    let path = root.path.display();
+    ensure!(
+        file.exists().await?,
+        InvalidInput,
+        "{path} is not the data directory of a machine: it has no {FILE}"
+    );
+    let Stored { address, .. } = file.read_json().await?;
+    let (mut dir, membership) = DataDir::open(root.clone(), &address).await?;
+    let membership = membership.filter(|own| own.placement.machines.contains_key(&address));
+    let Some(Membership { id, placement }) = membership else {
+        let message = format!(
+            "the machine of {path} has not joined a cluster, or is drained: start it with an \
+             empty data directory"
+        );
+        return Err(Error::InvalidInput(message.into()));
+    };
+
+    let (address, placement) = placement.readdressed(address, mapping)?;
+    dir.address = address;
+    dir.save(Some(Membership { id, placement: placement.into() })).await?;
+    Ok(dir.address)
 }

@@ -13,7 +13,7 @@ use super::data_dir::DataDir;
 use crate::client::Router;
 use crate::directory::Directory;
 use crate::error::{Error, Result};
-use crate::placement::{Group, Placement, PlacementApp};
+use crate::placement::{AddressMapping, Group, Placement, PlacementApp};
 use crate::protocol::{ReplicaState, Report};
 use crate::sync::Watch;
 
@@ -118,6 +118,8 @@ impl Host {
         // The version is read first, so that the report has all replicas which that version starts.
         let placement = self.placement.get();
         let version = placement.as_ref().map(|placement| placement.version);
+        let mapping = placement.as_ref().and_then(|placement| placement.pending_mapping.as_ref());
+        let mapping_checksum = mapping.map(AddressMapping::checksum);
         let nodes = self.replicas.lock().clone();
         let problems = self.reported_problems();
 
@@ -137,6 +139,7 @@ impl Host {
             shard_app_version: if may_be_ahead { shard_app_version(&nodes) } else { 0 },
             version,
             peers,
+            mapping_checksum,
             replicas,
             // All shards have the same disk.
             is_low_on_space: nodes.values().flatten().next_back().is_some_and(is_low_on_space),

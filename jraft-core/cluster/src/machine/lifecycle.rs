@@ -15,6 +15,7 @@ use super::host::{Host, INTERVAL};
 use super::replica;
 use super::services::StartShard;
 use super::upgrade::check_binary;
+use crate::admin::Admin;
 use crate::error::{Error, Result, ensure};
 use crate::placement::{Assignment, Change, Machine, Placement};
 use crate::protocol::{Probe, call};
@@ -82,6 +83,7 @@ async fn serve(
             error = wait_until_outdated(host, id) => Err(error),
             result = run_replicas(host, membership, start_shard) => result,
             never = keep_registered(host, id) => never,
+            never = complete_address_change(host) => never,
         }
     };
     tokio::select! {
@@ -192,6 +194,27 @@ async fn wait_until_outdated(host: &Host, id: u64) -> Error {
         check_binary(host, &placement).err()
     };
     host.directory.placement.wait_for(if_outdated).await
+}
+
+/// Completes a pending address change, if this machine has the first of the new addresses.
+async fn complete_address_change(host: &Host) -> ! {
+    let is_responsible = |placement: &Placement| {
+        placement.pending_mapping.is_some() && placement.machines.keys().next() == Some(&host.me)
+    };
+    let mut attempts = 0;
+    loop {
+        let pending = host.wait_until(is_responsible).await;
+        let admin = Admin::with_seeds(&host.runtime, pending.machines.keys().cloned().collect());
+        let result = admin.placement_after_address_change(pending.version).await;
+        attempts += 1;
+        // The other machines fetch the placement from this one.
+        if let Err(error) = result.and_then(|placement| host.directory.update(placement.into()))
+            && attempts % ATTEMPTS_PER_LOG_LINE == FIRST_LOGGED_ATTEMPT
+        {
+            warn!(host.env.log, "cannot complete the address change yet"; "reason" => %error);
+        }
+        host.env.sleep(INTERVAL).await;
+    }
 }
 
 /// Updates this machine's zone and metadata in the placement.

@@ -26,4 +26,5 @@ mod services;
 mod upgrade;
 
 pub use self::builder::{Cluster, ClusterBuilder};
+pub(crate) use self::data_dir::readdress_directory;
 pub use self::monitor::describe_metrics;

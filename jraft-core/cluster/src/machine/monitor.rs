@@ -98,6 +98,9 @@ pub(super) fn readiness_problems(host: &Host) -> Vec<String> {
         Ok(placement) => placement,
         Err(error) => return vec![error.to_string()],
     };
+    if placement.pending_mapping.is_some() {
+        return vec!["an address change is incomplete".into()];
+    }
     if placement.restoring.is_some() {
         return vec!["a backup is being restored".into()];
     }

@@ -237,7 +237,9 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
     loop {
         host.env.sleep(INTERVAL).await;
         let placement = host.placement()?;
-        if placement.needs_pruning(group) {
+        // A shard must not grow before it is pruned. During an address change, a leader would
+        // confirm the removal of a member that it knows by its old address.
+        if placement.needs_pruning(group) || placement.pending_mapping.is_some() {
             continue;
         }
         // A leader that can connect to others, but not they to it, would otherwise stay one.

@@ -10,20 +10,23 @@
 //!    has *settled*.
 //! 4. The old machine asks that leader to confirm its removal, and deletes its replica.
 //!
-//! Only the creation and the recovery of a cluster bypass the placement group. Each starts a
-//! *generation*, with a new placement group, and its placement supersedes all earlier ones.
+//! Only the creation of a cluster, its recovery and a change of its addresses bypass the placement
+//! group. Each starts a *generation*, with a new placement group, and its placement supersedes all
+//! earlier ones.
 
 // The tests of `jraft-sim` check these rules: `member_keeps_replica_while_its_move_is_blocked` the
 // steps of a move, and `lost_machines_that_have_quorum_stop_when_partition_heals` the generations.
 // This module asserts nothing about a placement, because one comes from a peer or a disk, and
 // because a panic in `PlacementApp::apply` would halt the group on all its members.
 
+mod addresses;
 mod change;
 mod planner;
 mod state;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::addresses::{AddressMapping, check_machine_address};
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
 pub use self::state::{

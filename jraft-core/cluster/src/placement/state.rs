@@ -9,6 +9,7 @@ use jraft_core::GroupId;
 use jraft_core::members::Endpoint;
 use serde::{Deserialize, Serialize};
 
+use super::addresses::AddressMapping;
 use crate::error::{Result, ensure};
 
 /// The number of hash slots, as in Redis Cluster. Each shard has a range of them.
@@ -67,7 +68,8 @@ impl Default for Settings {
 pub struct Version {
     /// A random number that distinguishes clusters which use the same addresses.
     pub cluster_id: u32,
-    /// 0, or the time of the last recovery in Unix milliseconds. Each recovery increases it.
+    /// 0, or the time of the last recovery or address change in Unix milliseconds. It increases
+    /// with each of them, and by 1 while an address change is pending.
     pub generation: u64,
     /// The number of changes.
     pub changes: u64,
@@ -121,6 +123,9 @@ pub struct Placement {
     pub(crate) restoring: Option<u64>,
     /// The ID of the cluster in which the data was created. A restore keeps it.
     pub(crate) first_cluster_id: u32,
+    /// Set while the machines have their new addresses here, but not yet in the logs of the shards.
+    /// There is no placement group during that time.
+    pub(crate) pending_mapping: Option<AddressMapping>,
 }
 
 /// One process of the cluster.

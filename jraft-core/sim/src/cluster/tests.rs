@@ -1,5 +1,6 @@
 //! Runs clusters whose shards record each write.
 
+mod addresses;
 mod more_shards;
 
 use std::collections::BTreeSet;

@@ -76,7 +76,7 @@ impl<P> Clone for Workload<P> {
 pub(super) struct Machine {
     pub(super) disk: SimDisk,
     /// The path of the data directory on `disk`. A database is in the real directory.
-    dir: TempDir,
+    pub(super) dir: TempDir,
     pub(super) runtime: Option<Runtime>,
     /// Why its latest process has ended by itself.
     pub(super) exit: Arc<Mutex<Option<Error>>>,
@@ -198,7 +198,7 @@ impl<S: Sharded> World<S> {
             .collect()
     }
 
-    fn start_runtime(&mut self, node: usize) -> Runtime {
+    pub(super) fn start_runtime(&mut self, node: usize) -> Runtime {
         let pid = self.executor.start(node);
         let host = Host {
             executor: &self.executor,
