@@ -14,7 +14,8 @@ init:
   # Disable it to restore a backup, or if your tool runs `helm template`, which cannot distinguish
   # an upgrade from an installation.
   enabled: true
-  # Can never change. One is fastest on three pods, and lets jraft-kv combine any keys. To grow
+  # Only a restore into a new cluster can raise this.
+  # One is fastest on three pods, and lets jraft-kv combine any keys. To grow
   # beyond three pods, allow at least four per pod, for the largest size of the cluster.
   shards: 1
   # 3 or 5. With fewer pods, each pod has a replica of every shard.
