@@ -98,6 +98,8 @@ extern crate self as jraft_core;
 
 pub mod admin;
 mod app;
+#[cfg(feature = "wal")]
+pub mod backup;
 pub mod client;
 mod command;
 mod error;
@@ -188,8 +190,9 @@ pub mod rpc {
 /// Saving and loading snapshots, and the traits for a custom snapshot storage.
 pub mod snapshot {
     pub use crate::state_machine::{
-        FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter,
+        DATABASE_FILE, FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter,
     };
+    pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
     #[doc(inline)]
     pub use jraft_spi::snapshot::{
         FileChecksum, OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage,

@@ -86,6 +86,8 @@ fn every_public_future_runs_without_tokio() {
         // This address is reserved for documentation, so it cannot be bound.
         Runtime::listen(&runtime, "192.0.2.1:1");
     }
+    let (pipe, _reader) = jraft_core::snapshot::pipe(&runtime.env());
+    driver.run("PipeWriter::send", pipe.send("chunk".into())).unwrap();
     drive_optional_features(&mut driver, &runtime, builder("e:1", ""));
 
     // These futures complete only when the node changes or stops.
@@ -208,8 +210,14 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
 #[allow(unused_variables, reason = "the use of the arguments depends on the features")]
 fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: RaftGroupBuilder) {
     let names = [
-        // The tests of `jraft-db` run this one.
+        // The tests of `jraft-db` run these six, also without Tokio.
         "RaftGroupBuilder::start_stored",
+        "Target::complete",
+        "Target::copy",
+        "Target::create",
+        "Target::download",
+        "Target::download_group",
+        // The others run below.
         "Runtime::destroy_stored_group",
         "Runtime::serve_status",
         "Runtime::serve_status_with_tls",

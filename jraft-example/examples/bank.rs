@@ -14,9 +14,13 @@ impl StoredApp for Bank {
     type Command = (String, i32); // the account and the amount
     type Reply = i64; // the new balance
 
-    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
-        let sql = "CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT CHECK(balance >= 0))";
-        Ok(db.execute_batch(sql)?)
+    fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
+        if version == 1 {
+            db.execute_batch(
+                "CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT CHECK(balance >= 0))",
+            )?;
+        }
+        Ok(())
     }
 
     fn apply(

@@ -114,6 +114,24 @@ impl DataDirEngine {
         })
     }
 
+    /// Creates an engine with the options that the data directory at `path` has stored. Returns
+    /// `None` if there is no such directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if the path is not accessible.
+    pub fn existing(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        logger: Logger,
+    ) -> Result<Option<Self>, StorageError> {
+        if !open::exists(&*disk, path)? {
+            return Ok(None);
+        }
+        let options = open::stored_options(&disk, path);
+        Ok(Some(Self::new(disk, path, options, logger)))
+    }
+
     /// Opens the directory at `path` for one `call`, unless it does not exist.
     fn with_existing<T: Default>(
         disk: Arc<dyn Disk>,
@@ -121,11 +139,7 @@ impl DataDirEngine {
         logger: Logger,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        if !open::exists(&*disk, path)? {
-            return Ok(T::default());
-        }
-        let options = open::stored_options(&disk, path);
-        let mut engine = Self::new(disk, path, options, logger);
+        let Some(mut engine) = Self::existing(disk, path, logger)? else { return Ok(T::default()) };
         let value = call(&mut engine)?;
         engine.close()?;
         Ok(value)

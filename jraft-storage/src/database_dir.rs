@@ -42,6 +42,12 @@ impl DatabaseDir {
         create(self.0.join("shared"))
     }
 
+    /// Returns whether the directory of `group` or the shared one has the file `name`.
+    pub fn has_file(&self, group: &GroupId, name: &str) -> bool {
+        let dirs = [self.0.join("groups").join(group.as_str()), self.0.join("shared")];
+        dirs.iter().any(|dir| dir.join(name).exists())
+    }
+
     /// Atomically and durably marks the database of `group` as destroyed, if there is one.
     pub fn mark_destroyed(&self, group: &GroupId) -> io::Result<()> {
         let groups = self.0.join("groups");

@@ -58,5 +58,6 @@ pub use data_dir::{DataDir, DataDirEngine};
 pub use database_dir::DatabaseDir;
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
 pub use snapshot::FileSnapshotStorage;
+pub use snapshot::stream::FileStream;
 pub use snapshot::table::encode as encode_table;
 pub use wal::WalOptions;

@@ -168,17 +168,15 @@ def measure_new_member(data, members, rows):
             time.sleep(max(0, started + len(latencies) / 10 - time.monotonic()))
         change.result()
     assert new.read()["last_key"] == rows - 1
-    added, saves, loads = time.monotonic(), leader.count_in_log("saved snapshot"), new.count_in_log("installed snapshot")
-    result("new member", f"added in {added - started:.0f} s; {saves} snapshot saved, {loads} loaded; "
+    assert not any(member.snapshots("snapshot") for member in members), "a stream must leave no copy"
+    added = time.monotonic()
+    loads = new.count_in_log("installed snapshot")
+    result("new member", f"added in {added - started:.0f} s; {loads} snapshot loaded; "
            f"writes take at most {max(latencies) * 1000:.0f} ms")
     result("peak memory", f"leader {leader.memory_mib('VmHWM'):.0f} MiB "
            f"({before[0]:.0f} before); new member {new.memory_mib('VmHWM'):.0f} MiB (a follower: {before[1]:.0f})")
     log("idle for 2 minutes")
-    while any(member.snapshots("snapshot") for member in members) and time.monotonic() < added + 120:
-        time.sleep(1)
-    has_copy = any(member.snapshots("snapshot") for member in members)
-    result("copies of the state", "not deleted" if has_copy else f"deleted after {time.monotonic() - added:.0f} s")
-    time.sleep(max(0, added + 120 - time.monotonic()))
+    time.sleep(120)
 
 
 def part_group(data):

@@ -528,3 +528,21 @@ fn converts_between_sqlite_file_and_backup_without_peers() {
         assert_eq!(run(command).0, 2, "{command}");
     }
 }
+
+#[test]
+#[ignore = "starts real processes"]
+fn admin_tool_backs_up_state_machine_and_verifies_it() {
+    let cluster = TestCluster::start("unit", &cluster::options(1000));
+    let admin = Admin { peers: cluster.address(cluster.await_leader()).to_owned() };
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_str().unwrap();
+    let verify = || jraft_tests::programs::run("jraft-admin", &["verify-backup", path]);
+    assert_eq!(verify().status.code(), Some(1));
+
+    admin.run_ok(&["backup", path]);
+    let verified = String::from_utf8(verify().stdout).unwrap();
+    assert!(verified.starts_with("verified group unit up to entry"), "{verified}");
+    let (exit, _, error) = admin.run(&["backup", path]);
+    assert!(exit == 1 && error.contains("is not empty"), "{error}");
+    assert!(verify().status.success());
+}

@@ -1,6 +1,7 @@
 //! The example `sharded_bank`: in the simulator, and as processes that `jraft-admin` operates.
 #![allow(clippy::disallowed_methods, reason = "real processes run in real time")]
 
+mod backups;
 #[allow(dead_code, reason = "the tests do not use its `main`")]
 #[path = "../../jraft-example/examples/sharded_bank.rs"]
 mod bank;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use jraft_cluster::ClusterClient;
 use jraft_core::block_on;
 use jraft_sim::ClusterSim;
-use jraft_test_support::process::Process;
+use jraft_test_support::process::{Process, Signal};
 use jraft_tests::programs::{free_addresses, program, run};
 use jraft_tests::{poll_every, until};
 use serde_json::Value;
@@ -111,6 +112,14 @@ impl Site {
         if let Some(mut process) = self.machines[index].process.take() {
             process.kill();
         }
+    }
+
+    /// Leaves what an interrupted stream does. The shutdown saves the checkpoints.
+    fn stop_and_delete_databases(&mut self, index: usize) {
+        self.machines[index].process.as_mut().unwrap().signal(Signal::Terminate);
+        let (is_success, log) = self.wait_for_exit(index);
+        assert!(is_success, "{log}");
+        fs::remove_dir_all(self.path(format!("{index}/raft/database"))).unwrap();
     }
 
     /// Returns whether the machine exits successfully, and the log of its last run.
@@ -432,7 +441,7 @@ fn all_machines_restart_at_other_addresses_with_every_write() {
     site.admin("init --shards=6 --machines=4");
     site.wait_until_balanced(4);
     // This machine misses all writes.
-    site.kill(0);
+    site.stop_and_delete_databases(0);
     let paid = Load::start(site.connect(1)).finish();
     (1..4).for_each(|index| site.kill(index));
 
@@ -457,6 +466,11 @@ fn all_machines_restart_at_other_addresses_with_every_write() {
             assert_eq!(output.status.code(), Some(code), "{output:?}");
         }
     }
+    let dirs = [1, 2, 3].map(|index| format!("--from={}", site.path(index)));
+    let output =
+        run("jraft-admin", &["backup", &site.path("backup"), &dirs[0], &dirs[1], &dirs[2]]);
+    assert!(output.status.success(), "{output:?}");
+
     (0..3).for_each(|index| site.start(index));
     site.wait_for_status(|it| it.to_string().contains(&format!("waits for {}", addresses[3])));
     site.start(3);

@@ -190,14 +190,24 @@ fn locked_directory_is_storage_error() {
 }
 
 #[test]
-fn snapshot_that_machine_cannot_write_is_storage_error_for_admin() {
+fn upload_that_machine_cannot_write_leaves_restore_incomplete() {
     let site = Site::new();
     let _cluster = site.start(site.machine("a", FIRST)).unwrap();
-    let snapshots = site.path(FIRST).join("raft/snapshot");
-    drop(fs::remove_dir_all(&snapshots));
-    fs::write(&snapshots, "not a directory").unwrap();
-    let admin = site.admin(FIRST).timeout(Duration::from_secs(1));
-    let error = expect_error!(site.world.block_on(admin.backup(site.path("backup"))), Storage);
+    site.world.block_on(site.admin(FIRST).backup(site.path("backup"))).unwrap();
+
+    let uploads = site.path(SECOND).join("restore");
+    let admin = site.admin(SECOND).timeout(Duration::from_secs(5));
+    let env = site.runtime().env();
+    let restore = async {
+        env.sleep(Duration::from_secs(1)).await;
+        fs::write(uploads, "not a directory").unwrap();
+        let mut options = RestoreOptions::default();
+        options.min_machines = Some(1);
+        admin.restore(site.path("backup"), options).await
+    };
+    let start = site.machine("a", SECOND).seeds(SECOND).start::<Nothing>();
+    let result = site.world.block_on(async { tokio::try_join!(start, restore) });
+    let error = expect_error!(result, Incomplete);
     assert!(matches!(error.source_as(), Some(RpcError::Remote(_))), "{error}");
 }
 

@@ -177,8 +177,9 @@ fn std_fs_uses(files: &[Source]) -> Vec<String> {
 }
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
-const LAYERS: [&str; 13] = [
+const LAYERS: [&str; 14] = [
     "monitor",
+    "backup",
     "admin",
     "client",
     "app",

@@ -15,7 +15,7 @@ use crate::cluster::ClusterCommand;
 /// ten election timeouts.
 const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Administer Raft groups of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
+/// Administer Raft groups of jraft or SOFAJRaft nodes: health, membership, leadership, backups
 ///
 /// The command asks the processes in PEERS for their groups, and then every process that shares a
 /// group with one of them. SOFAJRaft cannot list its groups, so it needs --group.
@@ -58,10 +58,13 @@ impl Args {
             }
             #[cfg(feature = "sqlite")]
             (Command::Sqlite(_), _) => return args,
-            (Command::Cluster(ClusterCommand::Readdress { .. }), None) => match args.peers {
+            (command, _) if command.works_on_local_directory() => match args.peers {
                 Some(_) => "this command works on a local directory: omit PEERS",
                 None => return args,
             },
+            (Command::Backup(_), _) if args.peers.is_none() => {
+                "write <PEERS> before the command, or name a stopped data directory with `--from`"
+            }
             _ if args.peers.is_none() => "write <PEERS> before the command: host:port,host:port",
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
             (Command::Cluster(_), Some(_)) => "this command applies to all shards: omit `--group`",
@@ -125,10 +128,21 @@ pub(crate) enum Command {
         #[arg(value_parser = parse_peer)]
         new: PeerId,
     },
+    /// Save a group or a sharded cluster to a local directory, running or stopped
+    #[command(long_about = crate::backup::HELP)]
+    Backup(crate::backup::BackupArgs),
+    /// Check that a backup is complete and intact. Needs no PEERS
+    ///
+    /// Reads every file, and compares its size and checksum with those recorded in the backup.
+    VerifyBackup {
+        /// The directory that `backup` has written
+        dir: PathBuf,
+    },
     /// Save a snapshot of each group on one of its members; exit with 1 if a group has none, or
     /// one that may lack acknowledged writes
     ///
-    /// A node keeps the snapshot for an hour, unless it stops or gets this command again.
+    /// A node keeps the snapshot for an hour, unless it stops or gets this command again. Its disk
+    /// needs room for a copy of the state. For a backup, prefer the command `backup`.
     Snapshot {
         /// The processes that may save snapshots: host:port,host:port [default: all]
         #[arg(value_name = "PROCESSES", value_parser = parse_peers)]
@@ -155,6 +169,16 @@ pub(crate) enum Command {
     #[cfg(feature = "sqlite")]
     #[command(flatten)]
     Sqlite(crate::sqlite::SqliteCommand),
+}
+
+impl Command {
+    const fn works_on_local_directory(&self) -> bool {
+        match self {
+            Self::Backup(args) => !args.from.is_empty(),
+            Self::VerifyBackup { .. } | Self::Cluster(ClusterCommand::Readdress { .. }) => true,
+            _ => false,
+        }
+    }
 }
 
 // The commands that need `--group`.
@@ -367,7 +391,7 @@ Examples:
   jraft-admin $PEERS cluster status                           (a sharded cluster)
   jraft-admin $PEERS groups --unhealthy                       (one line per group)
   jraft-admin $PEERS rebalance                                (after a restart)
-  jraft-admin $PEERS snapshot                                 (before a backup)
+  jraft-admin $PEERS backup ./monday                          (a group or a whole cluster)
   jraft-admin $PEERS -g counter status                        (one of many groups)
   jraft-admin $PEERS -g counter transfer best                 (before stopping the leader)
   jraft-admin $PEERS -g counter add 127.0.0.1:8084

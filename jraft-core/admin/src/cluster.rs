@@ -1,15 +1,12 @@
 //! The commands under `cluster`, for programs that are built on `jraft-cluster`.
 
-use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, ProgressBar};
 use jraft_cluster::Error;
 use jraft_cluster::admin::{
-    Admin, BackupInfo, ClusterStatus, InitOptions, MachineStatus, Progress, Recovery,
-    RestoreOptions,
+    Admin, BackupInfo, ClusterStatus, InitOptions, MachineStatus, Recovery, RestoreOptions,
 };
 use jraft_cluster::placement::Group;
 use jraft_core::members::Endpoint;
@@ -53,9 +50,10 @@ pub(crate) enum ClusterCommand {
     },
     /// Save all shards to a local directory, while the cluster keeps serving
     ///
-    /// Each shard is saved as of one moment, but different shards at different moments.
+    /// The backup has all shards as of one instant. This is the same as `jraft-admin PEERS backup`,
+    /// whose help has the details.
     Backup {
-        /// A directory that is empty or does not exist
+        /// A directory that is empty, does not exist, or holds an interrupted backup
         dir: PathBuf,
     },
     /// Create a cluster from a backup, in place of `init`
@@ -66,9 +64,9 @@ pub(crate) enum ClusterCommand {
     /// needs room to load one shard of the backup.
     ///
     /// If the cluster exists, this fills only the shards without data: after an interrupted
-    /// restore, or after `recover`. The shards of a backup are from different moments.
+    /// restore, or after `recover`. Those shards are then older than the others.
     Restore {
-        /// The directory of `cluster backup`
+        /// The directory that `backup` has written
         dir: PathBuf,
         #[command(flatten)]
         options: RestoreArgs,
@@ -209,7 +207,6 @@ impl From<Error> for Failure {
 
 impl ClusterCommand {
     pub(crate) async fn run(&self, admin: Admin, bar: &ProgressBar) -> Result<Output, Failure> {
-        let admin = admin.on_progress(show_progress(bar.clone()));
         match self {
             Self::Init { shards, if_absent, options } => {
                 match admin.init(*shards, options.options()).await {
@@ -269,26 +266,7 @@ async fn recreate(admin: &Admin, is_confirmed: bool) -> Result<Output, Failure> 
     Ok(Output::new(text, json!({ "recreated": shards })))
 }
 
-/// Updates the bar on a terminal, and otherwise prints a line for each change.
-fn show_progress(bar: ProgressBar) -> impl Fn(Progress<'_>) {
-    let last_line = Mutex::new(String::new());
-    move |Progress { unit, done, total, problem, .. }| {
-        let message =
-            if problem.is_empty() { unit.to_owned() } else { format!("{unit} ({problem})") };
-        let line = format!("{done}/{total} {message}");
-        bar.set_length(total as u64);
-        bar.set_position(done as u64);
-        bar.set_message(message);
-
-        let Ok(mut last_line) = last_line.lock() else { return };
-        if *last_line != line && !io::stderr().is_terminal() {
-            eprintln!("{line}");
-        }
-        *last_line = line;
-    }
-}
-
-fn backup_output(action: &str, info: BackupInfo) -> Output {
+pub(crate) fn backup_output(action: &str, info: BackupInfo) -> Output {
     let text = format!("{action} {} ({})", count_of(info.shards, "shard"), HumanBytes(info.bytes));
     Output::new(text, json!(info))
 }

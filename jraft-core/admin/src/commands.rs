@@ -29,11 +29,9 @@ impl Admin {
             Command::Why(args) => self.why(args).await,
             Command::Top { once } => Ok(self.top(*once).await),
             Command::Dashboard { listen } => self.dashboard(listen).await,
-            Command::Cluster(command) => {
-                let seeds = crate::cluster::join(&endpoints(&self.peers));
-                let admin = jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?;
-                command.run(admin.timeout(self.timeout), bar).await
-            }
+            Command::Cluster(command) => command.run(self.cluster(bar)?, bar).await,
+            Command::Backup(args) => self.backup(args, bar).await,
+            Command::VerifyBackup { dir } => self.verify_backup(dir, bar).await,
             Command::OneGroup(command) => {
                 members.expect("the arguments were checked").run(command).await
             }
@@ -51,6 +49,15 @@ impl Admin {
             #[cfg(feature = "sqlite")]
             Command::Sqlite(command) => command.run(bar),
         }
+    }
+
+    pub(crate) fn cluster(
+        &self,
+        bar: &ProgressBar,
+    ) -> Result<jraft_cluster::admin::Admin, Failure> {
+        let seeds = crate::cluster::join(&endpoints(&self.peers));
+        let admin = jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?;
+        Ok(admin.timeout(self.timeout).on_progress(crate::progress::of_cluster(bar)))
     }
 
     async fn replace_everywhere(&self, old: &Endpoint, new: &Endpoint) -> Result<Output, Failure> {

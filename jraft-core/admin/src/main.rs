@@ -3,10 +3,12 @@
 
 mod admin;
 mod args;
+mod backup;
 mod cluster;
 mod commands;
 mod members;
 mod output;
+mod progress;
 mod reset;
 mod snapshot;
 #[cfg(feature = "sqlite")]
@@ -18,14 +20,11 @@ mod why;
 use std::io;
 use std::process::ExitCode;
 
-use indicatif::{ProgressBar, ProgressStyle};
 use jraft_core::admin::CliService;
 
 use admin::Admin;
 use args::Args;
 use output::{EXIT_UNKNOWN, Failure, Output, print};
-
-const PROGRESS_TEMPLATE: &str = "{bar:30} {eta} left, {pos}/{len} {wide_msg}";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -44,9 +43,7 @@ async fn main() -> ExitCode {
 /// Runs the command. Shows a progress bar if standard error is a terminal.
 async fn run(args: &Args) -> Result<Output, Failure> {
     let runtime = args.tls.runtime()?;
-    let style = ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid");
-    // The bar is drawn only once it has received a position.
-    let bar = ProgressBar::no_length().with_style(style);
+    let bar = progress::new_bar();
     let updated_bar = bar.clone();
     let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());
     let cli = cli.on_progress(move |finished, total| {

@@ -31,7 +31,7 @@ pub(crate) enum SqliteCommand {
     /// Convert the backup of a group or of one shard to an ordinary SQLite file
     #[command(long_about = BACKUP_TO_SQLITE)]
     BackupToSqlite {
-        /// A directory `snapshot_N`, or `shard-N` in the backup of a cluster
+        /// The backup of a group, or `shard-N` in the backup of a cluster
         backup: PathBuf,
         /// The SQLite file to create
         file: PathBuf,
@@ -109,8 +109,8 @@ Convert the backup of a group or of one shard to an ordinary SQLite file
 
 Use this to analyze the data with other tools, or to stop using replication. For a group:
 
-  jraft-admin $PEERS -g notes snapshot 10.0.0.1:8081
-  jraft-admin backup-to-sqlite data/snapshot/1-notes/snapshot_4711 notes.sqlite    (on 10.0.0.1)
+  jraft-admin $PEERS backup monday
+  jraft-admin backup-to-sqlite monday notes.sqlite
   sqlite3 notes.sqlite .tables
 
 A cluster has one database per shard:

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use jraft_core::backup::BackupError;
 use jraft_core::members::ParseError;
 use jraft_core::option::OptionError;
 use jraft_core::rpc::RpcError;
@@ -264,6 +265,15 @@ impl From<Rejection> for Error {
                 _ => Self::Failed(details),
             },
         }
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Self {
+        let BackupError::Remote(status) = &error else { return Self::storage(error) };
+        let is_denied = status.is(RaftError::EACCES);
+        let details = ErrorDetails::from_source(error);
+        if is_denied { Self::AccessDenied(details) } else { Self::Unavailable(details) }
     }
 }
 

@@ -1,6 +1,5 @@
 //! File I/O on worker threads, through the disk of a runtime.
 
-use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
@@ -75,7 +74,10 @@ impl DiskPath {
 
     pub(crate) async fn read_chunk(&self, offset: u64) -> Result<Bytes> {
         self.run(move |disk, path| {
-            read_chunk(|buffer| disk.open_read_only(path)?.read_at(offset, buffer))
+            let mut buffer = vec![0; CHUNK_BYTES];
+            let file = disk.open_read_only(path).map_err(Error::storage)?;
+            let len = file.read_at(offset, &mut buffer).map_err(Error::storage)?;
+            Ok(Bytes::from(buffer).slice(..len))
         })
         .await
     }
@@ -98,10 +100,4 @@ impl DiskPath {
         })
         .await
     }
-}
-
-pub(crate) fn read_chunk(read: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> Result<Bytes> {
-    let mut buffer = vec![0; CHUNK_BYTES];
-    let len = read(&mut buffer).map_err(Error::storage)?;
-    Ok(Bytes::from(buffer).slice(..len))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, Identity, RpcError, UserMessage};
-use jraft_core::{GroupId, LogId, LogIndex, RaftError, Runtime};
+use jraft_core::{GroupId, LogId, RaftError, Runtime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -40,10 +40,8 @@ rpcs! {
     Probe -> ProbeResponse, Anyone, 2 s;
     ConfirmRemoval -> (), MemberOrAdmin, 5 s;
     Install -> (), Admin, 10 s;
-    SaveSnapshot -> SavedSnapshot, Admin, 86_400 s;
-    ReadSnapshot -> Bytes, Admin, 30 s;
-    ReleaseSnapshot -> (), Admin, 2 s;
     Upload -> (), Admin, 30 s;
+    ImportChunk -> ImportState, Admin, 30 s;
 }
 
 /// Sends a request. An error of its handler keeps its variant.
@@ -152,38 +150,6 @@ pub(crate) struct ConfirmRemoval {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Install(pub(crate) Arc<Placement>);
 
-/// Saves a snapshot that has all writes which were acknowledged before the request.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SaveSnapshot(pub(crate) GroupId);
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedSnapshot {
-    pub(crate) index: LogIndex,
-    /// The file that lists the others.
-    pub(crate) table: Bytes,
-    pub(crate) files: Vec<FileInfo>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct FileInfo {
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
-    pub(crate) crc32: u32,
-}
-
-/// Reads one chunk of a saved snapshot.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ReadSnapshot {
-    pub(crate) group: GroupId,
-    pub(crate) index: LogIndex,
-    pub(crate) file: String,
-    pub(crate) offset: u64,
-}
-
-/// Lets the machine delete the snapshot that it has saved at this index.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ReleaseSnapshot(pub(crate) GroupId, pub(crate) LogIndex);
-
 /// Persists one chunk of the backup of a missing shard.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Upload {
@@ -193,4 +159,25 @@ pub(crate) struct Upload {
     pub(crate) file: String,
     pub(crate) offset: u64,
     pub(crate) data: Bytes,
+}
+
+/// Passes one chunk of a backup's database to the replica that bootstraps a shard from it. The
+/// machine ignores it unless it wants this offset.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ImportChunk {
+    pub(crate) backup_id: u64,
+    pub(crate) shard: usize,
+    pub(crate) offset: u64,
+    /// Empty at the end of the file.
+    pub(crate) data: Bytes,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ImportState {
+    /// The replica waits for the chunk at this offset.
+    Wants(u64),
+    /// It is starting, and needs no data at present.
+    Busy,
+    /// It runs.
+    Done,
 }

@@ -20,6 +20,8 @@
 //! | linearizable reads | [`read`](crate::read) |
 //! | full disks and low space | [`health`](crate::health) |
 
+use std::time::Duration;
+
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -81,14 +83,16 @@ impl NodeState {
             Event::Snapshot(job_id, event) => self.on_snapshot_event(job_id, event, step),
             Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
             Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
+            Event::SaveActivity(activity) => self.on_save_activity(activity, step),
+            Event::ExportFailed(status) => self.on_export_failed(status, step),
+            Event::Hold(id, time, responder) => self.on_hold(id, time, responder, step),
+            Event::ReleaseHold(id, responder) => {
+                responder.respond(self.on_release_hold(id, step), step)
+            }
 
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
-            Event::StuckCall(method, elapsed) => {
-                if self.on_long_state_machine_call(method, elapsed, step) {
-                    step.record(LogEvent::StuckCall(method, elapsed));
-                }
-            }
+            Event::StuckCall(method, elapsed) => self.on_stuck_call(method, elapsed, step),
             Event::CallReturned => self.health.fsm.on_call_returned(),
             Event::LowSpace(is_low) => self.on_low_space(is_low, step),
             Event::StateDiverged(index) => self.health.state_diverged_at = index,
@@ -101,14 +105,16 @@ impl NodeState {
             Event::ChangeMembers(change, responder) => {
                 self.on_change_members(&change, responder, step)
             }
-            Event::CancelChange(responder) => {
-                let result = self.on_cancel_change(step);
-                step.push(Effect::Respond { responder, result });
-            }
+            Event::CancelChange(responder) => responder.respond(self.on_cancel_change(step), step),
             Event::ResetPeers(conf, responder) => {
-                let result = self.on_reset_peers(conf, step);
-                step.push(Effect::Respond { responder, result });
+                responder.respond(self.on_reset_peers(conf, step), step)
             }
+        }
+    }
+
+    fn on_stuck_call(&mut self, method: &'static str, elapsed: Duration, step: &mut Step) {
+        if self.on_long_state_machine_call(method, elapsed, step) {
+            step.record(LogEvent::StuckCall(method, elapsed));
         }
     }
 
@@ -188,7 +194,8 @@ impl NodeState {
     /// Ends a step: persists and sends new entries, and advances membership changes, reads,
     /// transfers, compaction and rounds. `applied` is the state machine's applied index.
     pub fn after_events(&mut self, applied: LogIndex, step: &mut Step) {
-        // These two may append entries, so they precede the write.
+        // These may append entries, so they precede the write.
+        self.advance_hold(step);
         self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
 

@@ -154,6 +154,8 @@ pub enum Effect {
     SaveSnapshotForTransfer(JobId, SnapshotKind),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
+    /// Lets the state machine replace its database with the one that this job is downloading.
+    ImportDatabase(JobId),
     /// Cancels a download, or a save that still waits for a slot. A save that has started
     /// continues.
     CancelSnapshot(JobId),
@@ -278,6 +280,7 @@ impl Effect {
             | Self::SaveSnapshotForTransfer(..)
             | Self::ReserveFetchSlot { .. }
             | Self::LoadSnapshot(_)
+            | Self::ImportDatabase(_)
             | Self::CancelSnapshot(_)
             | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
@@ -428,6 +431,8 @@ pub enum SnapshotWork {
 pub enum SnapshotEvent {
     /// The state machine does not support snapshots.
     NotSupported,
+    /// A streamed download has reached the database, and waits for [`Effect::ImportDatabase`].
+    ReadyToImport,
     /// All files of the draft are written. The index is that of the last entry that the draft
     /// covers.
     Written(LogIndex),
@@ -471,6 +476,12 @@ pub struct SnapshotResponder(pub oneshot::Sender<Result<LogId, Status>>);
 /// Receives the result of an admin request that returns no value.
 #[derive(Debug)]
 pub struct Responder(pub oneshot::Sender<Result<(), Status>>);
+
+impl Responder {
+    pub(crate) fn respond(self, result: Result<(), Reason>, step: &mut Step) {
+        step.push(Effect::Respond { responder: self, result });
+    }
+}
 
 /// Receives the result of a membership change.
 #[derive(Debug)]

@@ -24,6 +24,7 @@ use super::log::LogShare;
 use super::replication::batch::CommandBatch;
 use super::replication::rounds::EvaluatedRound;
 use super::snapshot::SnapshotPurpose;
+use super::snapshot::activity::SaveActivity;
 use crate::node_status::Halted;
 
 /// An input that the node driver handles in its next step.
@@ -110,6 +111,15 @@ pub enum Event {
     SnapshotCorrupt(LogIndex, String),
     /// Keeps the snapshot that serves as the backup for this long from now, and then releases it.
     KeepBackupFor(Duration),
+    /// The state of the running saves and exports has changed.
+    SaveActivity(SaveActivity),
+    /// The state machine could not write a streamed snapshot.
+    ExportFailed(Status),
+    /// Starts the [hold](crate::replication::hold) of the backup with this ID, for this long. The
+    /// response is the last entry of the log, once that is committed.
+    Hold(u64, Duration, SnapshotResponder),
+    /// Releases that hold. Fails if it has already ended.
+    ReleaseHold(u64, Responder),
 
     // The state machine.
     /// The state machine has failed to apply an entry, and applies no more until a restart.

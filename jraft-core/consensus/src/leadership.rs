@@ -24,6 +24,7 @@ use super::peer_reports::PeerReports;
 use super::recovery::incarnation::Incarnations;
 use super::replication::ballot_box::BallotBox;
 use super::replication::batch::BatchOrder;
+use super::replication::hold::Hold;
 use super::replication::replicator::Replicator;
 use super::replication::rounds::RoundQueue;
 use super::replication::sender::Sender;
@@ -47,8 +48,9 @@ pub(crate) struct Leadership {
     pub(crate) ballot_box: BallotBox,
     /// Keeps each member's batches of commands in order.
     pub(crate) batch_order: BatchOrder,
-    /// The proposals that wait to be evaluated. Empty unless the leader evaluates commands.
+    /// The proposals that wait to be evaluated, or for the end of `hold`.
     pub(crate) rounds: RoundQueue,
+    pub(crate) hold: Option<Hold>,
     /// When a round first failed, unless one has been evaluated since.
     pub(crate) rounds_failing_since: Option<MonoTime>,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
@@ -122,6 +124,7 @@ impl Leadership {
             uncommitted_first_own_index: Some(last_index.next()),
             batch_order: BatchOrder::default(),
             rounds: RoundQueue::default(),
+            hold: None,
             rounds_failing_since: None,
             pending_commit_broadcast: None,
             reads: VecDeque::new(),

@@ -126,9 +126,9 @@ pub enum LogEvent {
     InitialConfIgnored(Arc<ConfigurationEntry>, Configuration),
     /// This node's data directory belongs to another member.
     #[error(
-        "data directory belongs to {0}. If two nodes' directories were swapped, swap them \
-         back. If the members have new addresses, see \"Address changes\" in \
-         docs/operations.md"
+        "data directory belongs to {0}. That is expected once after an address change; see \
+         \"Address changes\" in docs/operations.md. If two nodes' directories were swapped by \
+         mistake, swap them back"
     )]
     ForeignDirectory(PeerId),
     #[error("{}", .0.message())]

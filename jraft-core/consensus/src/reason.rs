@@ -238,6 +238,16 @@ pub enum Reason {
     InstallingNewerSnapshot,
     #[error("Interrupted by the retry InstallSnapshotRequest")]
     InstallRetried,
+    #[error("another backup is capturing the group")]
+    HeldForOtherBackup,
+    #[error("the backup could not capture all groups while their commands were held back")]
+    HoldExpired,
+    #[error(
+        "saving a snapshot has made no progress for {} s, so the log is not compacted and this \
+         member cannot repair others. Its `SaveSnapshot`, `SyncState` or disk is blocked",
+        .0.as_secs()
+    )]
+    SaveStalled(Duration),
     #[error("{0}")]
     SnapshotFailed(Status),
 }
@@ -299,6 +309,7 @@ impl Reason {
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
             Self::ConditionFailed(_) => RaftError::ESTALE,
             Self::ClusterIdMismatch(..) => CLUSTER_ID_MISMATCH,
+            Self::HeldForOtherBackup | Self::HoldExpired => RaftError::EBUSY,
             Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress
             | Self::TimeoutNowRejected(..)
@@ -310,6 +321,7 @@ impl Reason {
             | Self::TooManyDeferredResponses(_)
             | Self::SavingSnapshot
             | Self::InstallingSnapshot
+            | Self::SaveStalled(_)
             | Self::RenewingIncarnation
             | Self::Stopped => RaftError::EBUSY,
         }

@@ -45,6 +45,9 @@ pub struct NodeReport {
     /// The last index included in the backup that the node keeps, or else in its newest snapshot
     /// that is not a checkpoint. 0 if it has neither.
     pub full_snapshot: LogIndex,
+    /// The number of snapshots that the node has captured for a peer or a backup, and is still to
+    /// stream. Each holds a view of the database, or a copy of the state.
+    pub open_exports: usize,
     /// The number of additional voters that can fail before the group loses its quorum. Only voters
     /// that are [ready](Self::is_ready) and not low on space count. Set only on the leader.
     pub failure_tolerance: Option<u64>,

@@ -76,7 +76,9 @@ pub(crate) fn check_format(input: &mut dyn BufRead, expected: &str) -> io::Resul
     input.take(64).read_until(b'\n', &mut line)?;
     let found = String::from_utf8_lossy(&line);
     if found != expected {
-        return Err(io::Error::other(format!("expected the format {expected:?}, found {found:?}")));
+        return Err(io::Error::other(format!(
+            "the data is from another store: expected the format {expected:?}, found {found:?}"
+        )));
     }
     Ok(())
 }

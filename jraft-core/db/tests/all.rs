@@ -1,6 +1,7 @@
 //! All integration tests of this crate, and those of `StoredApp`.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
+mod backups;
 mod bank;
 mod descriptors;
 mod failures;

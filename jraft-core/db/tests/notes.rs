@@ -100,6 +100,7 @@ impl Table for Sqlite {
 /// - `full`: the next commit or sync finds the disk full.
 /// - `record`: the database fails during the next call of the application, which does not notice.
 /// - `replay`: no write of the key `poison` can be replayed.
+/// - `import`: the next import has stored its data, and then finds a resource busy.
 pub(crate) struct Faulty<S> {
     store: S,
     data_dir: PathBuf,
@@ -169,7 +170,8 @@ impl<S: Table> Store for Faulty<S> {
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
-        self.store.import(input)
+        self.store.import(input)?;
+        self.fail_once("import", io::ErrorKind::ResourceBusy)
     }
 
     fn clear(&self) -> io::Result<()> {
@@ -422,7 +424,7 @@ pub(crate) struct Cluster {
     members: BTreeMap<usize, Box<dyn Member>>,
     /// The initial configuration of the members that start next. They join if it is empty.
     pub(crate) conf: &'static str,
-    network: Network,
+    pub(crate) network: Network,
     dir: TempDir,
 }
 

@@ -260,3 +260,36 @@ fn deleted_rows_count_as_free_space() {
     store.sync().unwrap();
     wait_until(|| limit().min_free_bytes <= before - MIB);
 }
+
+#[test]
+fn space_that_closed_view_has_held_counts_as_free() {
+    let dir = tempfile::tempdir().unwrap();
+    let location = location(&dir);
+    let store = Rows::open(&location).unwrap();
+    let limit = || location.disk_space().unwrap().min_free_bytes;
+    let overwrite = |byte| {
+        commit(&store, |db| db.put("key", vec![byte; 1_000_000]));
+        store.sync().unwrap();
+    };
+    let before = limit();
+
+    let view = store.view().unwrap();
+    (0..8).for_each(overwrite);
+    assert!(limit() > before - MIB, "the space is still held");
+    drop(view);
+    wait_until(|| limit() <= before - 4 * MIB);
+}
+
+#[test]
+fn pages_that_overwrites_have_replaced_count_as_free_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let location = location(&dir);
+    let store = Rows::open(&location).unwrap();
+    let limit = || location.disk_space().unwrap().min_free_bytes;
+    let before = limit();
+    for byte in 0..2 {
+        commit(&store, |db| (0..4).for_each(|key| db.put([key], vec![byte; 1_000_000])));
+        store.sync().unwrap();
+    }
+    wait_until(|| limit() <= before - 2 * MIB);
+}

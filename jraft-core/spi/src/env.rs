@@ -125,6 +125,14 @@ pub trait Spawner: Send + Sync + 'static {
     fn batch(&self, run: &mut dyn FnMut()) {
         run();
     }
+
+    /// Returns whether the event loop keeps running while a task of [`SpawnTarget::Pool`] blocks.
+    ///
+    /// The default is `false`, which suits an executor with one thread. A streamed snapshot is then
+    /// buffered whole, because its export and its import cannot wait for the network.
+    fn has_worker_threads(&self) -> bool {
+        false
+    }
 }
 
 /// The clock, random numbers, spawner and logger of one event loop. Cheap to clone.

@@ -310,11 +310,11 @@ impl Subject<'_> {
     }
 
     /// Returns the warnings of `node`. Every member reports a failed migration, so only those of
-    /// one node include the failures of the application.
+    /// one node include the failures that they share.
     fn warnings_of(&self, node: &NodeReport) -> Vec<String> {
         let mut warnings = node.warnings.clone();
         if node.status.id != self.view.status.id {
-            warnings.retain(|warning| !node.app_failures.contains(warning));
+            warnings.retain(|warning| !self.view.app_failures.contains(warning));
         }
         warnings
     }

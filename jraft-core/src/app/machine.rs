@@ -75,7 +75,7 @@ impl SnapshotReader {
     /// # Errors
     /// Fails if no `App` saved the snapshot, or if its fields differ from those of `T`.
     pub fn app<T: DeserializeOwned>(&self) -> Result<T, ApplyError> {
-        if self.names().any(|name| name == DATABASE_FILE) {
+        if !self.has_file(STATE_FILE) && self.has_file(DATABASE_FILE) {
             return Err(ApplyError::new("it holds a database, so it needs `start_stored`"));
         }
         decode_state(&self.read(STATE_FILE)?).map_err(|error| {

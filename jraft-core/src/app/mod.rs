@@ -29,6 +29,8 @@ pub use self::standalone::{
     StandaloneApp, command_error_in, decode_replicated, encode_command, required_version,
 };
 #[cfg(feature = "wal")]
+pub(crate) use self::stored::machine::parse_header;
+#[cfg(feature = "wal")]
 pub use self::stored::{
     Backup, Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
     TransactionOf, ViewOf,

@@ -379,6 +379,15 @@ impl HostedMachine for EnvelopeMachine {
         self.evaluate_round(round)
     }
 
+    fn import(&mut self, input: &mut dyn io::BufRead) -> io::Result<()> {
+        self.inner.evaluator().expect("only a `StoredApp` imports a database").import(input)
+    }
+
+    fn load_application_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.inner.on_version(&ApplyContext::new(snapshot.last(), self.time, self.version));
+        self.inner.on_snapshot_load(snapshot)
+    }
+
     fn update_library_state(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         self.is_in_database = true;
         let result = self.on_apply(entries);

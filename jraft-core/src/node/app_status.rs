@@ -80,7 +80,7 @@ impl AppStatus {
     ) {
         report.active_app_version = self.active_version();
         report.is_migrating = matches!(running_call, Some((MIGRATION_METHOD, _)));
-        report.app_failures = self.failures.lock().values().cloned().collect();
+        report.app_failures.extend(self.failures.lock().values().cloned());
 
         // Commands that wait for their round are not in the log, so no member appears to lag.
         if let Some((method @ (EVALUATION_METHOD | MIGRATION_METHOD), elapsed)) = running_call
@@ -94,6 +94,5 @@ impl AppStatus {
         if self.is_overloaded(now) {
             report.app_failures.push(OVERLOAD.to_owned());
         }
-        report.warnings.extend_from_slice(&report.app_failures);
     }
 }

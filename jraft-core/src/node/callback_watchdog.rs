@@ -32,6 +32,9 @@ impl PeriodicChecks {
         self.was_call_long = node.check_current_call(self.was_call_long);
         self.leader_change.poll(node);
         self.load_sampler.poll(node);
+        if let Some(snapshots) = &node.storage.snapshots {
+            snapshots.saves.report(&node.inbox);
+        }
 
         let limits = &node.event_loop.limits;
         let reply_shortages = limits.reply_shortages.load(Ordering::Relaxed);
@@ -44,8 +47,8 @@ impl PeriodicChecks {
 
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
-    /// callback, logs leader changes, samples the node's load, and evicts stored replies and
-    /// request IDs if the runtime is short of memory for them.
+    /// callback or save, logs leader changes, samples the node's load, and evicts stored replies
+    /// and request IDs if the runtime is short of memory for them.
     pub(super) fn register_periodic_checks(self: &Arc<Self>) {
         let node = Arc::downgrade(self);
         let mut checks = PeriodicChecks {

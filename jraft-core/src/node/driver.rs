@@ -248,11 +248,10 @@ impl NodeDriver {
                 writes.add(&self.node.storage.log, self.node.storage.slot, write, write_id);
             }
             Effect::ReadLog { peer, version, from, limit } => {
-                let storage = &self.node.storage;
                 let inbox = Arc::clone(&self.node.inbox);
-                let reader = Arc::clone(&storage.reader);
+                let reader = Arc::clone(&self.node.storage.reader);
                 let job = ReplicationReadJob { reader, inbox, peer, version, from, limit };
-                storage.read_thread.push(reader::Job::Replication(job));
+                self.node.storage.read_thread.push(reader::Job::Replication(job));
             }
             Effect::Send { to, request, timeout, sent } => self.send(&to, request, timeout, sent),
             Effect::SendSnapshot { sent, cluster_id, reserves_slot } => {
@@ -266,6 +265,7 @@ impl NodeDriver {
                 self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id, kind));
             }
             Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
+            Effect::ImportDatabase(job_id) => self.send_to_fsm(FsmCommand::Import(job_id)),
             Effect::Snapshot(job_id, work) => self.start_snapshot_work(job_id, work),
             Effect::CancelSnapshot(job_id) => self.cancel_snapshot_job(job_id),
             // Sending fails if the caller has stopped waiting, which is harmless.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_consensus::event::Event;
-use jraft_consensus::ids::JobId;
 use jraft_consensus::log::LogBudget;
 use jraft_consensus::log_event::LogEvent;
 use jraft_consensus::node_state::{NodeState, RecoveredState};
@@ -36,6 +35,7 @@ use super::startup::database::{OpenedMachine, open_machine};
 use super::startup::recovery::{Stored, recover_meta};
 use super::startup::start_method::check_start_method;
 use super::view::StatusWatch;
+use crate::state_machine::OpenExport;
 use crate::state_machine::{HostedMachine, Positions};
 use crate::sync::atomic::Ordering;
 use crate::sync::thread;
@@ -66,6 +66,8 @@ pub(crate) struct NodeParts {
     pub(crate) file_reader: Arc<ReadThread>,
     /// `None` disables snapshots, and with them log compaction.
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
+    /// The database of the backup from which the node is restored, if any.
+    pub(crate) restored_export: Option<OpenExport>,
     /// Serves snapshot files to followers.
     pub(crate) files: Arc<FileService>,
     pub(crate) machine: Box<dyn HostedMachine>,
@@ -102,7 +104,7 @@ impl NodeImpl {
             }
         };
 
-        let restore = restore_command(&snapshot);
+        let restore = restore_command(&snapshot, parts.restored_export);
         let positions = Positions::new(&id.group, machine.position);
         let options = Arc::new(options);
         let mut env = env;
@@ -144,6 +146,8 @@ impl NodeImpl {
     fn attach_snapshot_worker(self: &Arc<Self>) {
         if let Some(snapshots) = &self.storage.snapshots {
             let fetcher = Fetcher {
+                group: self.id.group.clone(),
+                is_streamed: self.with_state(|state| state.streams_snapshots()),
                 env: self.env.clone(),
                 log: Arc::clone(&self.storage.log),
                 client: Arc::clone(&self.client),
@@ -384,14 +388,12 @@ impl StorageCheck<'_> {
 }
 
 /// Returns the command that brings the state machine to the end of the latest snapshot, if any.
-fn restore_command(snapshot: &OpenedSnapshot) -> Option<FsmCommand> {
+fn restore_command(snapshot: &OpenedSnapshot, export: Option<OpenExport>) -> Option<FsmCommand> {
     if snapshot.last.id.index == LogIndex::ZERO {
         return None;
     }
     match snapshot.database.as_ref().map(|database| &database.state) {
-        None | Some(DatabaseState::BehindSnapshot) => {
-            Some(FsmCommand::LoadSnapshot(JobId::default()))
-        }
+        None | Some(DatabaseState::BehindSnapshot) => Some(FsmCommand::LoadAtStartup(export)),
         Some(DatabaseState::Current | DatabaseState::AheadOfLog) => Some(FsmCommand::Resume),
         Some(DatabaseState::Lost(_)) => None,
     }

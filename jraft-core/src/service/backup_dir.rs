@@ -1,81 +1,123 @@
 //! Writes and reads a snapshot directory that belongs to no data directory: a backup.
 
-use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::ConfigurationEntry;
-use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotFiles, SnapshotTable, TABLE_NAME};
-use jraft_storage::{Disk, FileSnapshotStorage, RealDisk, encode_table};
+use jraft_spi::snapshot::{
+    FileChecksum, MAX_FILES, SnapshotFile, SnapshotFiles, SnapshotTable, TABLE_NAME, check_names,
+};
+use jraft_spi::{ConfigurationEntry, GroupId};
+pub(crate) use jraft_storage::{DataDirEngine, DatabaseDir, Disk, DiskLock, FileStream};
+use jraft_storage::{DiskFile, FileSnapshotStorage, RealDisk, encode_table};
+
+use crate::state_machine::{DATABASE_FILE, OpenExport};
 
 const BUFFER_BYTES: usize = 128 << 10;
 
+pub(crate) fn real_disk() -> Arc<dyn Disk> {
+    Arc::new(RealDisk::new())
+}
+
 /// Opens the backup in `dir`, with the checks of a restore.
 pub(crate) fn open(dir: &Path) -> io::Result<Arc<dyn SnapshotFiles>> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    FileSnapshotStorage::open_backup(&disk, dir).map_err(io::Error::other)
+    FileSnapshotStorage::open_backup(&real_disk(), dir).map_err(io::Error::other)
 }
 
-/// Creates the backup `dir`, which ends at `last`. `write_files` calls [`write_file`] for each of
-/// its files. After an error, the directory is removed, unless it existed before.
-pub(crate) fn create(
-    dir: &Path,
-    last: ConfigurationEntry,
-    write_files: impl FnOnce() -> io::Result<Vec<SnapshotFile>>,
-) -> io::Result<()> {
-    fs::create_dir(dir).map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot create {}: {error}", dir.display()))
-    })?;
-    let result =
-        write_files().and_then(|files| seal(dir, &SnapshotTable { last, files, group: None }));
-    if result.is_err() {
-        // The first error is the one that explains the failure.
-        drop(fs::remove_dir_all(dir));
-    }
-    result
+/// Reads the table of the backup in `dir`, and none of its other files.
+pub(crate) fn read_table(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<SnapshotTable> {
+    FileSnapshotStorage::read_backup_table(disk, dir).map_err(io::Error::other)
 }
 
-/// Creates and persists the file `name` in `dir`, and returns its entry for the table.
-pub(crate) fn write_file(
-    dir: &Path,
-    name: &str,
-    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> io::Result<SnapshotFile> {
-    let file = File::create_new(dir.join(name))?;
-    let file = ChecksumFile { file, checksum: FileChecksum::default() };
-    let mut output = BufWriter::with_capacity(BUFFER_BYTES, file);
-    write(&mut output)?;
-    output.flush()?;
-
-    let ChecksumFile { file, checksum } = output.get_ref();
-    file.sync_all()?;
-    let size_and_crc = Some(checksum.size_and_crc());
-    Ok(SnapshotFile { name: name.to_owned(), size_and_crc, ..SnapshotFile::default() })
+/// Returns the future that opens the database file of the backup in `dir`.
+pub(super) fn open_export(disk: Arc<dyn Disk>, dir: &Path) -> OpenExport {
+    let path = dir.join(DATABASE_FILE);
+    Box::pin(async move {
+        let file = disk.open_read_only(&path).map_err(|error| with_path(&error, &path))?;
+        Ok(Box::new(FileStream::new(file)) as _)
+    })
 }
 
-/// Writes the table. It comes last, because a restore rejects a directory without it.
-fn seal(dir: &Path, table: &SnapshotTable) -> io::Result<()> {
-    let bytes = encode_table(table).map_err(io::Error::other)?;
-    write_file(dir, TABLE_NAME, |output| output.write_all(&bytes))?;
-    File::open(dir)?.sync_all()?;
-    File::open(dir.join(".."))?.sync_all()
+pub(crate) fn with_path(error: &io::Error, path: &Path) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// A file that computes the checksum of what is written to it.
-struct ChecksumFile {
-    file: File,
+/// Writes the files of a backup, one after the other. All methods block.
+pub(crate) struct BackupWriter {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    files: Vec<SnapshotFile>,
+    current: Option<OpenFile>,
+}
+
+struct OpenFile {
+    name: String,
+    file: Arc<dyn DiskFile>,
+    output: BufWriter<FileStream>,
     checksum: FileChecksum,
 }
 
-impl Write for ChecksumFile {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
-        self.checksum.update(&bytes[..written]);
-        Ok(written)
+impl BackupWriter {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        Self { disk, dir, files: Vec::new(), current: None }
     }
 
+    /// Persists the current file, and creates the one that the next writes go to.
+    pub(crate) fn start_file(&mut self, name: &str) -> io::Result<()> {
+        self.end_file()?;
+        // The name may come from the network.
+        check_names([name].into_iter()).map_err(io::Error::other)?;
+        if self.files.len() >= MAX_FILES {
+            return Err(io::Error::other(format!("a snapshot has at most {MAX_FILES} files")));
+        }
+        let path = self.dir.join(name);
+        let parent = path.parent().expect("the path ends with a name");
+        self.disk.create_dir_durable(parent).map_err(io::Error::other)?;
+        let file = self.disk.create(&path)?;
+        self.disk.sync_dir(parent)?;
+
+        let output = BufWriter::with_capacity(BUFFER_BYTES, FileStream::new(Arc::clone(&file)));
+        let checksum = FileChecksum::default();
+        self.current = Some(OpenFile { name: name.to_owned(), file, output, checksum });
+        Ok(())
+    }
+
+    /// Writes the table. It comes last, because a restore rejects a directory without it. Only the
+    /// group with the name `group` can restore the backup, or any if that is `None`.
+    pub(crate) fn finish(
+        &mut self,
+        last: ConfigurationEntry,
+        group: Option<GroupId>,
+    ) -> io::Result<SnapshotTable> {
+        self.end_file()?;
+        let table = SnapshotTable { last, files: std::mem::take(&mut self.files), group };
+        let bytes = encode_table(&table).map_err(io::Error::other)?;
+        self.disk.replace_file(&self.dir.join(TABLE_NAME), &bytes).map_err(io::Error::other)?;
+        Ok(table)
+    }
+
+    fn end_file(&mut self) -> io::Result<()> {
+        let Some(OpenFile { name, file, mut output, checksum }) = self.current.take() else {
+            return Ok(());
+        };
+        output.flush()?;
+        file.sync_data()?;
+        let size_and_crc = Some(checksum.size_and_crc());
+        self.files.push(SnapshotFile { name, size_and_crc, ..SnapshotFile::default() });
+        Ok(())
+    }
+}
+
+impl Write for BackupWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let file = self.current.as_mut().ok_or_else(|| io::Error::other("no file is started"))?;
+        file.output.write_all(bytes)?;
+        file.checksum.update(bytes);
+        Ok(bytes.len())
+    }
+
+    /// Does nothing, because a file is flushed when it ends.
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        Ok(())
     }
 }

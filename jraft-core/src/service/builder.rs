@@ -189,9 +189,10 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Bootstraps a new group from a snapshot copy, after the old group was lost.
+    /// Bootstraps a new group from a backup, after the old group was lost.
     ///
-    /// `snapshot` is a directory such as `<data directory>/snapshot/1-counter/snapshot_4711`. Every
+    /// `snapshot` is the directory that `jraft-admin backup` has written, or a copy of a
+    /// `snapshot_N`. A [`StoredApp`](crate::StoredApp) imports its database directly from it. Every
     /// member needs the same copy, the same [`Self::initial_conf`], and a data directory without
     /// entries of this group; custom storage is not supported. The group starts once all members
     /// are up. Other groups in the directory are not affected. To discard entries of this group,
@@ -211,6 +212,22 @@ impl RaftGroupBuilder {
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());
+        self
+    }
+
+    /// Supplies the [database file](crate::snapshot::DATABASE_FILE) for
+    /// [`recover_from`](Self::recover_from), whose directory then needs only the small files.
+    ///
+    /// Use this to restore a [`StoredApp`](crate::StoredApp) from the network, if the disk has no
+    /// room for both the backup and the database. `open` is awaited on a worker thread during the
+    /// start, and only if the database is not restored yet. Its reader may block. The start fails
+    /// if a read does, or if the checksum is wrong, and can then be repeated.
+    #[cfg(feature = "wal")]
+    pub fn recover_database_from<R: std::io::Read + Send + 'static>(
+        mut self,
+        open: impl Future<Output = std::io::Result<R>> + Send + 'static,
+    ) -> Self {
+        self.storages.restored_export = Some(Box::pin(async { Ok(Box::new(open.await?) as _) }));
         self
     }
 
@@ -442,12 +459,13 @@ impl RaftGroupBuilder {
             env,
             event_loop,
             processors: self.processors,
-            hooks: self.hooks,
             #[cfg(feature = "wal")]
             data_dir: self.data_dir.map(|path| super::storages::DataDirPlan {
                 path: super::runtime::directories::DirPath::new(path),
                 recover_from: self.recover_from,
+                has_store: self.hooks.on_open.is_some(),
             }),
+            hooks: self.hooks,
         })
     }
 }

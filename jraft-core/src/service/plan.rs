@@ -120,6 +120,7 @@ impl StartPlan {
             reader: workers.read,
             file_reader: workers.file_read,
             snapshots: self.storages.snapshots,
+            restored_export: self.storages.restored_export,
             files: Arc::clone(&self.runtime.inner().manager.files),
             machine,
         };

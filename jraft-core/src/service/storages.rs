@@ -12,9 +12,11 @@ use jraft_storage::FileSnapshotStorage;
 use super::engine::SharedLogEngine;
 #[cfg(feature = "wal")]
 use super::{
-    engine::run_blocking, error::StartError, runtime::Runtime, runtime::directories::DirPath,
+    backup_dir, engine::run_blocking, error::StartError, runtime::Runtime,
+    runtime::directories::DirPath,
 };
 use crate::memory::{MemoryLogEngine, MemorySnapshotStorage};
+use crate::state_machine::OpenExport;
 
 /// The storages that were set on the builder. Unset ones default to the data directory or to
 /// memory.
@@ -22,13 +24,15 @@ use crate::memory::{MemoryLogEngine, MemorySnapshotStorage};
 pub(super) struct Storages {
     pub(super) engine: Option<SharedLogEngine>,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
+    pub(super) restored_export: Option<OpenExport>,
 }
 
 impl Storages {
     /// Fills unset storage with in-memory implementations.
     pub(super) fn or_in_memory(self) -> Self {
-        let Self { engine, snapshots } = self;
+        let Self { engine, snapshots, restored_export } = self;
         Self {
+            restored_export,
             engine: engine.or_else(|| Some(SharedLogEngine::new(MemoryLogEngine::new()))),
             snapshots: snapshots.or_else(|| Some(Box::new(MemorySnapshotStorage::new()))),
         }
@@ -41,6 +45,8 @@ pub(super) struct DataDirPlan {
     pub(super) path: DirPath,
     /// A copied snapshot from which the group is initialized if it is new.
     pub(super) recover_from: Option<PathBuf>,
+    /// Whether the node has a store, which imports its data directly from that snapshot.
+    pub(super) has_store: bool,
 }
 
 #[cfg(feature = "wal")]
@@ -49,7 +55,7 @@ impl Storages {
     /// a snapshot if that is requested.
     pub(super) async fn fill_from_directory(
         &mut self,
-        DataDirPlan { path, recover_from }: DataDirPlan,
+        DataDirPlan { path, recover_from, has_store }: DataDirPlan,
         id: &NodeId,
         members: &Configuration,
         options: &NodeOptions,
@@ -76,7 +82,11 @@ impl Storages {
         if let Some(backup) = recover_from {
             let group = id.group.clone();
             let members = members.clone();
-            let recover = move || dir.recover(&group, &members, &backup);
+            if has_store && self.restored_export.is_none() {
+                self.restored_export = Some(backup_dir::open_export(runtime.disk(), &backup));
+            }
+            let omitted = has_store.then_some(crate::state_machine::DATABASE_FILE);
+            let recover = move || dir.recover(&group, &members, &backup, omitted);
             if let Err(error) = run_blocking(env, "recover", recover).await {
                 engine.release().await;
                 return Err(error.into());
@@ -185,7 +195,7 @@ mod tests {
 
         let copy = old_dir.join("snapshot/snapshot_5");
         let mut engine = DataDirEngine::new(disk, &new_dir, Default::default(), log);
-        engine.dir().recover(&group, &members, &copy).unwrap();
+        engine.dir().recover(&group, &members, &copy, /* omitted */ None).unwrap();
         let meta = engine.open(&group).unwrap().storage.load_meta().unwrap().unwrap();
         let meta = RaftMeta::decode(&meta).unwrap();
         assert_eq!(
@@ -198,7 +208,7 @@ mod tests {
         let nested_snapshot = copy.join("snapshot_9");
         std::fs::create_dir(&nested_snapshot).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), nested_snapshot.join(TABLE_NAME)).unwrap();
-        let error = engine.dir().recover(&"h".parse().unwrap(), &members, &copy).unwrap_err();
+        let error = engine.dir().recover(&"h".parse().unwrap(), &members, &copy, None).unwrap_err();
         assert!(error.to_string().ends_with("snapshot_5/snapshot_9"), "{error}");
     }
 }

@@ -6,7 +6,7 @@
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
 #![cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
 
-use std::io;
+use std::io::{self, BufRead};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,14 @@ pub trait Evaluator {
     /// # Errors
     /// An error halts the state machine at the first entry.
     fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError>;
+
+    /// Durably replaces the data with `input`, the file `database` of a snapshot, and deletes the
+    /// position. If `on_snapshot_load` follows, it gets the other files, and stores the position.
+    ///
+    /// # Errors
+    /// An error halts the state machine, unless it is one of `input`, a full disk or a busy
+    /// resource.
+    fn import(&mut self, input: &mut dyn BufRead) -> io::Result<()>;
 }
 
 /// One round. Each call sees the writes of the calls before it. Dropping it discards all of them.

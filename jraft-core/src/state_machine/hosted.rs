@@ -1,9 +1,10 @@
 //! The state machine as the FSM worker sees it.
 
-use std::io;
+use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use jraft_consensus::replication::rounds::Round;
+use jraft_spi::env::BoxFuture;
 use jraft_spi::message::StartMethod;
 
 use super::entries::Entries;
@@ -14,7 +15,10 @@ use super::snapshot::{SaveSnapshot, SnapshotReader};
 /// The snapshot file with the library state. A node started with `start` writes none.
 pub(crate) const LIBRARY_STATE_FILE: &str = "jraft.app";
 /// The snapshot file with the data of a `StoredApp`.
-pub(crate) const DATABASE_FILE: &str = "database";
+pub const DATABASE_FILE: &str = "database";
+
+/// Opens that file of a backup. It is awaited only if the restore has yet to import the data.
+pub(crate) type OpenExport = BoxFuture<'static, io::Result<Box<dyn Read + Send>>>;
 
 /// The application's state machine together with the *library state*: the part of the replicated
 /// state that the library keeps, such as request IDs and the group time.
@@ -30,6 +34,16 @@ pub(crate) trait HostedMachine: StateMachine {
     /// the start method is [`StartMethod::Stored`]. An error is a fault of the database.
     fn evaluate(&mut self, _round: &Round) -> io::Result<Vec<(Bytes, Option<u64>)>> {
         unreachable!("only a group that evaluates commands on the leader has rounds")
+    }
+
+    /// Calls [`Evaluator::import`](super::Evaluator::import), under the same condition.
+    fn import(&mut self, _input: &mut dyn BufRead) -> io::Result<()> {
+        unreachable!("only a `StoredApp` imports a database")
+    }
+
+    /// Like `on_snapshot_load`, but keeps the current library state.
+    fn load_application_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.on_snapshot_load(snapshot)
     }
 
     /// Updates the library state from entries that the database already holds.

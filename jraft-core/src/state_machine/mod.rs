@@ -6,6 +6,7 @@ mod entries;
 mod error;
 mod evaluator;
 mod hosted;
+pub(crate) mod log_file;
 mod machine;
 mod position;
 mod snapshot;
@@ -21,7 +22,8 @@ pub(crate) use self::evaluator::can_retry;
 )]
 #[cfg_attr(not(feature = "wal"), allow(unused_imports, reason = "a store needs a directory"))]
 pub use self::evaluator::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
-pub(crate) use self::hosted::{DATABASE_FILE, HostedMachine, LIBRARY_STATE_FILE, hosted};
+pub use self::hosted::DATABASE_FILE;
+pub(crate) use self::hosted::{HostedMachine, LIBRARY_STATE_FILE, OpenExport, hosted};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub use self::machine::ForwardingStateMachine;
 pub use self::machine::StateMachine;

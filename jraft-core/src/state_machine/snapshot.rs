@@ -270,6 +270,10 @@ impl SnapshotReader {
         self.table().files.iter().map(|file| file.name.as_str())
     }
 
+    pub(crate) fn has_file(&self, name: &str) -> bool {
+        self.table().find(name).is_some()
+    }
+
     /// Reads the entire file `name`.
     ///
     /// # Errors

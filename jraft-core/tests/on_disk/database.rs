@@ -141,8 +141,13 @@ impl StateMachine for Machine {
         let Rows { sum, ticks, .. } = self.database.rows();
         let bytes = [sum, ticks].map(i64::to_be_bytes).concat();
         let database = self.database.clone();
+        let has_store = !database.lock().lacks_on_open;
         Some(SaveSnapshot::new(move |writer| {
             database.block_if_stalled("save");
+            if has_store {
+                // The rows are in the other file, but a stream needs this one.
+                writer.write(jraft_core::snapshot::DATABASE_FILE, &[])?;
+            }
             Ok(writer.write("rows", &bytes)?)
         }))
     }
@@ -179,6 +184,13 @@ impl ForwardingStateMachine for Machine {
 impl Evaluator for Machine {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         Ok(Box::new(Round { sum: self.database.rows().sum }))
+    }
+
+    fn import(&mut self, _: &mut dyn io::BufRead) -> io::Result<()> {
+        let mut contents = self.database.lock();
+        contents.rows = Rows::default();
+        contents.synced = Rows::default();
+        Ok(())
     }
 
     fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {

@@ -123,43 +123,48 @@ fn empty_members_do_not_bootstrap_beside_lost_database() {
 
 /// The save for B's repair does not end. B is needed for the quorum meanwhile, with or without its
 /// database.
+async fn check_entries_are_persisted_during_stalled_repair<M: OnDisk>(pause_ms: u64) {
+    let mut cluster = crate::support::Cluster::<M>::with_count(2).await;
+    cluster.checkpoint().await;
+    cluster.stop(&[A]).await;
+    cluster.try_start(A, cluster.builder(A).runtime(&cluster.blocking_runtime())).await.unwrap();
+    cluster.make_leader(A).await;
+    cluster.stop(&[B]).await;
+    let rows = cluster.machine(B).database().rows();
+    let (stall, end) = oneshot::channel();
+    cluster.machine(A).database().lock().stall = Some(("save", end));
+    cluster.machine(B).database().set_rows(Rows::default());
+    cluster.start(&[B]).await;
+    cluster.add(A, 1).await;
+    wait_until(|| cluster.machine(A).database().lock().stall.is_none()).await;
+    cluster.stop(&[C]).await;
+    sleep_ms(pause_ms).await;
+    cluster.add(A, 3).await;
+
+    cluster.stop(&[B]).await;
+    cluster.machine(B).database().set_rows(rows);
+    cluster.start(&[B, C]).await;
+    cluster.assert_sum(6).await;
+    drop(stall);
+    sleep_ms(5000).await;
+    assert_eq!(cluster.machine(B).database().lock().loads, 0);
+}
+
 #[test]
 fn member_that_waits_for_repair_of_database_keeps_persisting_entries() {
-    in_virtual_time(async {
-        let mut cluster = Cluster::with_count(2).await;
-        cluster.checkpoint().await;
-        cluster.stop(&[A]).await;
-        cluster
-            .try_start(A, cluster.builder(A).runtime(&cluster.blocking_runtime()))
-            .await
-            .unwrap();
-        cluster.make_leader(A).await;
-        cluster.stop(&[B]).await;
-        let rows = cluster.machine(B).rows();
-        let (stall, end) = oneshot::channel();
-        cluster.machine(A).lock().stall = Some(("save", end));
-        cluster.machine(B).set_rows(Rows::default());
-        cluster.start(&[B]).await;
-        cluster.add(A, 1).await;
-        wait_until(|| cluster.machine(A).lock().stall.is_none()).await;
-        cluster.stop(&[C]).await;
-        cluster.add(A, 3).await;
+    in_virtual_time(check_entries_are_persisted_during_stalled_repair::<WithFiles>(0));
+}
 
-        cluster.stop(&[B]).await;
-        cluster.machine(B).set_rows(rows);
-        cluster.start(&[B, C]).await;
-        cluster.assert_sum(6).await;
-        drop(stall);
-        sleep_ms(5000).await;
-        assert_eq!(cluster.machine(B).lock().loads, 0);
-    });
+#[test]
+fn member_persists_entries_again_after_its_stream_has_stalled() {
+    in_virtual_time(check_entries_are_persisted_during_stalled_repair::<Database>(45_000));
 }
 
 /// B and C could commit the change, but neither could then become leader.
 #[test]
 fn only_voter_with_database_is_not_removed() {
     in_virtual_time(async {
-        let mut cluster = Cluster::with_count(2).await;
+        let mut cluster = FileCluster::with_count(2).await;
         cluster.checkpoint().await;
         cluster.stop(&[A]).await;
         cluster

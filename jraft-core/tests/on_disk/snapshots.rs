@@ -29,7 +29,7 @@ fn log_growth_causes_checkpoints_but_no_snapshots() {
 #[test]
 fn idle_leader_saves_snapshot_only_for_responsive_peer_and_then_deletes_it() {
     in_virtual_time(async {
-        let mut cluster = Cluster::with_count(1).await;
+        let mut cluster = FileCluster::with_count(1).await;
         cluster.stop(&[C]).await;
         cluster.add(A, 4).await;
         cluster.stop(&[B, A]).await;
@@ -57,7 +57,7 @@ fn idle_leader_saves_snapshot_only_for_responsive_peer_and_then_deletes_it() {
 #[test]
 fn leader_replaces_corrupt_snapshot() {
     in_virtual_time(async {
-        let mut cluster = Cluster::with_count(1).await;
+        let mut cluster = FileCluster::with_count(1).await;
         cluster.stop(&[C]).await;
         cluster.add(A, 4).await;
         sleep_ms(1000).await;

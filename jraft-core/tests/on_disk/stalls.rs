@@ -88,10 +88,13 @@ fn stalled_destructor_excludes_second_writer() {
 #[test]
 fn snapshot_for_peer_does_not_delay_checkpoints() {
     in_virtual_time(async {
-        let mut cluster = Cluster::stopped("sum");
+        let mut cluster = FileCluster::stopped("sum");
         cluster.options.snapshot_interval_secs = 1;
         cluster.start(&[A, B]).await;
-        cluster.start_c_on(&cluster.blocking_runtime()).await.unwrap();
+        cluster
+            .try_start(C, cluster.builder(C).runtime(&cluster.blocking_runtime()))
+            .await
+            .unwrap();
         cluster.make_leader(C).await;
         cluster.stop(&[B]).await;
         cluster.add(C, 1).await;

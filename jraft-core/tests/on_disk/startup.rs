@@ -263,7 +263,7 @@ fn leader_repairs_member_whose_database_is_ahead_of_its_remaining_data() {
 #[test]
 fn loads_snapshot_from_local_files_after_failed_load() {
     in_virtual_time(async {
-        let mut cluster = Cluster::with_count(5).await;
+        let mut cluster = FileCluster::with_count(5).await;
         cluster.checkpoint().await;
         cluster.stop(&[B]).await;
         cluster.machine(B).set_rows(Rows::default());

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use jraft_spi::snapshot::{
-    FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
+    FileChecksum, OMITTED_FILE, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage,
+    SnapshotTable,
 };
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
 use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, GroupId, LogIndex};
@@ -19,6 +20,13 @@ use crate::wal::Wal;
 const NOT_EMPTY_ADVICE: &str = "To keep this data, start the node without `recover_from`. To discard \
     it, call `Runtime::destroy_stored_group` first, or use an empty data directory";
 
+/// The backup that is restored.
+struct Source<'a> {
+    snapshot: FileSnapshot,
+    dir: &'a Path,
+    omitted: Option<&'a str>,
+}
+
 impl DataDir {
     /// Initializes `group` from the snapshot directory `backup_dir`, to bootstrap a new group with
     /// the configuration `members`. Blocks until the files are copied. The engine can serve other
@@ -28,6 +36,10 @@ impl DataDir {
     /// their snapshots are from different histories. The call is idempotent: it does nothing if the
     /// group already has a snapshot, and it can be retried after a crash. An error leaves no new
     /// group behind. A crash may leave one, but that member cannot bootstrap an empty group.
+    ///
+    /// The file `omitted` is not copied, and need not be in `backup_dir`. The caller imports it
+    /// into a database, so that the disk needs no room for both. The snapshot gets an
+    /// [`OMITTED_FILE`].
     ///
     /// # Errors
     ///
@@ -42,6 +54,7 @@ impl DataDir {
         group: &GroupId,
         members: &Configuration,
         backup_dir: &Path,
+        omitted: Option<&str>,
     ) -> Result<(), StorageError> {
         let Some(engine) = self.engine.upgrade() else {
             return Err(StorageError::Other(format!("{} is closed", self.path.display())));
@@ -62,7 +75,7 @@ impl DataDir {
                 "cannot restore group {group} without an initial configuration: list its members"
             )));
         }
-        let source = FileSnapshot::open(&self.disk, backup_dir)?;
+        let source = FileSnapshot::open(&self.disk, backup_dir, omitted)?;
         if let Some(owner) = source.table().group.as_ref().filter(|owner| *owner != group) {
             return Err(StorageError::Other(format!(
                 "cannot restore group {group} from {}: it is a snapshot of group {owner}",
@@ -75,7 +88,8 @@ impl DataDir {
         };
         // This discards the remains of an earlier attempt.
         remove()?;
-        let result = self.restore(&dir, group, members, &source, backup_dir, logger);
+        let source = Source { snapshot: source, dir: backup_dir, omitted };
+        let result = self.restore(&dir, group, members, &source, logger);
         if result.is_err() {
             // If the removal fails too, the group is left as after a crash.
             drop(remove());
@@ -138,8 +152,7 @@ impl DataDir {
         dir: &OpenDir,
         group: &GroupId,
         members: &Configuration,
-        source: &FileSnapshot,
-        backup_dir: &Path,
+        source: &Source<'_>,
         logger: &Logger,
     ) -> Result<(), StorageError> {
         let mut log = dir.wal.open_group(group, &meta_during_restore())?;
@@ -149,11 +162,14 @@ impl DataDir {
         snapshots.open()?;
 
         // `table()` is the snapshot's metadata: its last included entry and its list of files.
-        let last_id = source.table().last.id;
+        let last_id = source.snapshot.table().last.id;
         let mut draft = snapshots.create()?;
-        let files = copy_files(source, &mut *draft).context("copy", backup_dir)?;
+        let mut files = copy_files(source, &mut *draft).context("copy", source.dir)?;
         let mut last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
-        last.cluster_id = cluster_id_of(&source.table().last, &files);
+        last.cluster_id = cluster_id_of(&source.snapshot.table().last, &files);
+        if let Some(file) = files.iter_mut().find(|file| source.omitted == Some(&file.name)) {
+            *file = describe_omitted(file, &mut *draft).context("copy", source.dir)?;
+        }
 
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
@@ -224,17 +240,30 @@ fn cluster_id_of(last: &ConfigurationEntry, files: &[SnapshotFile]) -> ClusterId
 /// Copies the files of `source`, and returns their list. It has a checksum for each file, even if
 /// SOFAJRaft wrote `source` without any.
 fn copy_files(
-    source: &dyn SnapshotFiles,
+    source: &Source<'_>,
     draft: &mut dyn SnapshotDraft,
 ) -> std::io::Result<Vec<SnapshotFile>> {
-    let mut files = source.table().files.clone();
-    for file in &mut files {
+    let mut files = source.snapshot.table().files.clone();
+    for file in files.iter_mut().filter(|file| source.omitted != Some(&file.name)) {
         let mut writer = draft.create(&file.name)?;
-        source.read_chunks(&file.name, &mut |chunk| writer.write_all(chunk))?;
+        source.snapshot.read_chunks(&file.name, &mut |chunk| writer.write_all(chunk))?;
         writer.flush()?;
         if file.size_and_crc.is_none() {
             file.size_and_crc = Some(FileChecksum::from_reader(draft.read(&file.name)?)?);
         }
     }
     Ok(files)
+}
+
+/// Writes the [`OMITTED_FILE`] for `file`, and returns its entry for the table.
+fn describe_omitted(
+    file: &SnapshotFile,
+    draft: &mut dyn SnapshotDraft,
+) -> std::io::Result<SnapshotFile> {
+    let no_checksum = || std::io::Error::other(format!("{:?} has no checksum", file.name));
+    let (size, crc) = file.size_and_crc.ok_or_else(no_checksum)?;
+    let description = [&size.to_be_bytes()[..], &crc.to_be_bytes()].concat();
+    draft.create(OMITTED_FILE)?.write_all(&description)?;
+    let size_and_crc = Some(FileChecksum::from_reader(&description[..])?);
+    Ok(SnapshotFile { name: OMITTED_FILE.to_owned(), size_and_crc, ..SnapshotFile::default() })
 }

@@ -28,12 +28,8 @@ impl Image {
         Ok(())
     }
 
-    /// Renames a directory within its parent. Unlike a real file system, this does not replace an
-    /// empty target.
+    /// Renames a directory. Unlike a real file system, this does not replace an empty target.
     pub(super) fn rename_dir(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        if parent_dir(from) != parent_dir(to) {
-            return Err(io::ErrorKind::CrossesDevices.into());
-        }
         if self.file_ids.contains_key(to) || self.has_dir(to) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }

@@ -81,14 +81,15 @@ impl Image {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        // A move up the tree is atomic, and durable once its target directory is synced. Nothing
+        // uses other moves between directories, so they are not modeled.
+        if !parent_dir(from).starts_with(parent_dir(to)) {
+            return Err(io::ErrorKind::CrossesDevices.into());
+        }
         if self.has_dir(from) {
             return self.rename_dir(from, to);
         }
         let id = self.file_id(from)?;
-        if parent_dir(from) != parent_dir(to) {
-            // Durability would be ambiguous if only one of the two directories were synced.
-            return Err(io::ErrorKind::CrossesDevices.into());
-        }
         if from != to {
             let change =
                 NameChange::Rename { from: from.to_path_buf(), to: to.to_path_buf(), file: id };

@@ -20,7 +20,7 @@ mod draft;
 mod published;
 mod recover;
 mod root;
-mod stream;
+pub(crate) mod stream;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;
@@ -109,7 +109,18 @@ impl FileSnapshotStorage {
         disk: &Arc<dyn Disk>,
         dir: &Path,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        Ok(Arc::new(FileSnapshot::open(disk, dir)?))
+        Ok(Arc::new(FileSnapshot::open(disk, dir, /* optional_file */ None)?))
+    }
+
+    /// Reads the table of the snapshot directory `dir`, without verifying the other files.
+    ///
+    /// # Errors
+    /// Fails like [`open_backup`](Self::open_backup).
+    pub fn read_backup_table(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+    ) -> Result<SnapshotTable, StorageError> {
+        published::read_backup_table(disk, dir)
     }
 
     /// Creates the store of a group in the data directory `data_dir`. `locate` returns the store's

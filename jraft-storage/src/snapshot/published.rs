@@ -31,6 +31,17 @@ pub(super) enum LoadError {
     Inaccessible(StorageError),
 }
 
+impl LoadError {
+    fn in_backup(self, dir: &Path) -> StorageError {
+        match self {
+            Self::Corrupt(reason) => {
+                StorageError::Other(format!("no valid snapshot in {}: {reason}", dir.display()))
+            }
+            Self::Inaccessible(error) => error,
+        }
+    }
+}
+
 impl FileSnapshot {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Self {
         Self { disk, dir, table }
@@ -53,27 +64,21 @@ impl FileSnapshot {
             let reason = "the name of the directory does not match the kind of snapshot";
             return Err(corruption_error(&dir.join(TABLE_NAME), reason));
         }
-        Self::verify(disk, dir, table)
+        verify_files(&**disk, &dir, table.files.iter())?;
+        Ok(Self::new(Arc::clone(disk), dir, table))
     }
 
-    /// Opens and verifies a snapshot at any path, such as a backup.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
-        reject_nested_snapshots(&**disk, dir)?;
-        let table = read_table(disk, dir);
-        if table.as_ref().is_ok_and(SnapshotTable::is_checkpoint) {
-            return Err(StorageError::Other(format!(
-                "{} is a checkpoint, which does not contain the state. A backup is a directory \
-                 `snapshot_N`, which `jraft-admin snapshot` creates",
-                dir.display()
-            )));
-        }
-        let result = table.and_then(|table| Self::verify(disk, dir.to_path_buf(), table));
-        result.map_err(|error| match error {
-            LoadError::Corrupt(reason) => {
-                StorageError::Other(format!("no valid snapshot in {}: {reason}", dir.display()))
-            }
-            LoadError::Inaccessible(error) => error,
-        })
+    /// Opens and verifies a snapshot at any path, such as a backup. `optional_file` may be missing.
+    pub(crate) fn open(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        optional_file: Option<&str>,
+    ) -> Result<Self, StorageError> {
+        let table = read_backup_table(disk, dir)?;
+        let absent = optional_file.filter(|name| matches!(disk.exists(&dir.join(name)), Ok(false)));
+        let files = table.files.iter().filter(|file| Some(file.name.as_str()) != absent);
+        verify_files(&**disk, dir, files).map_err(|error| error.in_backup(dir))?;
+        Ok(Self::new(Arc::clone(disk), dir.to_path_buf(), table))
     }
 
     /// Returns the table of the snapshot in `dir`, if it is readable. Does not verify the files.
@@ -81,19 +86,37 @@ impl FileSnapshot {
         read_table(disk, dir).ok()
     }
 
-    /// Verifies every file against `table`.
-    fn verify(disk: &Arc<dyn Disk>, dir: PathBuf, table: SnapshotTable) -> Result<Self, LoadError> {
-        for file in &table.files {
-            let path = dir.join(&file.name);
-            verify_file(open(&**disk, &path)?, file)
-                .map_err(|reason| corruption_error(&path, &reason))?;
-        }
-        Ok(Self::new(Arc::clone(disk), dir, table))
-    }
-
     pub(super) fn key(&self) -> SnapshotKey {
         SnapshotKey::of(&self.table)
     }
+}
+
+pub(super) fn read_backup_table(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+) -> Result<SnapshotTable, StorageError> {
+    reject_nested_snapshots(&**disk, dir)?;
+    let table = read_table(disk, dir).map_err(|error| error.in_backup(dir))?;
+    if table.is_checkpoint() {
+        return Err(StorageError::Other(format!(
+            "{} is a checkpoint, which does not contain the state. Create a backup with \
+             `jraft-admin backup`",
+            dir.display()
+        )));
+    }
+    Ok(table)
+}
+
+fn verify_files<'a>(
+    disk: &dyn Disk,
+    dir: &Path,
+    files: impl Iterator<Item = &'a SnapshotFile>,
+) -> Result<(), LoadError> {
+    for file in files {
+        let path = dir.join(&file.name);
+        verify_file(open(disk, &path)?, file).map_err(|reason| corruption_error(&path, &reason))?;
+    }
+    Ok(())
 }
 
 /// Fails if a subdirectory of `dir` is a snapshot. This happens when `cp -r` copies a new snapshot
@@ -117,6 +140,12 @@ fn reject_nested_snapshots(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErr
         return Ok(());
     }
     let dir = dir.display();
+    if names.iter().any(|name| name == "manifest.json") {
+        return Err(StorageError::Other(format!(
+            "{dir} is the backup of a sharded cluster, with a directory for each shard: restore it \
+             with `jraft-admin cluster restore`"
+        )));
+    }
     Err(StorageError::Other(format!(
         "{dir} contains other snapshots; specify the one to use: {}",
         nested_dirs.join(" or ")

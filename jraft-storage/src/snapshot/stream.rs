@@ -9,7 +9,8 @@ use crate::disk::DiskFile;
 ///
 /// The writer fsyncs after every [`MAX_UNSYNCED_BYTES`]. If a large snapshot were fsynced only at
 /// the end, that one fsync would occupy the disk for seconds and stall WAL writes.
-pub(super) struct FileStream {
+#[doc(hidden)]
+pub struct FileStream {
     file: Arc<dyn DiskFile>,
     offset: u64,
     /// Offset up to which writes have been fsynced.
@@ -20,8 +21,15 @@ pub(super) struct FileStream {
 const MAX_UNSYNCED_BYTES: u64 = 1 << 20;
 
 impl FileStream {
-    pub(super) fn new(file: Arc<dyn DiskFile>) -> Self {
+    /// Starts at the beginning of `file`.
+    pub fn new(file: Arc<dyn DiskFile>) -> Self {
         Self { file, offset: 0, synced_offset: 0 }
+    }
+}
+
+impl std::fmt::Debug for FileStream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "FileStream at {}", self.offset)
     }
 }
 

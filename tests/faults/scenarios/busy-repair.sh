@@ -7,7 +7,7 @@
 # most groups wait for longer than that. Passes if:
 # - While the last groups wait, their leaders compact more entries than they retain for a peer.
 # - All members of all groups are healthy again within 300 s, and have the same rows.
-# - Each group saves, downloads and loads exactly one snapshot.
+# - Each group downloads and loads exactly one snapshot, and saves no copy of its database.
 # - Each group acknowledges writes during the repair.
 
 groups=${requested_groups:-100} retained_entries=256
@@ -61,7 +61,7 @@ sleep 10
 
 log "  groups by snapshots loaded: $(status | awk '{print $5}' | sort -n | uniq -c | awk '{printf "%s with %s; ", $1, $2}')"
 check "each group loads one snapshot" "$(count_groups '$5 == 1') == $groups"
-check "each group saves one snapshot" "$(count_groups '$4 - $9 == 1') == $groups"
+check "no group saves a copy" "$(count_groups '$4 == $9') == $groups"
 downloads=$(grep -c 'fetching snapshot' "$work_dir/3.err")
 check "each group starts one download: $downloads" "$downloads == $groups"
 writes=$(status_with_baseline | awk '{sum += $3 - $8} END {print sum}')

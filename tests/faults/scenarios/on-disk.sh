@@ -8,7 +8,7 @@
 #   members are healthy within 20 s of each restart, and none reports a loss of data.
 # - lost: a member whose database or data directory is deleted is repaired. If all databases are
 #   missing there is no leader, and nothing is lost once they are back.
-# - backup: a snapshot that is taken under load restores all rows, and a checkpoint is rejected.
+# - backup: a backup that is taken under load restores all rows, and a checkpoint is rejected.
 # - full-disk: the group continues if one disk is full. If all are, it rejects writes and serves
 #   reads. No member needs a restart.
 #
@@ -90,16 +90,13 @@ case_lost() {
   restart 1 2 3
   check_writes
 }
-last_snapshot() { ls -dv "$work_dir/data$1"/node/snapshot/*-counter/snapshot_* | tail -1; } # MEMBER
 case_backup() {
   local before after restored status
   sleep 3
   before=$(client "$peers" get)
-  admin snapshot "${host[2]}" >/dev/null
+  admin backup "$work_dir/backup" >/dev/null
+  check "the backup succeeds" "$? == 0"
   after=$(client "$peers" get)
-  sleep 3 # later checkpoints must not remove the snapshot
-  cp -r "$(last_snapshot 2)" "$work_dir/backup"
-  check "\`snapshot\` leaves a directory to copy" "$? == 0"
   check_writes
   stop_all
   mv "$work_dir"/data2/node/snapshot/*-counter/checkpoint_* "$work_dir/checkpoint"
@@ -111,8 +108,8 @@ case_backup() {
   restart_all --recover-from "$work_dir/backup"
   restored=$(client "$peers" get)
   check "the restored counter, $restored, is between $before and $after" "$before <= $restored && $restored <= $after"
-  admin snapshot "${host[1]}" >/dev/null
-  cmp "$work_dir/backup/database" "$(last_snapshot 1)/database"
+  admin backup "$work_dir/second-backup" >/dev/null
+  cmp "$work_dir/backup/database" "$work_dir/second-backup/database"
   check "the restored database has the rows of the backup, at least 22 bytes for each addition" \
     "$? == 0 && $restored * 22 <= $(stat -c %s "$work_dir/backup/database")"
   add "$peers" 10000

@@ -1,33 +1,34 @@
-//! Saves a snapshot of each shard to a local directory.
+//! Saves all shards to a local directory, and verifies such a backup.
 //!
-//! `shard-N` in it is an ordinary snapshot directory. `manifest.json` is written last, and has the
-//! size and the CRC-32 of each file.
-//!
-//! The test `restores_intact_backup_on_other_machines` checks that a restore verifies them.
+//! `shard-N` in it is the [backup of one group](jraft_core::backup). `manifest.json` is written
+//! last. It has the size and the CRC-32 of each file, so that shards cannot be swapped, or taken
+//! from another backup.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use jraft_core::GroupId;
+use jraft_core::backup::{self, Leaders, OpenDatabase, Part, StoppedDirectory, Target};
 use jraft_core::env::BoxFuture;
-use jraft_core::members::Endpoint;
-use jraft_core::snapshot::TABLE_NAME;
+use jraft_core::snapshot::{SnapshotTable, TABLE_NAME, encode_table};
+use jraft_core::storage::Disk;
 use serde::{Deserialize, Serialize};
 
-use super::service::{Admin, POLL_INTERVAL};
+use super::service::Admin;
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::{Assignment, Group, Settings};
-use crate::protocol::{
-    FileInfo, Probe, ReadSnapshot, ReleaseSnapshot, SaveSnapshot, SavedSnapshot, call,
-};
+use crate::machine::open_stopped;
+use crate::placement::{Assignment, Group, Placement, Settings};
 use crate::sync::random_id;
 
-pub(super) const MANIFEST: &str = "manifest.json";
-pub(super) const FORMAT: u32 = 1;
-/// The number of shards that are transferred at a time.
-const CONCURRENT_SHARDS: usize = 4;
+const MANIFEST: &str = "manifest.json";
+const FORMAT: u32 = 1;
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct FileInfo {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    pub(super) crc32: u32,
+}
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -58,19 +59,21 @@ impl BackupInfo {
     }
 }
 
-pub(super) fn shard_dir(backup: &DiskPath, shard: usize) -> DiskPath {
-    backup.join(format!("shard-{shard}"))
+pub(super) fn shard_dir(shard: usize) -> String {
+    format!("shard-{shard}")
 }
 
 impl Admin {
-    /// Saves all shards to `dir` in this process's file system, while the cluster keeps serving.
+    /// Saves all shards **as of one instant** to `dir` in this process's file system.
     ///
-    /// Each shard is saved as of one moment during the call, but **different shards at different
-    /// moments**. A machine needs room for a copy of the shards that are being saved, up to four.
+    /// The backup has every write that was acknowledged before the call. Commands wait while the
+    /// leaders capture their shards, normally for milliseconds. The machines need no room for a
+    /// copy, but reuse no space of changed rows until the download has finished.
     ///
     /// # Errors
-    /// Fails if `dir` is not empty or not writable, or if any shard cannot be saved. The directory
-    /// then has no manifest, and cannot be restored.
+    /// Fails if `dir` is not writable, if it holds anything but an interrupted backup, or if a
+    /// shard has no quorum for 20 s. The directory then cannot be restored, and the call can be
+    /// repeated.
     pub async fn backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
         self.backup_boxed(dir.into()).await
     }
@@ -78,173 +81,221 @@ impl Admin {
     #[inline(never)]
     fn backup_boxed(&self, path: PathBuf) -> BoxFuture<'_, Result<BackupInfo>> {
         Box::pin(async move {
-            let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
-            let placement = self.directory.fetch().await?;
-            let unpruned = placement.groups_where(Assignment::is_being_pruned);
-            ensure!(
-                unpruned.is_empty(),
-                Unavailable,
-                "a restore is still pruning {}",
-                Group::describe(&unpruned)
-            );
-            let missing = placement.groups_where(Assignment::is_missing);
-            ensure!(
-                missing.is_empty(),
-                Unavailable,
-                "there is no data of {}",
-                Group::describe(&missing)
-            );
-            let _lock = dir
-                .run(|disk, path| {
-                    disk.create_dir_durable(path)?;
-                    let entries = disk.list(path).map_err(Error::storage)?;
-                    ensure!(entries.is_empty(), InvalidInput, "the directory is not empty");
-                    Ok(disk.lock(&path.join("LOCK"))?)
-                })
-                .await?;
-
-            let shard_count = placement.shards.len();
-            let save = |shard| async move {
-                let result = self.retry(|| self.save_shard(shard, shard_dir(dir, shard))).await;
-                result.map_err(|error| {
-                    error.map_message(|message| format!("cannot back up shard {shard}: {message}"))
-                })
-            };
-            let shards =
-                self.for_shards("shards saved", (0..shard_count).map(save).collect()).await?;
-            assert_eq!(shards.len(), shard_count, "the manifest is written after all shards");
-
-            let info = BackupInfo::new(&shards);
-            let manifest = Manifest {
-                format: FORMAT,
-                id: random_id(&self.directory.env, "backup"),
-                name: placement.name.clone(),
-                first_cluster_id: placement.first_cluster_id,
-                app_version: self.directory.current()?.app_versions.active,
-                settings: placement.settings,
-                shard_count,
-                shards,
-            };
-            dir.join(MANIFEST).write_json(manifest).await?;
-            Ok(info)
+            let parts = parts_of(&*self.directory.fetch().await?)?;
+            let dir = self.local(path);
+            let target = self.create_target(&dir).await?;
+            let find_leaders = || async { self.leaders().await.map_err(|error| error.to_status()) };
+            let tables = target.download(&parts, find_leaders).await?;
+            // A migration may have been captured that the earlier placement did not record.
+            self.directory.refresh().await;
+            self.complete(target, &*self.directory.current()?, &tables).await
         })
     }
 
-    /// Runs a few of `tasks` at a time, and keeps the directory current meanwhile.
-    pub(super) async fn for_shards<T>(
+    /// Saves the shards in the data directories of stopped machines to `dir`. This contacts no
+    /// machine, so the handle needs no seeds. `open_database` is for a `StoredApp`.
+    ///
+    /// Each shard is taken from the directory with its newest log. If `data_dirs` has a quorum of
+    /// each shard, and the cluster has not run since, the backup has every acknowledged write.
+    /// Otherwise **each shard may lack its latest writes**, so the shards can contradict each
+    /// other.
+    ///
+    /// # Errors
+    /// Fails if a machine is running, if the directories belong to different clusters, or if none
+    /// has a usable copy of some shard. `dir` must be as for [`backup`](Self::backup).
+    pub async fn backup_stopped(
         &self,
-        unit: &str,
-        tasks: Vec<impl Future<Output = Result<T>>>,
-    ) -> Result<Vec<T>> {
-        let total = tasks.len();
-        let mut results = Vec::new();
-        let mut running = stream::iter(tasks).buffered(CONCURRENT_SHARDS);
-        let collect = async {
-            loop {
-                self.report(unit, results.len(), total, "");
-                let Some(result) = running.try_next().await? else { return Ok(results) };
-                results.push(result);
-            }
-        };
-        tokio::select! {
-            biased;
-            result = collect => result,
-            never = self.directory.follow(POLL_INTERVAL) => never,
-        }
-    }
+        data_dirs: &[PathBuf],
+        dir: impl Into<PathBuf>,
+        open_database: OpenDatabase,
+    ) -> Result<BackupInfo> {
+        let (placement, mut directories) = self.open_all_stopped(data_dirs, open_database).await?;
+        let parts = parts_of(&placement)?;
+        let is_stored =
+            |part: &Part| directories.iter().any(|dir| dir.groups().contains(&part.group));
+        let absent = (0..parts.len()).filter(|shard| !is_stored(&parts[*shard]));
+        let absent: Vec<_> = absent.map(Group::Shard).collect();
+        ensure!(
+            absent.is_empty(),
+            InvalidInput,
+            "there is no copy of {}: add the data directories of other machines",
+            Group::describe(&absent)
+        );
 
-    async fn save_shard(&self, shard: usize, dir: DiskPath) -> Result<Vec<FileInfo>> {
-        let group = Group::Shard(shard);
-        let runtime = &self.directory.runtime;
-        let leader = self
-            .directory
-            .leaders()
-            .remove(&group)
-            .ok_or_else(|| Error::Unavailable("it has no quorum".into()))?;
-        let name = self.directory.current()?.group_name(group);
-        let request = SaveSnapshot(name.clone());
-        let snapshot = tokio::select! {
-            biased;
-            snapshot = call(runtime, &leader, &request) => snapshot?,
-            error = self.wait_until_down(&leader) => return Err(error),
-        };
-
-        let index = snapshot.index;
-        let result = self.download(&leader, &name, snapshot, dir).await;
-        // Otherwise the machine releases the snapshot by itself.
-        drop(call(runtime, &leader, &ReleaseSnapshot(name, index)).await);
-        result
-    }
-
-    /// Resolves once a machine keeps failing to respond. A save can take hours, so no timeout fits.
-    async fn wait_until_down(&self, machine: &Endpoint) -> Error {
-        loop {
-            self.directory.env.sleep(4 * POLL_INTERVAL).await;
-            let request = Probe { sender: None, known: self.directory.version() };
-            if let Err(error) =
-                self.retry(|| call(&self.directory.runtime, machine, &request)).await
-            {
-                return error;
-            }
-        }
-    }
-
-    async fn download(
-        &self,
-        machine: &Endpoint,
-        group: &GroupId,
-        snapshot: SavedSnapshot,
-        dir: DiskPath,
-    ) -> Result<Vec<FileInfo>> {
-        let SavedSnapshot { index, table, mut files } = snapshot;
-        for file in &files {
-            let path = &dir.join_checked(&file.name)?;
-            let read = |offset| async move {
-                let request =
-                    ReadSnapshot { group: group.clone(), index, file: file.name.clone(), offset };
-                call(&self.directory.runtime, machine, &request).await
+        let dir = self.local(dir.into());
+        let target = self.create_target(&dir).await?;
+        let mut tables = Vec::new();
+        for part in &parts {
+            let group = part.group.clone();
+            let open = move |_: &dyn Disk| {
+                (StoppedDirectory::newest_replica(&mut directories, &group), directories)
             };
-            copy(file, path, read, |offset, data| path.write_chunk(offset, data)).await?;
+            let (replica, returned) = dir.runtime.with_disk(open).await?;
+            directories = returned;
+            tables.push(target.copy(replica?, part).await?);
         }
+        self.complete(target, &placement, &tables).await
+    }
 
-        files.push(FileInfo {
-            name: TABLE_NAME.into(),
-            bytes: table.len() as u64,
-            crc32: crc32fast::hash(&table),
-        });
-        dir.join(TABLE_NAME).write_chunk(0, table).await?;
-        Ok(files)
+    /// Reads the whole backup in `dir`, and checks that it is complete and intact. This contacts no
+    /// machine, so the handle needs no seeds.
+    ///
+    /// # Errors
+    /// Returns [`Error::Storage`], which names the first file that is missing or corrupt.
+    pub async fn verify_backup(&self, dir: impl Into<PathBuf>) -> Result<BackupInfo> {
+        Ok(BackupInfo::new(&self.verify(&self.local(dir.into())).await?.shards))
+    }
+
+    /// Returns the manifest of a backup, after checking the size and the checksum of each file.
+    pub(super) async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {
+        let path = dir.path.display();
+        let incomplete = |error: Error| {
+            error.map_message(|message| format!("{path} is not a complete backup: {message}"))
+        };
+        ensure!(
+            !dir.join(TABLE_NAME).exists().await.map_err(incomplete)?,
+            InvalidInput,
+            "{path} is the backup of one group, not of a cluster"
+        );
+        let manifest: Manifest = dir.join(MANIFEST).read_json().await.map_err(incomplete)?;
+        ensure!(
+            manifest.format == FORMAT,
+            Storage,
+            "{path} has the unknown format {}",
+            manifest.format
+        );
+        ensure!(
+            manifest.shard_count == manifest.shards.len() && manifest.shard_count > 0,
+            Storage,
+            "the manifest of {path} lacks shards"
+        );
+
+        let on_bytes = self.byte_counter("verified", BackupInfo::new(&manifest.shards).bytes);
+        for (shard, files) in manifest.shards.iter().enumerate() {
+            let path = dir.path.join(shard_dir(shard));
+            let table = backup::verify(&dir.runtime, &path, Arc::clone(&on_bytes)).await?;
+            ensure!(
+                list_files(&table)? == *files,
+                Storage,
+                "{} does not match {MANIFEST}: it is another shard, or from another backup",
+                path.display()
+            );
+        }
+        Ok(manifest)
+    }
+
+    pub(super) fn local(&self, path: PathBuf) -> DiskPath {
+        DiskPath { runtime: self.directory.runtime.clone(), path }
+    }
+
+    async fn create_target(&self, dir: &DiskPath) -> Result<Target> {
+        let target = Target::create(&dir.runtime, &dir.path).await?;
+        Ok(target.on_bytes(self.byte_counter("saved", /* total */ 0)))
+    }
+
+    /// Returns the leader of each shard. Fails if one has none, so that no other is held in vain.
+    async fn leaders(&self) -> Result<Leaders> {
+        let placement = self.directory.fetch().await?;
+        let leaders = self.directory.leaders();
+        let shards = (0..placement.shards.len()).map(Group::Shard);
+        let leaderless: Vec<_> = shards.filter(|shard| !leaders.contains_key(shard)).collect();
+        ensure!(
+            leaderless.is_empty(),
+            Unavailable,
+            "cannot back up {}: no quorum",
+            Group::describe(&leaderless)
+        );
+        Ok(leaders
+            .into_iter()
+            .map(|(group, leader)| (placement.group_name(group), leader))
+            .collect())
+    }
+
+    /// Opens the directories of stopped machines, and returns their newest placement.
+    async fn open_all_stopped(
+        &self,
+        data_dirs: &[PathBuf],
+        open_database: OpenDatabase,
+    ) -> Result<(Arc<Placement>, Vec<StoppedDirectory>)> {
+        let mut newest = None;
+        let mut directories = Vec::new();
+        for path in data_dirs {
+            let (placement, directory) =
+                open_stopped(self.local(path.clone()), open_database).await?;
+            directories.push(directory);
+            let newest = newest.get_or_insert_with(|| Arc::clone(&placement));
+            ensure!(
+                placement.version.cluster_id == newest.version.cluster_id,
+                OtherCluster,
+                "{} and {} belong to different clusters",
+                data_dirs[0].display(),
+                path.display()
+            );
+            if placement.version.supersedes(Some(newest.version)) {
+                *newest = placement;
+            }
+        }
+        let newest =
+            newest.ok_or_else(|| Error::InvalidInput("no data directory is given".into()))?;
+        Ok((newest, directories))
+    }
+
+    /// Writes the manifest, once all shards are saved.
+    async fn complete(
+        &self,
+        target: Target,
+        placement: &Placement,
+        tables: &[SnapshotTable],
+    ) -> Result<BackupInfo> {
+        assert_eq!(tables.len(), placement.shards.len(), "a backup must have all shards");
+        let shards: Vec<_> = tables.iter().map(list_files).collect::<Result<_>>()?;
+        let info = BackupInfo::new(&shards);
+        let manifest = Manifest {
+            format: FORMAT,
+            id: random_id(&self.directory.env, "backup"),
+            name: placement.name.clone(),
+            first_cluster_id: placement.first_cluster_id,
+            app_version: placement.app_versions.active,
+            settings: placement.settings,
+            shard_count: shards.len(),
+            shards,
+        };
+        self.local(target.staging_dir().join(MANIFEST)).write_json(manifest).await?;
+        target.complete().await?;
+        Ok(info)
     }
 }
 
-/// Passes each chunk of a file from `read` to `write`, and checks the size and the checksum.
-pub(super) async fn copy<R, W>(
-    file: &FileInfo,
-    path: &DiskPath,
-    read: impl Fn(u64) -> R,
-    write: impl Fn(u64, Bytes) -> W,
-) -> Result<()>
-where
-    R: Future<Output = Result<Bytes>>,
-    W: Future<Output = Result<()>>,
-{
-    let mut offset = 0;
-    let mut hasher = crc32fast::Hasher::new();
-    loop {
-        let data = read(offset).await?;
-        let len = data.len() as u64;
-        hasher.update(&data);
-        write(offset, data).await?;
-        offset += len;
-        if len == 0 || offset >= file.bytes {
-            let is_intact = offset == file.bytes && hasher.finalize() == file.crc32;
-            ensure!(
-                is_intact,
-                Storage,
-                "{} is corrupt: wrong size or checksum",
-                path.path.display()
-            );
-            return Ok(());
-        }
+/// Returns the parts of a backup. Fails unless each shard has exactly its own data.
+fn parts_of(placement: &Placement) -> Result<Vec<Part>> {
+    let unpruned = placement.groups_where(Assignment::is_being_pruned);
+    ensure!(
+        unpruned.is_empty(),
+        Unavailable,
+        "a restore is still pruning {}",
+        Group::describe(&unpruned)
+    );
+    let mut missing = placement.groups_where(Assignment::is_missing);
+    // That group has no replicas during an address change, and is no part of a backup.
+    missing.retain(|group| *group != Group::Placement);
+    ensure!(missing.is_empty(), Unavailable, "there is no data of {}", Group::describe(&missing));
+
+    let part = |shard| Part {
+        group: placement.group_name(Group::Shard(shard)),
+        subdir: Some(shard_dir(shard)),
+    };
+    Ok((0..placement.shards.len()).map(part).collect())
+}
+
+/// Lists the files of a shard's backup, including the table itself.
+fn list_files(table: &SnapshotTable) -> Result<Vec<FileInfo>> {
+    let mut files = Vec::new();
+    for file in &table.files {
+        let (bytes, crc32) = file.size_and_crc.expect("a saved or verified file has a checksum");
+        files.push(FileInfo { name: file.name.clone(), bytes, crc32 });
     }
+    let table = encode_table(table).map_err(|reason| Error::Failed(reason.into()))?;
+    let crc32 = crc32fast::hash(&table);
+    files.push(FileInfo { name: TABLE_NAME.into(), bytes: table.len() as u64, crc32 });
+    Ok(files)
 }

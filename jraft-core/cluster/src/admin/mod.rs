@@ -8,9 +8,11 @@ mod restore;
 mod service;
 mod status;
 mod survey;
+mod upload;
 
 pub use self::backup::BackupInfo;
 pub use self::create::InitOptions;
+pub(crate) use self::recover::has_data;
 pub use self::recover::{ForcedShard, Recovery};
 pub use self::restore::RestoreOptions;
 pub use self::service::{Admin, Progress};

@@ -117,8 +117,8 @@ fn check_machines(survey: &Survey, mapping: &AddressMapping) -> Result<()> {
         ensure!(
             report.mapping_checksum == Some(checksum),
             Unavailable,
-            "{address} is starting, has another mapping, or has none. If this persists, run \
-             `cluster readdress` with the same mapping on every data directory"
+            "{address} is starting, has another mapping, or has none. Another machine has {mapping}. \
+             If this persists, run `cluster readdress` with the right mapping on every data directory"
         );
         ensure!(
             report.version == Some(survey.placement.version)

@@ -260,6 +260,8 @@ pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
             let survivors = assignment.hosts().filter(|host| !lost.contains(host));
             leaving.extend(survivors.filter(|host| !voters.contains(host)).cloned());
         }
+        let logs = survey.replicas(group).map(|replica| replica.status.last_log);
+        let abandoned_log = logs.max().filter(|_| voters.is_empty()).unwrap_or_default();
         *assignment = Assignment {
             epoch: assignment.epoch + 1,
             replicas: voters,
@@ -267,6 +269,7 @@ pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
             leaving,
             origin,
             needs_pruning: assignment.needs_pruning,
+            abandoned_log,
         };
     }
     placement.placement_group = Assignment::default();
@@ -285,9 +288,13 @@ pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
 fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
     let mut replicas = survey.machines[machine].as_ref().ok()?.replicas.clone();
     replicas.retain(|group, state| {
-        let lost_database =
-            survey.replica(*group, machine).is_some_and(|replica| replica.lost_database);
-        (lost_database || *state == ReplicaState::Failed) && survey.leader(*group).is_none()
+        let newest_log = newest_copy(survey, *group).map(|copy| copy.status.last_log);
+        // A replica that is receiving a snapshot has no database, but is behind its sender.
+        let is_newest_without_database = survey.replica(*group, machine).is_some_and(|replica| {
+            replica.lost_database && Some(replica.status.last_log) > newest_log
+        });
+        (is_newest_without_database || *state == ReplicaState::Failed)
+            && survey.leader(*group).is_none()
     });
     let groups = Group::describe(&replicas.into_keys().collect::<Vec<_>>());
     (!groups.is_empty()).then(|| {
@@ -309,8 +316,7 @@ fn plan_shard(
         return ShardPlan { voters, origin };
     }
 
-    let copies = || survey.replicas(group).filter(|replica| has_data(replica));
-    let Some(newest) = copies().max_by_key(|copy| copy.status.last_log) else {
+    let Some(newest) = newest_copy(survey, group) else {
         recovery.missing.push(group);
         return ShardPlan::default();
     };
@@ -318,18 +324,34 @@ fn plan_shard(
         group,
         machine: machine_of(newest),
         last_index: newest.status.last_log.index,
-        was_voter: !newest.lost_data
-            && newest.status.members().any(|member| *member == newest.status.id),
+        was_voter: !newest.lost_data && is_in_own_configuration(survey, newest),
     });
 
     // All copies must vote, so the newest one wins even if it grows after the survey.
     let history = newest.status.cluster_id.latest();
-    let voters = copies().filter(|copy| copy.status.cluster_id.latest() == history);
+    let copies = survey.replicas(group).filter(|replica| has_data(replica));
+    let voters = copies.filter(|copy| copy.status.cluster_id.latest() == history);
     let voters: BTreeSet<_> = voters.map(machine_of).collect();
     ShardPlan { voters: voters.clone(), origin: Some(Origin::Forced { voters, history }) }
 }
 
-fn has_data(replica: &NodeReport) -> bool {
+fn newest_copy(survey: &Survey, group: Group) -> Option<&NodeReport> {
+    survey
+        .replicas(group)
+        .filter(|replica| has_data(replica))
+        .max_by_key(|copy| copy.status.last_log)
+}
+
+fn is_in_own_configuration(survey: &Survey, replica: &NodeReport) -> bool {
+    // During an address change, the log still has the old addresses.
+    let mapping = survey.placement.pending_mapping.as_ref();
+    replica.status.members().map(PeerId::endpoint).any(|member| {
+        mapping.map_or(member, |mapping| mapping.new_address(member))
+            == replica.status.id.endpoint()
+    })
+}
+
+pub(crate) fn has_data(replica: &NodeReport) -> bool {
     replica.status.last_log.index > LogIndex::ZERO && !replica.lost_database
 }
 

@@ -1,20 +1,24 @@
 //! Fills the shards that are missing, from a backup or with empty state.
 
 use std::collections::BTreeSet;
-use std::future::ready;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
+use jraft_core::backup::OnBytes;
 use jraft_core::env::BoxFuture;
 
-use super::backup::{BackupInfo, FORMAT, MANIFEST, Manifest, copy, shard_dir};
+use super::backup::{BackupInfo, FileInfo, Manifest, shard_dir};
 use super::create::{InitOptions, NewGroup};
-use super::service::Admin;
+use super::service::{Admin, POLL_INTERVAL};
+use super::upload::ShardUpload;
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
 use crate::placement::{Assignment, Change, Group, Origin, Placement, Settings, Source, Version};
-use crate::protocol::{FileInfo, Upload, call};
+
+/// The number of shards that are uploaded at a time.
+const CONCURRENT_SHARDS: usize = 4;
 
 /// How [`Admin::restore`] creates a cluster. By default, it has the shards and the settings of the
 /// cluster that was backed up.
@@ -72,7 +76,7 @@ impl Admin {
         options: RestoreOptions,
     ) -> BoxFuture<'_, Result<BackupInfo>> {
         Box::pin(async move {
-            let dir = &DiskPath { runtime: self.directory.runtime.clone(), path };
+            let dir = &self.local(path);
             let manifest = &self.verify(dir).await?;
             let mut placement = self.target_of(manifest, options).await?;
 
@@ -110,19 +114,77 @@ impl Admin {
         };
 
         let unit = match missing.len() - batch.len() {
-            0 => "shards uploaded".to_owned(),
-            later => format!("shards uploaded, {later} more to follow"),
+            0 => "uploaded".to_owned(),
+            later => format!("uploaded, {later} more shards to follow"),
         };
-        let load = |new: NewGroup| async move {
-            let files = self.retry(|| self.upload(dir, backup, &new)).await?;
-            Ok((files, self.fill(placement, &new, needs_pruning).await?))
+
+        let mut uploads = Vec::new();
+        for new in self.interrupted_uploads(placement, source)?.into_iter().chain(batch) {
+            let Group::Shard(shard) = new.group else { continue };
+            let parent = placement.parent_of(shard, backup.shard_count);
+            let dir = dir.join(shard_dir(parent));
+            let files = &backup.shards[parent];
+            uploads.push(ShardUpload { admin: self, new, shard, backup_id: backup.id, dir, files });
+        }
+        let files: Vec<_> = uploads.iter().map(|upload| upload.files.to_vec()).collect();
+        let on_bytes = self.byte_counter(unit, BackupInfo::new(&files).bytes);
+        let loads =
+            uploads.iter().map(|upload| self.load(upload, placement, needs_pruning, &on_bytes));
+        let running = stream::iter(loads.collect::<Vec<_>>()).buffer_unordered(CONCURRENT_SHARDS);
+        let versions: Vec<Version> = tokio::select! {
+            biased;
+            versions = running.try_collect() => versions?,
+            never = self.directory.follow(POLL_INTERVAL) => never,
         };
-        let loaded = self.for_shards(&unit, batch.into_iter().map(load).collect()).await?;
-        let (files, versions): (Vec<_>, Vec<_>) = loaded.into_iter().unzip();
 
         let latest = versions.into_iter().max_by_key(|version| version.changes);
         self.wait_until_created(latest.unwrap_or(placement.version)).await?;
         Ok(files)
+    }
+
+    /// Assigns one shard, unless that is done, and uploads it. Returns the version that has it.
+    async fn load(
+        &self,
+        upload: &ShardUpload<'_>,
+        placement: &Placement,
+        needs_pruning: bool,
+        on_bytes: &OnBytes,
+    ) -> Result<Version> {
+        let mut version = placement.version;
+        if placement.shards[upload.shard].is_missing() {
+            upload.store_files(on_bytes).await?;
+            version = self.fill(placement, &upload.new, needs_pruning).await?;
+        }
+        upload.import_database(on_bytes).await?;
+        Ok(version)
+    }
+
+    /// Returns the shards that an earlier restore has assigned. They may still wait for their
+    /// databases, so this fails unless their machines are up.
+    fn interrupted_uploads(&self, placement: &Placement, source: Source) -> Result<Vec<NewGroup>> {
+        let mut groups = Vec::new();
+        for (group, assignment) in placement.groups() {
+            if let Some(Origin::Bootstrap { directory_id, source: own }) = assignment.origin
+                && own == source
+            {
+                let mut reports = assignment.hosts().flat_map(|host| self.directory.report(host));
+                let report = reports.find(|report| report.directory_id == directory_id);
+                let is_gone = || {
+                    format!(
+                        "the machine that loads {group} is down or has lost its data: see `cluster status`"
+                    )
+                };
+                let machine =
+                    report.ok_or_else(|| Error::Unavailable(is_gone().into()))?.address.clone();
+                groups.push(NewGroup {
+                    group,
+                    assignment: assignment.clone(),
+                    machine,
+                    directory_id,
+                });
+            }
+        }
+        Ok(groups)
     }
 
     /// Places the first of the `missing` shards, so that no machine has more than one that is not
@@ -169,35 +231,6 @@ impl Admin {
             self.wait_until_created(version).await?;
             Ok(missing)
         })
-    }
-
-    /// Returns the manifest of a backup, after checking the size and the checksum of each file.
-    async fn verify(&self, dir: &DiskPath) -> Result<Manifest> {
-        let path = dir.path.display();
-        let incomplete = |error: Error| {
-            error.map_message(|message| format!("{path} is not a complete backup: {message}"))
-        };
-        let manifest: Manifest = dir.join(MANIFEST).read_json().await.map_err(incomplete)?;
-        ensure!(
-            manifest.format == FORMAT,
-            Storage,
-            "{path} has the unknown format {}",
-            manifest.format
-        );
-        ensure!(
-            manifest.shard_count == manifest.shards.len(),
-            Storage,
-            "the manifest of {path} lacks shards"
-        );
-
-        for (shard, files) in manifest.shards.iter().enumerate() {
-            self.report("shards verified", shard, manifest.shard_count, "");
-            for file in files {
-                let path = &shard_dir(dir, shard).join_checked(&file.name)?;
-                copy(file, path, |offset| path.read_chunk(offset), |_, _| ready(Ok(()))).await?;
-            }
-        }
-        Ok(manifest)
     }
 
     /// Returns the placement of the cluster that receives a backup, and creates it if necessary.
@@ -252,34 +285,6 @@ impl Admin {
         Ok(())
     }
 
-    async fn upload(
-        &self,
-        dir: &DiskPath,
-        backup: &Manifest,
-        new: &NewGroup,
-    ) -> Result<Vec<FileInfo>> {
-        let Group::Shard(shard) = new.group else {
-            return Err(Error::InvalidInput("a backup has only shards".into()));
-        };
-        let parent = self.directory.current()?.parent_of(shard, backup.shard_count);
-        for file in &backup.shards[parent] {
-            let path = &shard_dir(dir, parent).join_checked(&file.name)?;
-            let write = |offset, data| async move {
-                let request = Upload {
-                    directory_id: new.directory_id,
-                    backup_id: backup.id,
-                    shard,
-                    file: file.name.clone(),
-                    offset,
-                    data,
-                };
-                call(&self.directory.runtime, &new.machine, &request).await
-            };
-            copy(file, path, |offset| path.read_chunk(offset), write).await?;
-        }
-        Ok(backup.shards[parent].clone())
-    }
-
     async fn fill(
         &self,
         placement: &Placement,
@@ -332,7 +337,8 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
     ensure!(
         cluster.restoring.is_none_or(|id| id == backup.id),
         InvalidInput,
-        "the cluster is restoring another backup"
+        "the cluster is restoring another backup: complete that, or start over with empty data \
+         directories"
     );
     ensure!(
         cluster.first_cluster_id == backup.first_cluster_id,

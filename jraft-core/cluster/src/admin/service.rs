@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use jraft_core::Runtime;
+use jraft_core::backup::OnBytes;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 
@@ -49,8 +51,10 @@ pub struct Progress<'a> {
     pub unit: &'a str,
     /// The count so far.
     pub done: usize,
-    /// The count at the end.
+    /// The count at the end. It is 0 for the bytes of a backup, whose size is not known in advance.
     pub total: usize,
+    /// Whether these count bytes. `unit` is then a word such as "verified".
+    pub is_bytes: bool,
     /// Why the operation may not advance, or `""`.
     pub problem: &'a str,
 }
@@ -86,6 +90,12 @@ impl Admin {
     #[must_use = "this returns the modified handle"]
     pub fn on_progress(self, callback: impl Fn(Progress<'_>) + Send + Sync + 'static) -> Self {
         Self { on_progress: Arc::new(callback), ..self }
+    }
+
+    /// Returns whether any seed responds as a machine of a sharded cluster, created or not.
+    pub async fn is_cluster(&self) -> bool {
+        self.directory.refresh().await;
+        self.directory.reports().values().any(Result::is_ok)
     }
 
     /// Returns the state of all machines and groups. This needs no quorum.
@@ -163,8 +173,25 @@ impl Admin {
     /// Passes the progress to the callback, unless there is nothing to count.
     pub(super) fn report(&self, unit: &str, done: usize, total: usize, problem: &str) {
         if total > 0 {
-            (self.on_progress)(Progress { unit, done, total, problem });
+            (self.on_progress)(Progress { unit, done, total, is_bytes: false, problem });
         }
+    }
+
+    /// Returns a function that adds up bytes, and passes their sum to the callback.
+    pub(super) fn byte_counter(&self, unit: impl Into<String>, total: u64) -> OnBytes {
+        let on_progress = Arc::clone(&self.on_progress);
+        let unit = unit.into();
+        let sum = AtomicU64::new(0);
+        Arc::new(move |bytes| {
+            let done = (sum.fetch_add(bytes, Ordering::Relaxed) + bytes) as usize;
+            on_progress(Progress {
+                unit: &unit,
+                done,
+                total: total as usize,
+                is_bytes: true,
+                problem: "",
+            });
+        })
     }
 
     /// Repeats `step` for [`RETRY_TIME`] after its first failure, unless a retry cannot succeed.

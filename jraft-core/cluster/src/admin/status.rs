@@ -242,7 +242,9 @@ fn group_problem(survey: &Survey, group: Group, assignment: &Assignment) -> Opti
     }
     if assignment.is_missing() {
         return Some(match restoring {
-            Some(_) => "not restored yet".into(),
+            Some(_) => {
+                "not restored yet; if `cluster restore` was interrupted, run it again".into()
+            }
             None => "no data until `cluster restore` or `cluster recreate`".into(),
         });
     }

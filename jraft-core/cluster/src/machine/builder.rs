@@ -278,6 +278,7 @@ impl ClusterBuilder {
                 directory,
                 placement: Watch::default(),
                 replicas: Mutex::default(),
+                imports: Mutex::default(),
                 problems: Mutex::default(),
                 unprobed_for: Mutex::default(),
                 report: Mutex::new(report.into()),

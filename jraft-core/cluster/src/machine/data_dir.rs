@@ -4,14 +4,15 @@
 //! machine.json   its identity, and its copy of the placement
 //! LOST           exists once it was declared lost
 //! raft/          the logs, snapshots and databases of its replicas
-//! restore/       the backups of shards that it is to bootstrap
+//! restore/       the backups of shards that it is to bootstrap, without their databases
 //! ```
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use jraft_core::backup::{OpenDatabase, StoppedDirectory};
 use jraft_core::members::Endpoint;
-use jraft_core::storage::DiskLock;
+use jraft_core::storage::{Disk, DiskLock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -190,4 +191,19 @@ pub(crate) async fn readdress_directory(
     dir.address = address;
     dir.save(Some(Membership { id, placement: placement.into() })).await?;
     Ok(dir.address)
+}
+
+/// Opens the data directory of a stopped machine for a backup. Also returns its placement.
+pub(crate) async fn open_stopped(
+    root: DiskPath,
+    open_database: OpenDatabase,
+) -> Result<(Arc<Placement>, StoppedDirectory)> {
+    let Stored { membership, .. } = root.join(FILE).read_json().await?;
+    let not_joined = || format!("the machine of {} has not joined a cluster", root.path.display());
+    let placement = membership.ok_or_else(|| Error::InvalidInput(not_joined().into()))?.placement;
+    placement.validate().map_err(Error::storage)?;
+
+    let raft = root.path.join("raft");
+    let open = move |_: &dyn Disk| StoppedDirectory::open(&raft, open_database);
+    Ok((placement, root.runtime.with_disk(open).await??))
 }

@@ -3,26 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use jraft_core::client::Request;
 use jraft_core::rpc::Identity;
-use jraft_core::snapshot::{SnapshotFile, SnapshotFiles, SnapshotTable, encode_table};
-use jraft_core::{LogIndex, Node};
 
 use super::host::Host;
+use super::import;
 use super::membership::confirm_removal;
 use crate::app::Sharded;
 use crate::error::{Error, ErrorDetails, Result, ensure};
-use crate::files::read_chunk;
 use crate::placement::{Assignment, Placement, Version};
-use crate::protocol::{
-    FileInfo, Install, Probe, ProbeResponse, ReadSnapshot, ReleaseSnapshot, Rpc,
-};
-use crate::protocol::{SaveSnapshot, SavedSnapshot, Upload, encode, is_trusted};
+use crate::protocol::{Install, Probe, ProbeResponse, Rpc, Upload, encode, is_trusted};
 use crate::sync::timeout;
-
-/// How long a snapshot is kept after its last use, in case its backup was interrupted.
-const SNAPSHOT_IDLE_TIME: Duration = Duration::from_secs(120);
 
 type Sender = Option<Arc<Identity>>;
 
@@ -39,9 +30,7 @@ fn register_handlers(host: &Arc<Host>, allows_client: AllowsClient) -> Result<()
     serve(host, move |host, request, sender| probe(host, request, sender, allows_client))?;
     serve(host, |host, request, _| async move { confirm_removal(&host, request).await })?;
     serve(host, install)?;
-    serve(host, save_snapshot)?;
-    serve(host, read_snapshot)?;
-    serve(host, release_snapshot)?;
+    serve(host, |host, chunk, _| async move { import::receive(&host, chunk).await })?;
     serve(host, upload)
 }
 
@@ -102,58 +91,6 @@ async fn install(host: Arc<Host>, Install(placement): Install, _: Sender) -> Res
 
     let adopted = timeout(&host.env, Install::TIMEOUT / 2, host.wait_until(is_installed)).await;
     ensure!(adopted.is_some(), Unavailable, "it has not adopted the placement");
-    Ok(())
-}
-
-async fn save_snapshot(
-    host: Arc<Host>,
-    SaveSnapshot(group): SaveSnapshot,
-    _: Sender,
-) -> Result<SavedSnapshot> {
-    let node = host.node(&group)?;
-    // After a linearizable read, all acknowledged writes are applied.
-    node.read(|| ()).await?;
-    let index = node.snapshot().await?.index;
-
-    // The shard has another name in the cluster that restores it.
-    let table = SnapshotTable { group: None, ..saved(&node, index).await?.table().clone() };
-    let files = table.files.iter().map(file_info).collect::<Result<_>>()?;
-    let table = encode_table(&table).map_err(|reason| Error::Failed(reason.into()))?;
-    Ok(SavedSnapshot { index, table: table.into(), files })
-}
-
-fn file_info(file: &SnapshotFile) -> Result<FileInfo> {
-    let (bytes, crc32) =
-        file.size_and_crc.ok_or_else(|| Error::Failed("a file has no checksum".into()))?;
-    Ok(FileInfo { name: file.name.clone(), bytes, crc32 })
-}
-
-/// Returns the snapshot that was saved at `index`, and keeps it for [`SNAPSHOT_IDLE_TIME`].
-async fn saved(node: &Node, index: LogIndex) -> Result<Arc<dyn SnapshotFiles>> {
-    let files = node.backup().await.filter(|files| files.table().last.id.index == index);
-    let files = files.ok_or_else(|| {
-        Error::Unavailable("a restart or another backup has replaced the snapshot".into())
-    })?;
-    node.keep_backup_for(SNAPSHOT_IDLE_TIME);
-    Ok(files)
-}
-
-async fn read_snapshot(host: Arc<Host>, request: ReadSnapshot, _: Sender) -> Result<Bytes> {
-    let ReadSnapshot { group, index, file, offset } = request;
-    let files = saved(&host.node(&group)?, index).await?;
-    host.runtime
-        .with_disk(move |_| read_chunk(|buffer| files.read_at(&file, offset, buffer)))
-        .await?
-}
-
-async fn release_snapshot(
-    host: Arc<Host>,
-    ReleaseSnapshot(group, index): ReleaseSnapshot,
-    _: Sender,
-) -> Result<()> {
-    let node = host.node(&group)?;
-    saved(&node, index).await?;
-    node.keep_backup_for(Duration::ZERO);
     Ok(())
 }
 

@@ -1,11 +1,13 @@
 //! The state that the tasks of a machine share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_core::env::{Env, MonoTime};
 use jraft_core::members::Endpoint;
+use jraft_core::snapshot::PipeWriter;
 use jraft_core::{GroupId, Node, NodeOptions, Runtime};
 use parking_lot::Mutex;
 
@@ -37,6 +39,8 @@ pub(super) struct Host {
     pub(super) placement: Watch<Option<Arc<Placement>>>,
     /// The replicas that are stored here or are about to be, each with its node while that runs.
     pub(super) replicas: Mutex<BTreeMap<Group, Option<Node>>>,
+    /// The imports of the shards whose replicas are starting.
+    pub(super) imports: Mutex<BTreeMap<usize, Weak<Import>>>,
     /// The groups for which the last attempt of a step has failed.
     pub(super) problems: Mutex<BTreeMap<Group, Problem>>,
     /// The time since another machine has last probed this one.
@@ -44,11 +48,28 @@ pub(super) struct Host {
     pub(super) report: Mutex<Arc<Report>>,
 }
 
+/// The import of one start of a replica. Dropping it fails that start.
+pub(super) struct Import {
+    pub(super) backup_id: Option<u64>,
+    /// Set once the replica has asked for its database, which proves that it has none.
+    pub(super) is_needed: Arc<AtomicBool>,
+    pub(super) upload: tokio::sync::Mutex<Upload>,
+}
+
+/// The progress of the database file of an [`Import`].
+pub(super) struct Upload {
+    /// `None` after the end of the file.
+    pub(super) writer: Option<PipeWriter>,
+    pub(super) offset: u64,
+    pub(super) received_at: MonoTime,
+}
+
 /// A step that keeps failing.
 pub(super) struct Problem {
     since: MonoTime,
-    /// The latest error, once the step has failed for [`REPORT_AFTER`].
-    reported: Option<String>,
+    last_error: String,
+    /// Whether the step has failed for [`REPORT_AFTER`].
+    is_reported: bool,
 }
 
 impl Host {
@@ -94,15 +115,19 @@ impl Host {
             return true;
         };
 
-        let problem = problems.entry(group).or_insert(Problem { since: now, reported: None });
-        if now.since(problem.since) >= REPORT_AFTER {
-            let message = format!("cannot {action}: {error}");
-            if problem.reported.is_none() {
-                slog::warn!(self.env.log, "{group}: {message}");
-            }
-            problem.reported = Some(message);
+        let new = Problem { since: now, last_error: String::new(), is_reported: false };
+        let problem = problems.entry(group).or_insert(new);
+        problem.last_error = format!("cannot {action}: {error}");
+        if now.since(problem.since) >= REPORT_AFTER && !problem.is_reported {
+            slog::warn!(self.env.log, "{group}: {}", problem.last_error);
+            problem.is_reported = true;
         }
         false
+    }
+
+    /// Returns the error of the last attempt of a step, even if it is not reported yet.
+    pub(super) fn last_error(&self, group: Group) -> Option<String> {
+        self.problems.lock().get(&group).map(|problem| problem.last_error.clone())
     }
 
     /// Returns the error of each step that has failed for [`REPORT_AFTER`].
@@ -110,7 +135,8 @@ impl Host {
         let problems = self.problems.lock();
         problems
             .iter()
-            .filter_map(|(group, problem)| Some((*group, problem.reported.clone()?)))
+            .filter(|(_, problem)| problem.is_reported)
+            .map(|(group, problem)| (*group, problem.last_error.clone()))
             .collect()
     }
 

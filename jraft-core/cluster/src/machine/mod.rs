@@ -6,6 +6,7 @@
 //! | `lifecycle` | joining, following the placement, and leaving |
 //! | `replica` | starting and deleting one replica, with the applications in `services` |
 //! | `membership` | how the leader of a group changes its members |
+//! | `import` | how the first replica of a restored shard receives its database |
 //! | `pruning` | how a shard that was restored from a larger one deletes the data of other slots |
 //! | `controller` | the tasks of the placement group's leader |
 //! | `upgrade` | when the shards raise their application version |
@@ -17,6 +18,7 @@ mod controller;
 mod data_dir;
 mod handlers;
 mod host;
+mod import;
 mod lifecycle;
 mod membership;
 mod monitor;
@@ -26,5 +28,5 @@ mod services;
 mod upgrade;
 
 pub use self::builder::{Cluster, ClusterBuilder};
-pub(crate) use self::data_dir::readdress_directory;
+pub(crate) use self::data_dir::{open_stopped, readdress_directory};
 pub use self::monitor::describe_metrics;

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::{Configuration, GroupId, Node, PeerId, RaftError, RaftGroupService, Status};
+use jraft_core::{
+    Configuration, GroupId, LogId, Node, PeerId, RaftError, RaftGroupService, Status,
+};
 use slog::info;
 
 use super::host::{Host, INTERVAL};
+use super::import::start_with_import;
 use super::membership::{self, NO_HISTORY};
 use super::services::{self, Mode, Service, StartShard};
 use super::upgrade::version_limit;
@@ -62,6 +65,9 @@ async fn run_once(
     mode: Mode,
 ) -> Result<bool> {
     let Service { node, tasks, destroy } = service;
+    if is_abandoned(&*host.placement()?, group, &node) {
+        return Ok(delete(host, group, node.group(), destroy).await && !is_hosted(host, group));
+    }
     host.on_replica_started(group, &node);
     // The replica has persisted its own copy of the backup.
     delete_upload(host, group, origin).await;
@@ -115,6 +121,16 @@ pub(super) async fn delete_upload(host: &Host, group: Group, origin: Option<&Ori
     }
 }
 
+/// Returns whether a replica has only the log of a lost shard, which the operator has replaced. The
+/// entries of the new shard have higher terms.
+fn is_abandoned(placement: &Placement, group: Group, node: &Node) -> bool {
+    let last_log = node.status().last_log;
+    let is_replaced = placement.assignment(group).is_some_and(|assignment| {
+        !assignment.is_missing() && LogId::NONE < last_log && last_log <= assignment.abandoned_log
+    });
+    is_replaced && node.report().lost_database
+}
+
 fn is_hosted(host: &Host, group: Group) -> bool {
     let Ok(placement) = host.placement() else { return false };
     placement.assignment(group).is_some_and(|assignment| assignment.is_hosted_on(&host.me))
@@ -149,19 +165,23 @@ async fn start(
         .listen(host.listen.to_string())
         .data_dir(host.data.raft())
         .options(host.options.clone());
+    let mut backup_id = None;
     if let Some(Origin::Bootstrap {
         source: source @ (Source::Empty | Source::Backup(_)), ..
     }) = origin
     {
         builder = builder.initial_conf(host.me.to_string());
-        if let (Source::Backup(backup_id), Group::Shard(shard)) = (source, group) {
-            builder = builder.recover_from(host.data.upload(*backup_id, shard).path);
+        if let (Source::Backup(id), Group::Shard(shard)) = (source, group) {
+            builder = builder.recover_from(host.data.upload(*id, shard).path);
+            backup_id = Some(*id);
         }
     }
     match group {
         Group::Placement => services::start_placement(host, builder).await,
         Group::Shard(shard) => {
-            start_shard(builder.version_limit(version_limit(host)), shard, mode).await
+            let builder = builder.version_limit(version_limit(host));
+            let start = |builder| start_shard(builder, shard, mode);
+            start_with_import(host, shard, name, backup_id, builder, start).await
         }
     }
 }
@@ -187,6 +207,7 @@ async fn serve(
         _ = host.wait_until(is_superseded) => Ok(End::Superseded),
         _ = host.wait_until(has_new_origin) => Ok(End::Restart),
         _ = host.wait_until(|newest| Mode::of(newest, group) != mode) => Ok(End::Restart),
+        _ = host.wait_until(|newest| is_abandoned(newest, group, node)) => Ok(End::Restart),
         error = wait_for_failure(node) => Err(error),
         result = run_until_removed(host, group, node) => result.map(|()| End::Removed),
     }
@@ -250,7 +271,8 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
-        } else if is_hosted(host, group) {
+        } else if is_hosted(host, group) || node.report().open_exports > 0 {
+            // A backup that reads a removed replica would have to start again.
             host.problems.lock().remove(&group);
         } else {
             let result = confirm_removal(host, group, node).await;

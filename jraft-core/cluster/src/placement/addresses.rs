@@ -1,6 +1,7 @@
 //! Replaces the addresses of the machines in a placement. `admin::readdress` has the procedure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use jraft_core::members::Endpoint;
 use serde::{Deserialize, Serialize};
@@ -35,9 +36,14 @@ impl AddressMapping {
         self.0.get(address) == Some(address)
     }
 
+    /// Returns the address that replaces `old`, or `old` if it is not listed.
+    pub(crate) fn new_address<'a>(&'a self, old: &'a Endpoint) -> &'a Endpoint {
+        self.0.get(old).unwrap_or(old)
+    }
+
     /// Returns a number with which machines compare their mappings.
     pub(crate) fn checksum(&self) -> u32 {
-        crc32fast::hash(list(self.0.iter().map(|(old, new)| format!("{old}={new}"))).as_bytes())
+        crc32fast::hash(self.to_string().as_bytes())
     }
 
     fn reversed(&self) -> Self {
@@ -50,7 +56,7 @@ impl AddressMapping {
 
     /// Replaces the addresses in `placement`, and `own`.
     fn apply(&self, placement: &mut Placement, own: &mut Endpoint) {
-        let replace = |address: &Endpoint| self.0.get(address).unwrap_or(address).clone();
+        let replace = |address: &Endpoint| self.new_address(address).clone();
         *own = replace(own);
         for (address, machine) in std::mem::take(&mut placement.machines) {
             placement.machines.insert(replace(&address), machine);
@@ -63,6 +69,13 @@ impl AddressMapping {
                 *voters = voters.iter().map(replace).collect();
             }
         }
+    }
+}
+
+impl fmt::Display for AddressMapping {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let pairs: Vec<_> = self.0.iter().map(|(old, new)| format!("{old}={new}")).collect();
+        f.write_str(&pairs.join(","))
     }
 }
 

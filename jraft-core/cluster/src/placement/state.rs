@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jraft_core::GroupId;
+use jraft_core::LogId;
 use jraft_core::members::Endpoint;
 use serde::{Deserialize, Serialize};
 
@@ -193,6 +194,9 @@ pub struct Assignment {
     pub(crate) origin: Option<Origin>,
     /// Whether the shard was restored from a larger one, and may still have data of other slots.
     pub(crate) needs_pruning: bool,
+    /// The newest log that a recovery has found of a shard without any database, or
+    /// [`LogId::NONE`]. Such replicas are deleted once the shard is restored or recreated.
+    pub(crate) abandoned_log: LogId,
 }
 
 /// How a group gets its first leader. Any other replica starts empty, and waits to be added.

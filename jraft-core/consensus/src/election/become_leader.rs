@@ -72,6 +72,9 @@ impl NodeState {
 
         let leadership = self.leadership.take().expect("the node must be the leader");
         leadership.rounds.reject(&Reason::NotLeader, step);
+        if let Some(hold) = leadership.hold {
+            hold.end(Reason::NotLeader, step);
+        }
         // Keep the cluster version that this leader computed until the next leader announces one.
         self.retain_cluster_version();
         // Tasks that are still uncommitted become orphans: their outcome depends on the next

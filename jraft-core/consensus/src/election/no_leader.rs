@@ -396,8 +396,8 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
     }
 }
 
-const SWAP_ADVICE: &str = ". Stop the nodes and give each one its own data directory. If the members have new addresses, see \"Address changes\" in \
-    docs/operations.md";
+const SWAP_ADVICE: &str = ". If the members have new addresses, see \"Address changes\" in \
+    docs/operations.md. Otherwise stop the nodes and give each one its own data directory";
 const REMOVED_ADVICE: &str = ". This node was probably removed from the group. To add it again, discard its data for this group \
  (see \"Discarding a member's data\" in docs/operations.md), start it without initial members, and \
  run `jraft-admin .. add`";

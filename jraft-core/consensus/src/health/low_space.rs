@@ -5,6 +5,10 @@
 //! accepts commands while the responsive voters with enough space are a quorum, and otherwise only
 //! those that free space. One small disk therefore does not stop the group: that member fills up,
 //! and then waits for space (`full_disk`).
+//!
+//! While a database is exported, its store cannot reuse the space of changed rows. A leader that
+//! runs low on space during an export therefore rejects commands too. Otherwise a high rate of
+//! writes could abort every repair and every backup.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
@@ -39,8 +43,24 @@ impl NodeState {
         self.leadership.as_ref().is_some_and(|leader| leader.reports.is_low_on_space(peer))
     }
 
+    /// Returns the error for a command that does not free space, if an export needs the rest.
+    pub(super) fn space_shortage_during_export(&self) -> Option<Status> {
+        let is_exporting = self.leadership.is_some() && self.snapshots.activity.open_exports > 0;
+        (is_exporting && self.health.disk.is_low_on_space).then(|| {
+            let message = format!(
+                "the disk of {} is almost full (option `min_free_disk_bytes`), so the group accepts \
+                 only commands that free space, at least until a repair or a backup has finished",
+                self.me()
+            );
+            Status::new(RaftError::ENOSPC, message)
+        })
+    }
+
     /// Returns the error for a command that does not free space, if this leader must reject it.
     pub fn space_shortage(&self, now: MonoTime) -> Option<Status> {
+        if let Some(error) = self.space_shortage_during_export() {
+            return Some(error);
+        }
         let voters = &self.conf.conf;
         let low = voters.peers().iter().find(|peer| self.is_low_on_space(peer))?;
         let has_space = |peer: &&PeerId| self.is_alive(peer, now) && !self.is_low_on_space(peer);

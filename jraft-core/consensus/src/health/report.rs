@@ -29,6 +29,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         group_time_ms: None,
         leader_age_ms: 0,
         full_snapshot: LogIndex::ZERO,
+        open_exports: 0,
         failure_tolerance: None,
         warnings: Vec::new(),
         state_divergence: None,
@@ -69,6 +70,10 @@ impl NodeState {
         report.warnings =
             warnings.into_iter().flatten().map(|warning| warning.message().to_owned()).collect();
 
+        report.app_failures.extend(self.stalled_save_reason().map(|reason| reason.to_string()));
+        let shortage = self.space_shortage_during_export();
+        report.app_failures.extend(shortage.map(|error| error.message().to_owned()));
+        report.open_exports = self.snapshots.activity.open_exports;
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();

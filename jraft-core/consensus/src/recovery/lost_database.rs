@@ -1,5 +1,8 @@
 //! The repair of a node whose state machine is on disk, and whose database is lost or stale.
 //!
+//! A node that has discarded its database for a [stream](crate::snapshot::stream) is in this state
+//! too. It reports its commit index in place of that of its checkpoint.
+//!
 //! The node cannot rebuild the state, because the log before its checkpoint is compacted. Its term,
 //! vote and log are intact, however, so it has not lost data in the sense of `readmission`.
 //!
@@ -27,9 +30,10 @@ impl NodeState {
         self.membership.lost_database.clone().map(Reason::DatabaseLost)
     }
 
-    /// Returns the index of the latest checkpoint, if the database that it describes is lost.
+    /// If this node waits for a repair, returns the index after which the snapshot must end.
     pub(crate) fn lost_checkpoint(&self) -> Option<LogIndex> {
-        self.membership.lost_database.is_some().then_some(self.snapshots.last.index)
+        let is_lost = self.membership.lost_database.is_some();
+        is_lost.then(|| self.snapshots.last.index.max(self.committed()))
     }
 
     /// Reports a lost database at startup.

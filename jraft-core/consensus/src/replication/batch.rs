@@ -168,7 +168,7 @@ impl NodeState {
             step.push(Effect::BatchRejected { responder: batch.responder, reason });
             return;
         }
-        if self.setup.evaluates_on_leader() {
+        if self.queues_proposals() {
             self.leadership.required_mut().rounds.push_batch(batch);
             return;
         }

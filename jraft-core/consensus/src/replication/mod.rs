@@ -63,6 +63,7 @@ pub(crate) mod commit_broadcast;
 pub(crate) mod contact;
 pub(crate) mod deferred;
 pub(crate) mod flow_control;
+pub mod hold;
 pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;

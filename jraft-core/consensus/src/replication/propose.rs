@@ -21,7 +21,7 @@ impl NodeState {
             }
             return;
         }
-        if self.setup.evaluates_on_leader() {
+        if self.queues_proposals() {
             self.queue_tasks(tasks, step);
             return;
         }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
-use jraft_spi::{Cause, LogId, LogIndex, Status};
+use jraft_spi::{Cause, LogEntry, LogId, LogIndex, Status};
 
 use super::batch::{AppendedBatch, BatchError, BatchResponder, CommandBatch};
 use crate::completion::ProposedTask;
@@ -191,6 +191,11 @@ impl NodeState {
         self.leadership.as_ref().is_some_and(|leader| leader.rounds.evaluation != Evaluation::Idle)
     }
 
+    /// Returns whether new proposals wait in the queue, instead of being appended at once.
+    pub(super) fn queues_proposals(&self) -> bool {
+        self.setup.evaluates_on_leader() || self.is_holding_commands()
+    }
+
     /// Fails if this leader's queue has no room. Senders give up on a slow round and send new
     /// batches, so their own limits do not bound the queue.
     pub(super) fn check_room_in_queue(&self) -> Result<(), Reason> {
@@ -229,7 +234,8 @@ impl NodeState {
         }
 
         let base = self.log.last();
-        let can_start = self.committed() == base.index && !self.is_log_full();
+        let can_append = !self.is_log_full() && !self.is_holding_commands();
+        let can_start = self.committed() == base.index && can_append;
         let rounds = &mut self.leadership.required_mut().rounds;
         if can_start && rounds.evaluation == Evaluation::Idle {
             rounds.evaluation = Evaluation::Running(base);
@@ -271,6 +277,26 @@ impl NodeState {
         self.leadership.required_mut().rounds.remove_appended(base, count, step);
     }
 
+    /// Appends what has waited during a [hold](super::hold), in a group that has no rounds.
+    pub(super) fn append_queue_unchanged(&mut self, step: &mut Step) {
+        if self.queued_bytes() == 0 {
+            return;
+        }
+        if let Some(reason) = self.round_rejection_reason() {
+            self.reject_queue(&reason, step);
+            return;
+        }
+
+        let has_checksums = self.setup.options.raft.enable_log_entry_checksum;
+        let with_checksum =
+            |data: &Bytes| (data.clone(), has_checksums.then(|| LogEntry::data_checksum(data)));
+        let queued = &self.leadership.required().rounds.payloads;
+        let count = queued.len();
+        let base = self.log.last();
+        self.append_payloads(queued.iter().map(with_checksum).collect(), step);
+        self.leadership.required_mut().rounds.remove_appended(base, count, step);
+    }
+
     /// Rejects the queue. If rounds keep failing, as when another process has locked this member's
     /// database, also transfers the leadership.
     fn on_evaluation_failed(&mut self, status: &Status, step: &mut Step) {
@@ -285,7 +311,7 @@ impl NodeState {
 
     /// Returns why this leader cannot append a round. A log that only fills its memory is no
     /// reason, because it shrinks as soon as the last round is applied.
-    fn round_rejection_reason(&self) -> Option<Reason> {
+    pub(super) fn round_rejection_reason(&self) -> Option<Reason> {
         self.proposal_rejection_reason().filter(|reason| !matches!(reason, Reason::LogFull(_)))
     }
 

@@ -112,7 +112,12 @@ impl NodeState {
     /// Returns the latest full snapshot, if a peer could continue from it with the log.
     pub(super) fn sendable_snapshot(&self) -> Option<LogId> {
         let last = self.snapshots.last_full();
-        (last != LogId::NONE && last.index.next() >= self.log.first()).then_some(last)
+        (!self.streams_snapshots() && self.can_continue_from(last)).then_some(last)
+    }
+
+    /// Returns whether the log has all entries after a snapshot that ends at `last`.
+    pub(super) fn can_continue_from(&self, last: LogId) -> bool {
+        last != LogId::NONE && last.index.next() >= self.log.first()
     }
 
     /// Like [`Self::can_save_snapshot`]. A full snapshot of a database can fail, for example for

@@ -111,10 +111,12 @@ impl NodeState {
     }
 
     /// Returns whether a snapshot can be saved. That requires snapshot support, a running state
-    /// machine, and no recent failure to save.
+    /// machine with its database, and no save that is stalled or has recently failed.
     pub(crate) fn can_save_snapshot(&self, now: MonoTime) -> bool {
         self.snapshots.supported
             && self.health.halt.is_none()
+            && self.membership.lost_database.is_none()
+            && self.snapshots.activity.stalled_for.is_none()
             && now >= self.snapshots.no_save_before
     }
 

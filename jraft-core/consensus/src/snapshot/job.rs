@@ -100,6 +100,7 @@ impl NodeState {
 
         let Some(job) = self.snapshots.current_job(job_id) else { return };
         match event {
+            SnapshotEvent::ReadyToImport => self.on_ready_to_import(job_id, step),
             SnapshotEvent::Written(last_index) => {
                 job.stage = Stage::Publishing;
                 let is_install = job.is_install();
@@ -196,6 +197,7 @@ impl NodeState {
         // The leader decides when to repeat an install. It must not delay this node's saves, which
         // a peer needs at once if this node becomes the leader.
         if let Some(install) = job.and_then(|job| job.install) {
+            self.on_install_failed(&reason.status(), step.now);
             step.reject(install.reply, reason);
             return;
         }
@@ -244,7 +246,9 @@ impl NodeState {
             self.on_log_divergence(&request.server, last.index, reply, step);
             return;
         }
-        if !self.is_beyond_commit(last.index) {
+        // A retry must not be acknowledged before the database has persisted the snapshot.
+        let is_importing = self.streams_snapshots() && self.snapshots.is_installing();
+        if !self.needs_snapshot_at(last) && !is_importing {
             let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
             self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
             return;
@@ -256,8 +260,13 @@ impl NodeState {
 
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
-            let install = Some(Install { last, reply });
-            let job_id = self.snapshots.start_job(SnapshotKind::Full, install, step.now);
+            let install = Some(Install { last, term: self.term, reply });
+            let kind = if self.streams_snapshots() {
+                SnapshotKind::Checkpoint
+            } else {
+                SnapshotKind::Full
+            };
+            let job_id = self.snapshots.start_job(kind, install, step.now);
             let work = SnapshotWork::Fetch { last: request.last, uri: request.uri };
             step.push(Effect::Snapshot(job_id, work));
         }
@@ -268,6 +277,10 @@ impl NodeState {
     fn on_reservation(&self, leader: Endpoint, reply: ReplyTo, step: &mut Step) {
         if !self.snapshots.supported {
             step.reject(reply, Reason::SnapshotsUnsupported);
+            return;
+        }
+        if let Some(reason) = self.install_delay_reason(step.now) {
+            step.reject(reply, reason);
             return;
         }
         match &self.snapshots.job {
@@ -326,7 +339,7 @@ impl NodeState {
 
     /// Completes the install. The response is sent once the log changes are durable.
     fn complete_install(&mut self, step: &mut Step) {
-        let Some(Install { last, reply }) = self.snapshots.finish_job(step.now) else { return };
+        let Some(Install { last, reply, .. }) = self.snapshots.finish_job(step.now) else { return };
         step.record(LogEvent::SnapshotInstalled(last));
         let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
@@ -367,4 +380,4 @@ fn reject_install_during_save(save: &Job, reply: ReplyTo, step: &mut Step) {
 }
 
 /// Delay before the next automatic snapshot after a failure. Explicit requests are not delayed.
-const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);
+pub(super) const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);

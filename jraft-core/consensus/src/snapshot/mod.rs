@@ -11,6 +11,8 @@
 //! | `send.rs` | the leader's side of an install |
 //! | `request.rs` | the callers that wait for a snapshot |
 //! | `checkpoint.rs` | state machines on disk |
+//! | `stream.rs` | the install of a `StoredApp`, which needs no copy of the database |
+//! | `activity.rs` | stalled saves |
 //!
 //! Paths that begin with `node/` are in `jraft-core`.
 //!
@@ -57,6 +59,8 @@
 //! snapshot without the application's files, which is written after the database has been fsynced.
 //! It takes the same path as any other saved snapshot, but is never sent.
 //!
+//! A `StoredApp` sends its database as a [`stream`]. For any other state machine on disk:
+//!
 //! A full snapshot is saved only for a peer or on request. Whether it was saved or installed, a
 //! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed.
 //! After a crash before that checkpoint, the node loads the snapshot again.
@@ -65,18 +69,21 @@
 //! checkpoint that becomes due meanwhile therefore *suspends* that job: its files continue to be
 //! written, but it is published only after the checkpoint.
 
+pub mod activity;
 pub mod checkpoint;
 pub(crate) mod compaction;
 pub mod job;
 pub(crate) mod request;
 pub(crate) mod send;
+pub mod stream;
 
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::snapshot::SnapshotTable;
-use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
+use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
+use self::activity::SaveActivity;
 use self::checkpoint::{Checkpoints, Database, DatabaseState, KeptSnapshot, SnapshotKind};
 use super::effect::{ReplyTo, SentRequest, SnapshotEvent, SnapshotResponder};
 use super::ids::JobId;
@@ -147,6 +154,9 @@ pub(crate) struct Snapshots {
     pub(crate) requests: Vec<SnapshotRequest>,
     /// No automatic snapshot is saved before this time.
     pub(crate) no_save_before: MonoTime,
+    /// No download is reserved before this time.
+    no_install_before: MonoTime,
+    pub(crate) activity: SaveActivity,
     /// When the last snapshot was saved or installed, or the node started.
     pub(crate) last_completed_at: MonoTime,
     /// The duration of the last save.
@@ -183,6 +193,8 @@ pub enum SnapshotPurpose {
     Backup,
     /// This queued transfer has acquired its slots.
     Transfer(Box<SentRequest>),
+    /// Likewise, and it has captured the state at this entry for a [`stream`].
+    Stream(Box<SentRequest>, LogId),
     /// The node is shutting down, and the state is on disk.
     Shutdown,
 }
@@ -238,6 +250,8 @@ pub(crate) enum Stage {
 #[derive(Debug)]
 pub(crate) struct Install {
     pub(crate) last: LogId,
+    /// The term of the leader from which the snapshot is downloaded.
+    pub(crate) term: Term,
     pub(crate) reply: ReplyTo,
 }
 
@@ -261,6 +275,8 @@ impl Snapshots {
             job_count: 0,
             requests: Vec::new(),
             no_save_before: now,
+            no_install_before: now,
+            activity: SaveActivity::default(),
             last_completed_at: now,
             save_duration: None,
             install_duration: None,

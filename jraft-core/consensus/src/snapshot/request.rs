@@ -29,7 +29,13 @@ impl NodeState {
         // `Ok(None)` means that a snapshot must be saved first.
         let result = match &purpose {
             SnapshotPurpose::Backup => self.keep_backup(applied, step),
-            SnapshotPurpose::Transfer(sent) => self.start_snapshot_transfer(sent, applied, step),
+            SnapshotPurpose::Transfer(sent) => {
+                self.start_snapshot_transfer(sent, self.sendable_snapshot(), applied, step)
+            }
+            SnapshotPurpose::Stream(sent, last) => {
+                let captured = self.can_continue_from(*last).then_some(*last);
+                self.start_snapshot_transfer(sent, captured, applied, step)
+            }
             SnapshotPurpose::Shutdown => self.final_checkpoint(applied),
         };
         if let Some(result) = result.transpose() {
@@ -41,6 +47,7 @@ impl NodeState {
             match purpose {
                 SnapshotPurpose::Backup => self.save_snapshot(SnapshotKind::Full, step),
                 SnapshotPurpose::Transfer(_) => self.save_snapshot_for_transfer(step),
+                SnapshotPurpose::Stream(..) => unreachable!("a stream needs no save"),
                 SnapshotPurpose::Shutdown => self.save_snapshot(SnapshotKind::Checkpoint, step),
             }
         }
@@ -120,6 +127,16 @@ impl NodeState {
                 let applied = applied.max(self.snapshots.last.index);
                 self.on_snapshot_request(purpose, responder, applied, step);
             }
+        }
+    }
+
+    /// Fails the transfers that wait for a save. The other callers keep waiting.
+    pub(super) fn reject_transfer_requests(&mut self, reason: &Reason, step: &mut Step) {
+        let is_transfer =
+            |request: &mut SnapshotRequest| matches!(request.purpose, SnapshotPurpose::Transfer(_));
+        for SnapshotRequest { responder, .. } in self.snapshots.requests.extract_if(.., is_transfer)
+        {
+            step.push(Effect::RespondSnapshot { responder, result: Err(reason.clone()) });
         }
     }
 

@@ -121,19 +121,20 @@ fn is_responsive(replicator: &Replicator, timing: &Timing, now: MonoTime) -> boo
 }
 
 impl NodeState {
-    /// Starts the queued transfer `sent`, which has got its slots: returns the snapshot to send,
-    /// and retains the entries after it. Returns `None` if a snapshot must be saved first.
+    /// Starts the queued transfer `sent`, which has got its slots: returns the `existing` snapshot,
+    /// and retains the entries after it. Returns `None` if a newer one must be saved first.
     pub(super) fn start_snapshot_transfer(
         &mut self,
         sent: &SentRequest,
+        existing: Option<LogId>,
         applied: LogIndex,
         step: &Step,
     ) -> Result<Option<LogId>, Reason> {
         if !self.is_install_in_flight(sent) {
             return Err(Reason::NotLeader);
         }
-        let existing = self.sendable_snapshot();
         let can_save = self.is_state_on_disk()
+            && !self.streams_snapshots()
             && !self.snapshots.is_installing()
             && self.can_save_full_snapshot(step.now)
             && self.snapshots.can_capture(applied);

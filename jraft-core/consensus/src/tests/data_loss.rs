@@ -275,7 +275,7 @@ fn swapped_directories_are_reported_with_owner() {
     }
     let message =
         group.state(1).no_leader_diagnosis().expect("there must be a diagnosis").message();
-    assert!(message.contains("node's data directory belongs to c:1. Stop the nodes"), "{message}");
+    assert!(message.contains("node's data directory belongs to c:1. If the"), "{message}");
     for _ in 0..3 {
         group.advance_ms(3000);
         group.fire(0, TimerKind::Election);

@@ -62,6 +62,9 @@ impl Group {
                     complete_task(task.done, Outcome::Unknown(reason.status()));
                 }
             }
+            Effect::RespondSnapshot { responder, result } => {
+                drop(responder.0.send(result.map_err(|reason| reason.status())));
+            }
             Effect::Respond { responder, result: response } => {
                 drop(responder.0.send(response.map_err(|reason| reason.status())));
             }
@@ -83,10 +86,10 @@ impl Group {
             | Effect::ReserveFetchSlot { .. }
             | Effect::SaveSnapshot(..)
             | Effect::SaveSnapshotForTransfer(..)
+            | Effect::ImportDatabase(_)
             | Effect::LoadSnapshot(_)
             | Effect::CancelSnapshot(_)
             | Effect::Snapshot(..)
-            | Effect::RespondSnapshot { .. }
             | Effect::Compact { .. } => panic!("Group does not support snapshots"),
         }
     }

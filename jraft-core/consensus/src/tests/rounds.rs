@@ -3,6 +3,8 @@
 //! Node 0 is the leader, and the tests play its state machine. `start_of_round` returns the round
 //! that the leader has started, and `finish` returns payloads for it, which are in upper case.
 
+mod holds;
+
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod shared_log;
+mod streams;
 
 use std::time::Duration;
 

@@ -18,8 +18,8 @@ type Slice = &'static [u8];
 pub(super) type Row = (Bytes, Bytes);
 
 const ROWS: TableDefinition<Slice, Slice> = TableDefinition::new("rows.v1");
-/// The live and the peak bytes. redb can count its pages only by reading them all.
-const SIZES: TableDefinition<(), (u64, u64)> = TableDefinition::new("sizes");
+/// The live, peak and spare bytes. redb can count its pages only by reading them all.
+const SIZES: TableDefinition<(), (u64, u64, u64)> = TableDefinition::new("sizes");
 /// The space that a row takes in a page besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 8;
 /// The limits of a [`Batch`]. Its last row may exceed the size.
@@ -36,6 +36,9 @@ pub(super) struct RowFile {
     pub(super) live_bytes: u64,
     /// The maximum of `live_bytes` since the file was created or compacted.
     pub(super) peak_bytes: u64,
+    /// A low estimate of the growth of the file that its rows do not explain. A write replaces
+    /// pages, and can reuse the old ones only later, once no view needs them.
+    pub(super) spare_bytes: u64,
 }
 
 impl RowFile {
@@ -52,8 +55,8 @@ impl RowFile {
                 Err(redb::TableError::TableDoesNotExist(_)) => None,
                 table => table?.get(())?.map(|sizes| sizes.value()),
             };
-            let (live_bytes, peak_bytes) = sizes.unwrap_or_default();
-            Ok(Self { redb: Arc::new(redb), live_bytes, peak_bytes })
+            let (live_bytes, peak_bytes, spare_bytes) = sizes.unwrap_or_default();
+            Ok(Self { redb: Arc::new(redb), live_bytes, peak_bytes, spare_bytes })
         })
     }
 
@@ -75,7 +78,8 @@ impl RowFile {
             }
             drop(table);
             self.peak_bytes = self.peak_bytes.max(self.live_bytes);
-            transaction.open_table(SIZES)?.insert((), (self.live_bytes, self.peak_bytes))?;
+            let sizes = (self.live_bytes, self.peak_bytes, self.spare_bytes);
+            transaction.open_table(SIZES)?.insert((), sizes)?;
             Ok(transaction.commit()?)
         })
     }
@@ -88,6 +92,7 @@ impl RowFile {
             result => result.map_err(io_error)?,
         };
         self.peak_bytes = self.live_bytes;
+        self.spare_bytes = 0;
         self.write(&[])?;
         Ok(true)
     }

@@ -46,7 +46,8 @@
 //! No space is reused or released while an older [`View`] exists, in any group. A read is therefore
 //! interrupted about a second after the pages that were written since its start exceed the size of
 //! all rows, or 32 MiB if that is more. Near a full disk, the limit is the space that commands can
-//! still use. The export for a snapshot or a hash check is never interrupted.
+//! still use. The store never interrupts an export. The space that one has held counts as free
+//! afterwards, and so do the pages that overwrites have replaced.
 
 mod backend;
 mod buffer;
@@ -73,6 +74,7 @@ use self::buffer::Buffer;
 use self::database::Database;
 pub use self::transaction::Transaction;
 pub use self::view::{Scan, View};
+pub(crate) use self::writer::FILE;
 use self::writer::WriterThread;
 use crate::files::{IMPORT_BATCH_BYTES, check_format, read_field, write_field};
 

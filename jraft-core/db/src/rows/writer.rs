@@ -2,8 +2,8 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{fs, io, mem};
@@ -13,11 +13,11 @@ use jraft_core::store::{DiskSpace, Location};
 
 use super::buffer::Buffer;
 use super::database::Database;
-use super::file::{MAX_BATCH_ROWS, RowFile, open_or_create};
+use super::file::{FileView, MAX_BATCH_ROWS, RowFile, open_or_create};
 use super::view::successor;
 use crate::files::{DirLock, remove_if_exists};
 
-const FILE: &str = "rows.redb";
+pub(crate) const FILE: &str = "rows.redb";
 /// A file that is not complete yet.
 const NEW_FILE: &str = "rows.redb.new";
 
@@ -77,7 +77,16 @@ struct Writer {
     cache_bytes: u64,
     flushed_at: Instant,
     no_shrink_before: Instant,
+    /// The views of earlier flushes that may still be open, oldest first.
+    old_views: Vec<OldView>,
     lock: DirLock,
+}
+
+/// A view of the file that keeps the pages which later flushes replace from being reused.
+struct OldView {
+    view: Weak<FileView>,
+    /// The value of `FileAccess::written_bytes` when the next view was published.
+    written_bytes: u64,
 }
 
 impl Writer {
@@ -95,7 +104,7 @@ impl Writer {
             RowFile::open(open_or_create(&dir.join(FILE))?, cache_bytes, database.access.clone())?;
         database.access.is_running.store(true, Ordering::Relaxed);
         let now = Instant::now();
-        let writer = Self {
+        let mut writer = Self {
             database,
             file,
             dir,
@@ -103,6 +112,7 @@ impl Writer {
             cache_bytes,
             flushed_at: now,
             no_shrink_before: now,
+            old_views: Vec::new(),
             lock,
         };
         writer.publish()?;
@@ -157,22 +167,52 @@ impl Writer {
         let commits = state.commits;
         drop(state);
 
-        self.file.write(&changes)?;
+        self.write(&changes)?;
         self.database.state.lock().durable_commits = commits;
         self.flushed_at = Instant::now();
         self.publish()?;
         Ok(changes)
     }
 
+    /// Writes to the file, and tracks its spare space. A long export or one large flush would
+    /// otherwise leave the disk low on space for good.
+    fn write(&mut self, changes: &[Buffer]) -> io::Result<()> {
+        let old_peak_bytes = self.file.peak_bytes;
+        let old_file_bytes = self.file_bytes()?;
+        self.file.write(changes)?;
+
+        // New rows take up to twice their size, because their pages may be half empty.
+        let new_row_bytes = 2 * (self.file.peak_bytes - old_peak_bytes);
+        let spare_bytes = self.file.spare_bytes + self.file_bytes()?;
+        self.file.spare_bytes = spare_bytes.saturating_sub(old_file_bytes + new_row_bytes);
+        Ok(())
+    }
+
+    /// Estimates the space that old views keep from being reused.
+    fn held_bytes(&mut self) -> u64 {
+        self.old_views.retain(|old| old.view.strong_count() > 0);
+        let written_bytes = self.database.access.written_bytes.load(Ordering::Relaxed);
+        self.old_views.first().map_or(0, |oldest| written_bytes - oldest.written_bytes)
+    }
+
+    fn file_bytes(&self) -> io::Result<u64> {
+        let path = self.dir.join(FILE);
+        Ok(self.database.access.retry(|| path.metadata())?.blocks() * 512)
+    }
+
     /// Shows the current contents of the file to new views.
-    fn publish(&self) -> io::Result<()> {
+    fn publish(&mut self) -> io::Result<()> {
         let view = self.file.view()?;
         let mut state = self.database.state.lock();
         // These two are dropped after the lock is released, because that can take long.
         let _old_buffers = mem::take(&mut state.flushing);
-        let _old_view = state.file.replace(view);
+        let old_view = state.file.replace(view);
         drop(state);
         self.database.progress.notify_all();
+
+        let written_bytes = self.database.access.written_bytes.load(Ordering::Relaxed);
+        self.old_views
+            .extend(old_view.map(|view| OldView { view: Arc::downgrade(&view), written_bytes }));
         Ok(())
     }
 
@@ -190,29 +230,35 @@ impl Writer {
     }
 
     fn shrink_if_due(&mut self) -> io::Result<()> {
-        let RowFile { live_bytes, peak_bytes, .. } = self.file;
+        let RowFile { live_bytes, peak_bytes, spare_bytes, .. } = self.file;
         let deleted_bytes = peak_bytes - live_bytes;
-        self.location.set_reusable_bytes(deleted_bytes);
+        let unused_bytes = deleted_bytes + spare_bytes;
+        let held_bytes = self.held_bytes();
+        self.location.set_reusable_bytes(unused_bytes.saturating_sub(held_bytes));
+        // An old view keeps a replaced file on the disk, and prevents a compaction in place.
+        if held_bytes > 0 {
+            return Ok(());
+        }
 
         let started_at = Instant::now();
         let space = self.disk_space()?;
-        let path = self.dir.join(FILE);
-        let file_bytes = self.database.access.retry(|| path.metadata())?.blocks() * 512;
-        let min_deleted_bytes = if space.is_low {
-            (peak_bytes / 128).max(1 << 20)
+        let file_bytes = self.file_bytes()?;
+        // Spare space grows again after a copy, so it is released only if that is necessary.
+        let has_enough_to_release = if space.is_low {
+            unused_bytes >= (peak_bytes / 128).max(1 << 20)
         } else {
-            (peak_bytes / 8).max(16 << 20)
+            deleted_bytes >= (peak_bytes / 8).max(16 << 20)
         };
         let max_file_bytes =
             if space.is_low { 3 * live_bytes + (16 << 20) } else { 6 * live_bytes + (128 << 20) };
         // The file also grows without deletions while an old view exists.
         let is_oversized = file_bytes > max_file_bytes;
-        let is_due = is_oversized || deleted_bytes >= min_deleted_bytes;
+        let is_due = is_oversized || has_enough_to_release;
         if !is_due || started_at < self.no_shrink_before {
             return Ok(());
         }
 
-        let is_worth_blocking = is_oversized || deleted_bytes >= space.free_bytes;
+        let is_worth_blocking = is_oversized || unused_bytes >= space.free_bytes;
         if space.free_bytes > space.min_free_bytes + 2 * live_bytes {
             self.replace_with_copy(file_bytes)?;
         } else if space.is_low && is_worth_blocking && !self.is_closing() {

@@ -16,7 +16,7 @@ use super::transaction::Transaction;
 use super::view::Readers;
 use super::writer::{self, BUSY_TIMEOUT, Writer};
 
-pub(super) const DATABASE_FILE: &str = "state.sqlite";
+pub(crate) const DATABASE_FILE: &str = "state.sqlite";
 pub(super) const WAL_FILE: &str = "state.sqlite-wal";
 pub(super) const WAL_INDEX_FILE: &str = "state.sqlite-shm";
 

@@ -117,7 +117,7 @@ pub fn file_to_backup(
 
 /// Creates an ordinary SQLite file from a backup, and returns its application version.
 ///
-/// `backup` is a directory `snapshot_N` of a group, a directory `shard-N` in the backup of a
+/// `backup` is the backup of a group, a directory `shard-N` in the backup of a
 /// cluster, or the result of [`file_to_backup`]. Its checksums are verified first. The file gets
 /// the schema and all rows with their row IDs, and none of the library's own data. Memory use does
 /// not depend on the size of the backup.

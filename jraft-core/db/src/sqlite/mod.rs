@@ -110,7 +110,8 @@ use parking_lot::Mutex;
 pub use rusqlite;
 
 use self::connection::{Connector, io_error, retry_if_transient};
-use self::database::{DATABASE_FILE, Database, WAL_FILE, WAL_INDEX_FILE};
+pub(crate) use self::database::DATABASE_FILE;
+use self::database::{Database, WAL_FILE, WAL_INDEX_FILE};
 pub use self::files::{FileOptions, backup_to_file, file_to_backup};
 pub use self::statement::{MappedRows, Rows, Statement};
 pub use self::transaction::Transaction;

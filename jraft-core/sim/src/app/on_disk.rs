@@ -11,7 +11,7 @@ use jraft_core::sim::{
     EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RawHandle,
     RoundEvaluator, StandaloneApp, apply_standalone, required_version,
 };
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
 use jraft_core::{
     App, AppHandle, ApplyError, Entries, Node, Position, RaftGroupBuilder, RaftGroupService,
     StateMachine, SyncState,
@@ -97,7 +97,12 @@ impl<A: App> StateMachine for OnDiskApp<A> {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        self.app.machine().on_snapshot_save()
+        let save = self.app.machine().on_snapshot_save()?;
+        Some(SaveSnapshot::new(move |writer| {
+            // The state is in the other files, but a stream needs this one.
+            writer.write(DATABASE_FILE, &[])?;
+            save.run(writer)
+        }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
@@ -118,6 +123,11 @@ impl<A: App> Evaluator for OnDiskApp<A> {
         let state = self.encode_state().map_err(|error| io::Error::other(error.to_string()))?;
         let copy: A = rmp_serde::from_slice(&state).map_err(io::Error::other)?;
         Ok(Box::new(AppRound(StandaloneApp::new(copy))))
+    }
+
+    fn import(&mut self, _: &mut dyn io::BufRead) -> io::Result<()> {
+        self.database.clear();
+        self.database.sync().run().map_err(|error| io::Error::other(error.to_string()))
     }
 
     fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {

@@ -23,7 +23,9 @@ struct Process {
     /// The last index of the latest checkpoint.
     checkpoint: LogIndex,
     full_snapshots: BTreeSet<LogIndex>,
-    /// Whether it has started with a lost database, and no snapshot has arrived since.
+    /// Whether it has captured a state that it can send without a snapshot on its disk.
+    has_captured_stream: bool,
+    /// Whether it has lost or discarded its database, and no snapshot has arrived since.
     awaits_snapshot: bool,
 }
 
@@ -88,6 +90,11 @@ impl Check for Databases {
                 self.processes[node].full_snapshots.insert(last);
                 self.processes[node].awaits_snapshot = false;
             }
+            Observation::DiscardsDatabase { node } => self.processes[node].awaits_snapshot = true,
+            Observation::Publishes { node, is_from_leader: true, .. } => {
+                self.processes[node].awaits_snapshot = false;
+            }
+            Observation::Captures { node } => self.processes[node].has_captured_stream = true,
             Observation::Inspected { node, view } if !self.processes[node].was_inspected => {
                 return self.check_start(node, view, facts);
             }
@@ -104,6 +111,7 @@ impl Check for Databases {
             }
             Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
                 if !install.is_reservation
+                    && !self.processes[node].has_captured_stream
                     && !self.processes[node].full_snapshots.contains(&install.last.id.index) =>
             {
                 let last = install.last.id;

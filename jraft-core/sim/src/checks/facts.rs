@@ -284,7 +284,9 @@ impl Facts {
                 node.lost_data = true;
                 node.was_corrupted = true;
             }
-            Observation::DatabaseReplaced { node } => self.nodes[*node].lost_database = true,
+            Observation::DatabaseReplaced { node } | Observation::DiscardsDatabase { node } => {
+                self.nodes[*node].lost_database = true
+            }
             Observation::OpensDatabase { node, last } => {
                 self.nodes[*node].database_index = last.index;
             }

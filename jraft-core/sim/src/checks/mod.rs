@@ -80,6 +80,16 @@ pub enum Observation<'a> {
         /// The node.
         node: usize,
     },
+    /// A node that streams its snapshots has captured its state.
+    Captures {
+        /// The node.
+        node: usize,
+    },
+    /// A node has emptied its database, to import that of a streamed snapshot.
+    DiscardsDatabase {
+        /// The node.
+        node: usize,
+    },
     /// A node's state machine on disk has opened its database.
     OpensDatabase {
         /// The node.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jraft_cluster::admin::{Recovery, RestoreOptions};
 use jraft_cluster::placement::Group;
 use jraft_cluster::{Error, Sharded};
-use jraft_core::{GroupId, LogId, LogIndex, Runtime, Term};
+use jraft_core::{GroupId, LogId, Runtime};
 
 use super::world::{Check, Loss, World, address};
 
@@ -39,8 +39,10 @@ impl<S: Sharded> World<S> {
     pub(super) fn back_up(&mut self) -> Check<String> {
         let path = format!("/backup{}", self.steps.len());
         self.note(format_args!("back up to {path}"));
-        let result = self.admin(async |admin| admin.backup(&path).await.map(|_| path))?;
-        result.map_err(|error| format!("progress: backup: {error}"))
+        self.eventually("progress: backup", 120, |world| {
+            let path = path.clone();
+            world.admin(async |admin| admin.backup(&path).await.map(|_| path))
+        })
     }
 
     pub(super) fn lose(&mut self, lost: &[usize]) {
@@ -58,8 +60,7 @@ impl<S: Sharded> World<S> {
         self.sleep_ms(8000, 8000)?;
 
         let newest = self.newest_copies();
-        // The terms after a recovery are at least the wall clock time in microseconds.
-        let end = LogId::new(LogIndex::ZERO, Term(self.operator().env().wall_ms() * 1000));
+        let end = self.first_entry_after_recovery();
         self.eventually("progress: recover", 180, |world| {
             let lost: Vec<_> = lost.iter().copied().map(address).collect();
             let plan = match world.admin(async move |admin| admin.plan_recovery(&lost).await)? {
@@ -74,10 +75,14 @@ impl<S: Sharded> World<S> {
     }
 
     /// Returns the last entry of the newest running copy of each group.
-    fn newest_copies(&self) -> BTreeMap<GroupId, LogId> {
+    pub(super) fn newest_copies(&self) -> BTreeMap<GroupId, LogId> {
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
         let mut newest = BTreeMap::<GroupId, LogId>::new();
         for replica in runtimes.flat_map(Runtime::nodes) {
+            // A log is no copy without its database, as during the import of a snapshot.
+            if replica.report().lost_database {
+                continue;
+            }
             let last = newest.entry(replica.group().clone()).or_default();
             *last = replica.status().last_log.max(*last);
         }
@@ -102,7 +107,7 @@ impl<S: Sharded> World<S> {
                 ));
             }
             let first_lost = LogId::new(kept.index.next(), kept.term);
-            self.losses.push(Loss { shard, entries: first_lost..end });
+            self.losses.push(Loss { shard, entries: first_lost..end, is_consistent: false });
         }
         Ok(())
     }
@@ -111,11 +116,14 @@ impl<S: Sharded> World<S> {
     pub(super) fn fill_missing(&mut self, backup: Option<String>) -> Check {
         self.eventually("progress: fill", 180, |world| {
             let mut groups = world.status()?.groups;
-            groups.retain(|group| group.replicas.is_empty());
+            // The first replica of a restored shard waits for its database.
+            groups.retain(|group| {
+                group.replicas.is_empty() || (backup.is_some() && !group.is_created)
+            });
             if groups.is_empty() {
                 return Ok(Ok(()));
             }
-            for group in groups {
+            for group in groups.into_iter().filter(|group| group.replicas.is_empty()) {
                 world.observer.allow_bootstrap(group.name);
             }
             world.note(format_args!("fill the missing shards from {backup:?}"));

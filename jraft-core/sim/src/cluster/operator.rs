@@ -8,7 +8,7 @@ use jraft_cluster::{ClusterClient, Error, Sharded};
 
 use super::world::{Check, Invariant, MACHINES, World, address, seeds};
 
-const EPISODES: usize = 6;
+const EPISODES: usize = 7;
 
 impl<S: Sharded> World<S> {
     /// Creates a random cluster, and runs random episodes on it.
@@ -20,8 +20,9 @@ impl<S: Sharded> World<S> {
         self.create(machines, shards)?;
 
         for episode in 0..EPISODES {
-            // The first episodes lose nothing, so that each run checks the user's invariants.
-            match self.rng.below(if episode < 2 { 5 } else { 9 }) {
+            // The first episodes need no recovery, so that each run checks the user's invariants.
+            match self.rng.below(if episode < 3 { 5 } else { 9 }) {
+                _ if episode == 1 => self.restore_random_backup()?,
                 0 if self.members.len() < 7 => {
                     self.inject_faults();
                     self.join();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use jraft_cluster::{BoxError, ClusterClient, Sharded};
 
-use super::world::{Check, Invariant, Workload, World};
+use super::world::{Check, Invariant, Loss, Workload, World};
 use crate::SimRng;
 use crate::failure::{report_dir, test_name};
 
@@ -49,7 +49,9 @@ impl<S: Sharded> ClusterSim<S> {
     /// Adds an invariant over all shards. After each episode, the clients pause, and it must return
     /// `true` within a simulated minute, which gives the tasks of leaders time to finish.
     ///
-    /// It is not checked once a recovery may have lost writes.
+    /// Each run replaces the cluster with a backup that was taken under faults, and checks the
+    /// invariant on that too. It must therefore depend only on the shards, and not on what the
+    /// clients remember. It is not checked once a recovery may have lost writes.
     pub fn invariant<F>(
         mut self,
         name: &'static str,
@@ -58,8 +60,12 @@ impl<S: Sharded> ClusterSim<S> {
     where
         F: Future<Output = Result<bool, BoxError>> + Send + 'static,
     {
-        let check = move |cluster, losses: Vec<_>| {
-            if losses.is_empty() { check(cluster).boxed() } else { async { Ok(true) }.boxed() }
+        let check = move |cluster, losses: Vec<Loss>| {
+            if losses.iter().all(|loss| loss.is_consistent) {
+                check(cluster).boxed()
+            } else {
+                async { Ok(true) }.boxed()
+            }
         };
         self.workload.invariants.push(Invariant { name, check: Arc::new(check) });
         self

@@ -1,6 +1,7 @@
 //! Runs clusters whose shards record each write.
 
 mod addresses;
+mod backups;
 mod more_shards;
 
 use std::collections::BTreeSet;

@@ -40,12 +40,14 @@ const SILENT_CRASH_STREAM: u64 = 0xc7a5;
 pub(super) type Check<T = ()> = Result<T, String>;
 type Callback<P, A, R> = Arc<dyn Fn(ClusterClient<P>, A) -> BoxFuture<'static, R> + Send + Sync>;
 
-/// The entries of a shard that a recovery was allowed to lose.
+/// The entries of a shard that a recovery or a restore was allowed to lose.
 #[derive(Clone)]
 #[cfg_attr(not(test), expect(dead_code, reason = "only jraft's own invariant tolerates losses"))]
 pub(super) struct Loss {
     pub(super) shard: usize,
     pub(super) entries: Range<LogId>,
+    /// Whether all shards have returned to one instant, as in the restore of a whole cluster.
+    pub(super) is_consistent: bool,
 }
 
 /// A condition over all shards that must hold after each episode.

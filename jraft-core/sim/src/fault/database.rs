@@ -1,5 +1,7 @@
 //! Loses the database of a state machine on disk, while its data directory stays intact.
 
+use jraft_core::sim::NodeView;
+
 use std::sync::Arc;
 
 use crate::checks::Observation;
@@ -75,11 +77,20 @@ impl World {
             let mut may_lack_database = member.may_lack_database.lock();
             if *may_lack_database
                 && !member.database.is_unmounted()
-                && self.is_repaired(group, node)
+                && (self.is_repaired(group, node) || self.is_learner_with_database(group, node))
             {
                 *may_lack_database = false;
             }
             !*may_lack_database
+        })
+    }
+
+    /// A learner discards its database for a stream too, but never counts toward the quorum.
+    fn is_learner_with_database(&self, group: &SimGroup, node: usize) -> bool {
+        let Some(handle) = group.node(node) else { return false };
+        handle.inspect(|inspector| {
+            inspector.conf().conf.learners().contains(&self.peers()[node])
+                && !inspector.has_lost_database()
         })
     }
 }

@@ -83,7 +83,8 @@ impl SimSnapshots {
         let node = self.context.pid.node;
         let last = &files.table().last;
         self.observe_kind(files.table());
-        let state = if files.table().is_checkpoint() {
+        // The checkpoint of a streamed snapshot precedes the position in the database.
+        let state = if files.table().is_checkpoint() && !is_from_leader {
             self.state_of_checkpoint(files)
         } else {
             MachineState::load(|name| read_file(files, name))

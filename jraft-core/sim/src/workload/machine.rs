@@ -317,8 +317,15 @@ impl StateMachine for SimStateMachine {
             Some(app) => Some(app.machine().on_snapshot_save()?),
             None => None,
         };
+        if self.group.is_evaluated {
+            self.group.observe(&Observation::Captures { node: self.pid.node });
+        }
+        let needs_database_file = self.group.is_evaluated && app_snapshot.is_none();
         Some(SaveSnapshot::new(move |files| {
             stall();
+            if needs_database_file {
+                files.write(jraft_core::snapshot::DATABASE_FILE, &[0; 256])?;
+            }
             machine_state.save(files)?;
             app_snapshot.map_or(Ok(()), |snapshot| snapshot.run(files))
         }))

@@ -12,7 +12,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use names::{CHECKPOINT_FILE, MAX_FILES, MAX_NAME_BYTES, TABLE_NAME, check_names};
+pub use names::{
+    CHECKPOINT_FILE, MAX_FILES, MAX_NAME_BYTES, OMITTED_FILE, TABLE_NAME, check_names,
+};
 pub use table::{
     FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256,
     snapshot_meta,

@@ -12,6 +12,10 @@ pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 /// state machine on disk. The file holds the position that the database has persisted.
 pub const CHECKPOINT_FILE: &str = "jraft.checkpoint";
 
+/// The file that a restore writes in place of the database, which is imported directly from the
+/// backup. It holds the size (u64) and the CRC-32 (u32) of the omitted file, both big-endian.
+pub const OMITTED_FILE: &str = "jraft.omitted";
+
 /// The maximum number of files in a snapshot.
 pub const MAX_FILES: usize = 65_536;
 

@@ -441,6 +441,20 @@ impl Default for Recovered {
 }
 
 impl Recovered {
+    /// Returns the configuration that is in effect at `index`, or that of `snapshot` if it is
+    /// later.
+    #[doc(hidden)]
+    pub fn conf_at(&self, snapshot: ConfigurationEntry, index: LogIndex) -> ConfigurationEntry {
+        let mut latest = snapshot;
+        for conf in &self.configurations {
+            if conf.id.index > latest.id.index && conf.id.index <= index {
+                let previous = std::mem::replace(&mut latest, conf.clone());
+                latest.inherit_missing(&previous);
+            }
+        }
+        latest
+    }
+
     /// Returns the summary of an empty log whose next index is 1.
     pub const fn empty() -> Self {
         Self {

@@ -6,8 +6,9 @@ use std::path::Path;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 
 use crate::command::{app_version_of, initial_library_state};
-use crate::service::backup_dir;
+use crate::service::backup_dir::{self, BackupWriter};
 use crate::state_machine::DATABASE_FILE;
+use crate::state_machine::log_file::LOG_FILE;
 use crate::state_machine::{FileReader, LIBRARY_STATE_FILE, Position, SnapshotReader};
 
 /// A snapshot must list a member. A restore replaces it with the initial configuration.
@@ -51,18 +52,24 @@ impl Backup {
         // Without a cluster ID, a restore derives one from the checksums. Members that were given
         // different data then reject each other.
         let last = ConfigurationEntry::new(id, members, Configuration::default());
-        let state = initial_library_state(version);
-        backup_dir::create(dir, last, || {
-            Ok(vec![
-                backup_dir::write_file(dir, DATABASE_FILE, export)?,
-                backup_dir::write_file(dir, LIBRARY_STATE_FILE, |file| file.write_all(&state))?,
-            ])
-        })
+        std::fs::create_dir(dir).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot create {}: {error}", dir.display()))
+        })?;
+        let write_files = || {
+            let mut writer = BackupWriter::new(backup_dir::real_disk(), dir.to_owned());
+            writer.start_file(DATABASE_FILE)?;
+            export(&mut writer)?;
+            writer.start_file(LIBRARY_STATE_FILE)?;
+            writer.write_all(&initial_library_state(version))?;
+            writer.finish(last, /* group */ None).map(drop)
+        };
+        // The first error is the one that explains the failure.
+        write_files().inspect_err(|_| drop(std::fs::remove_dir_all(dir)))
     }
 
     /// Opens a backup, and reads it once to verify its checksums.
     ///
-    /// `dir` is a directory `snapshot_N` of a group, a directory `shard-N` in the backup of a
+    /// `dir` is the backup of a group, a directory `shard-N` in the backup of a
     /// cluster, or the result of [`create`](Self::create).
     ///
     /// # Errors
@@ -75,6 +82,11 @@ impl Backup {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         };
         let snapshot = SnapshotReader::new(files, Position::NONE);
+        if snapshot.has_file(LOG_FILE) {
+            let message = "the backup is of a member that did not shut down cleanly, so a part of \
+                           it is a log: restore it into a new group, and back up that group";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         let version =
             app_version_of(&snapshot).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self { snapshot, version, export_bytes })

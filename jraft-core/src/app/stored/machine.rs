@@ -3,7 +3,7 @@
 //!
 //! Each transaction also writes the *header*: format u8, schema version u32, position.
 
-use std::io;
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use jraft_spi::{RaftError, Status, Term};
 
 use super::backoff::AbortBackoff;
 use super::evaluation::{self, StoredRound};
-use super::space::{FullDiskRetry, export, export_if_room};
+use super::space::{FullDiskRetry, UntilDiskFull};
 use super::{Store, StoredApp, TransactionOf, ViewOf};
 use crate::app::read::Reader;
 use crate::command::wire::get_bytes;
@@ -21,13 +21,15 @@ use crate::service::Location;
 use crate::state_machine::{
     ApplyContext, ApplyError, DATABASE_FILE, Entries, EntryWrites, Evaluator,
     ForwardingStateMachine, GroupTime, Position, RoundEvaluator, SaveSnapshot, SnapshotReader,
-    StateMachine, SyncState, can_retry,
+    SnapshotWriter, StateMachine, SyncState, can_retry,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::worker::fsm::shutdown_status;
 
 /// The first byte of the header.
 const FORMAT: u8 = 2;
+/// The free space is measured once per this many bytes of a copy.
+const COPY_BUFFER_BYTES: usize = 128 << 10;
 const OPENED_FIRST: &str = "`on_open` must be the first call";
 
 /// The store of `A`, or the simulator's wrapper around it.
@@ -53,6 +55,8 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     schema_version: u32,
     /// The time and version of the snapshot that is loaded next.
     snapshot_context: Option<ApplyContext>,
+    /// Whether the store already has the data of that snapshot.
+    is_imported: bool,
     /// The group time of the last writes, snapshot or checkpoint.
     time: GroupTime,
     is_leader: bool,
@@ -82,6 +86,7 @@ impl<A: StoredApp> StoredMachine<A> {
             fault: Arc::default(),
             schema_version: 0,
             snapshot_context: None,
+            is_imported: false,
             time: GroupTime(0),
             is_leader: false,
             wake_at: None,
@@ -132,10 +137,7 @@ impl<A: StoredApp> StoredMachine<A> {
     /// Returns the schema version and the position, unless the database holds no entry.
     fn read_header(&self) -> Result<Option<(u32, Position)>, ApplyError> {
         let Some(header) = self.store().header()? else { return Ok(None) };
-        let message = "the database is corrupt, or was written by another version of jraft";
-        let mut rest = header.strip_prefix(&[FORMAT]).ok_or(message)?;
-        let version = rest.try_get_u32()?;
-        let position = Position::from_bytes(rest)?;
+        let (version, position) = parse_header(&header)?;
         if version > A::VERSION {
             return Err(ApplyError::new(format!(
                 "the database has version {version} of the application, but this binary is version \
@@ -194,17 +196,62 @@ impl<A: StoredApp> StoredMachine<A> {
     /// Replaces the data with that of `snapshot`, whose version and time are in `context`.
     fn try_load(&self, snapshot: &SnapshotReader, context: &ApplyContext) -> io::Result<()> {
         let store = self.store();
-        store.clear()?;
-        let is_export = snapshot.names().any(|name| name == DATABASE_FILE);
-        if is_export {
-            store.import(&mut snapshot.open(DATABASE_FILE)?)?;
+        let has_export = snapshot.has_file(DATABASE_FILE);
+        let needs_conversion = !has_export && !self.is_imported;
+        if has_export && !self.is_imported {
+            self.replace_data(&mut snapshot.open(DATABASE_FILE)?)?;
+        } else if needs_conversion {
+            store.clear()?;
         }
         let transaction = store.begin()?;
-        if !is_export {
+        if needs_conversion {
             evaluation::convert::<A>(&**store, &transaction, snapshot, context)?;
         }
         store.commit(transaction, &header(context.version, snapshot.position()))
     }
+
+    /// Durably replaces the data with an export, and deletes the header.
+    fn replace_data(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        let store = self.store();
+        store.clear()?;
+        // The import needs the space, which a store may release only once the deletion is durable.
+        store.sync()?;
+        let input = UntilDiskFull { inner: input, location: &self.location };
+        if let Err(error) = store.import(&mut BufReader::with_capacity(COPY_BUFFER_BYTES, input)) {
+            // This only frees space. The first error is the one that explains the failure.
+            drop(store.clear());
+            return Err(error);
+        }
+        store.sync()
+    }
+}
+
+/// Writes `view` into a snapshot, a stream or a hash check.
+fn save<S: Store>(
+    view: &S::View,
+    writer: &mut SnapshotWriter<'_>,
+    location: &Location,
+) -> io::Result<()> {
+    if writer.is_hash_check() {
+        S::verify(view)?;
+    }
+    let is_local_copy = writer.dir().is_some();
+    let mut file = writer.create(DATABASE_FILE)?;
+    if !is_local_copy {
+        return S::export(view, &mut file);
+    }
+    let file = UntilDiskFull { inner: file, location };
+    let mut file = BufWriter::with_capacity(COPY_BUFFER_BYTES, file);
+    S::export(view, &mut file)?;
+    file.flush()
+}
+
+/// Returns the schema version and the position.
+pub(crate) fn parse_header(header: &[u8]) -> Result<(u32, Position), ApplyError> {
+    let message = "the database is corrupt, or was written by another version of jraft";
+    let mut rest = header.strip_prefix(&[FORMAT]).ok_or(message)?;
+    let version = rest.try_get_u32()?;
+    Ok((version, Position::from_bytes(rest)?))
 }
 
 fn header(version: u32, position: Position) -> Vec<u8> {
@@ -252,6 +299,12 @@ impl<A: StoredApp> Evaluator for StoredMachine<A> {
         self.update_wake_at_or_fail_later();
         Ok(entries.len())
     }
+
+    fn import(&mut self, input: &mut dyn BufRead) -> io::Result<()> {
+        let result = self.replace_data(input);
+        self.is_imported = result.is_ok();
+        result
+    }
 }
 
 impl<A: StoredApp> StateMachine for StoredMachine<A> {
@@ -266,7 +319,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
             self.was_migrated.store(version > 0, Ordering::Relaxed);
             return Ok(Some(position));
         }
-        // Any data is from an interrupted import, whose snapshot is loaded again.
+        // Any data is from an interrupted import, which is repeated.
         store.clear()?;
         Ok(Some(Position::NONE))
     }
@@ -300,15 +353,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
         let location = self.location.clone();
         let fault = Arc::clone(&self.fault);
         Some(SaveSnapshot::new(move |writer| {
-            let is_hash_check = writer.is_hash_check();
-            let file = writer.create(DATABASE_FILE)?;
-            let result = match view {
-                Ok(view) if is_hash_check => {
-                    A::Store::verify(&view).and_then(|()| export::<A::Store>(&view, file, |_| true))
-                }
-                Ok(view) => export_if_room::<A::Store>(&view, file, &location),
-                Err(error) => Err(error),
-            };
+            let result = view.and_then(|view| save::<A::Store>(&view, writer, &location));
             if let Err(error) = &result
                 && error.kind() == io::ErrorKind::InvalidData
             {
@@ -321,6 +366,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let context = self.snapshot_context.take().expect("`on_version` must precede a snapshot");
         self.full_disk_retry().run(|| self.try_load(snapshot, &context))?;
+        self.is_imported = false;
         self.schema_version = context.version;
         Ok(())
     }

@@ -1,10 +1,9 @@
-//! Keeps exports from filling the disk, and repeats the writes that have found it full.
+//! Keeps copies of the database from filling the disk, and repeats writes that have found it full.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Read, Write};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::Store;
 use crate::node::{Node, NodeImpl};
 use crate::service::Location;
 use crate::state_machine::can_retry;
@@ -79,54 +78,38 @@ impl FullDiskRetry {
     }
 }
 
-/// Exports `view` into `file`, unless that would leave less than half of `min_free_disk_bytes`.
-pub(super) fn export_if_room<S: Store>(
-    view: &S::View,
-    file: impl Write,
-    location: &Location,
-) -> io::Result<()> {
-    let room = || {
-        let space = location.disk_space();
-        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.min_free_bytes / 2))
-    };
-    // A failed export is retried, and each attempt would fill the disk until commands are rejected.
-    // Unless the room is twice the size of all databases, a dry run first measures the export.
-    let max_bytes = room();
-    if max_bytes / 2 <= location.used_bytes() {
-        export::<S>(view, io::sink(), |bytes| bytes <= max_bytes)?;
-    }
-    export::<S>(view, file, |_| room() > 0)
+/// The input or the output of a copy of the database. It fails before that copy fills the disk,
+/// which would stop the other groups too.
+pub(super) struct UntilDiskFull<'a, T> {
+    pub(super) inner: T,
+    pub(super) location: &'a Location,
 }
 
-/// Exports `view` into `file`, for as long as `has_room` accepts the size so far.
-pub(super) fn export<S: Store>(
-    view: &S::View,
-    file: impl Write,
-    has_room: impl Fn(u64) -> bool,
-) -> io::Result<()> {
-    let mut file = BufWriter::with_capacity(1 << 20, LimitedFile { file, bytes: 0, has_room });
-    S::export(view, &mut file)?;
-    file.flush()
-}
-
-struct LimitedFile<W, F> {
-    file: W,
-    bytes: u64,
-    has_room: F,
-}
-
-impl<W: Write, F: Fn(u64) -> bool> Write for LimitedFile<W, F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.bytes += bytes.len() as u64;
-        if !(self.has_room)(self.bytes) {
+impl<T> UntilDiskFull<'_, T> {
+    fn check_room(&self) -> io::Result<()> {
+        let space = self.location.disk_space();
+        if space.is_ok_and(|space| space.free_bytes < space.min_free_bytes / 4) {
             let message = "the disk has no room for a copy of the database";
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        self.file.write_all(bytes)?;
-        Ok(bytes.len())
+        Ok(())
+    }
+}
+
+impl<R: Read> Read for UntilDiskFull<'_, R> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.check_room()?;
+        self.inner.read(buf)
+    }
+}
+
+impl<W: Write> Write for UntilDiskFull<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.check_room()?;
+        self.inner.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
+        self.inner.flush()
     }
 }

@@ -134,6 +134,9 @@ pub trait Store: Send + Sync + 'static {
     /// The import may use several commits: the library discards data that has no header, also
     /// after an error.
     ///
+    /// `input` comes from the network, so a read may block for seconds, or fail. Do not hold a lock
+    /// that other groups need while you read.
+    ///
     /// # Errors
     /// Fails on an I/O error, or if `input` is not an export of this type of store.
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()>;

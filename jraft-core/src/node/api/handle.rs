@@ -257,6 +257,12 @@ impl Node {
         result.map_err(|status| Error::from_submitted_request(self.inner.rejection(status)))
     }
 
+    /// Returns whether a peer gets a stream of the current database, as with a `StoredApp`, and not
+    /// the latest saved snapshot.
+    pub fn streams_snapshots(&self) -> bool {
+        self.inner.with_state(|state| state.streams_snapshots())
+    }
+
     /// Returns the files that [`snapshot`](Self::snapshot) has saved, while the node keeps them.
     ///
     /// # Cancel safety

@@ -34,6 +34,7 @@ impl Node {
         if let Some(app_status) = node.app_status.get() {
             app_status.add_to_report(&mut report, node.current_fsm_call(), now);
         }
+        report.warnings.extend_from_slice(&report.app_failures);
         report
     }
 

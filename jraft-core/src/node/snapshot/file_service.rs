@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jraft_consensus::effect::ReplyTo;
-use jraft_spi::env::{Clock, Env, MonoTime};
+use jraft_spi::env::{Env, MonoTime};
 use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftResponse};
-use jraft_spi::snapshot::{SnapshotFiles, TABLE_NAME};
+use jraft_spi::snapshot::{SnapshotFiles, SnapshotTable, TABLE_NAME};
 use jraft_spi::{RaftError, Status};
 
 use crate::sync::Mutex;
 use crate::worker::log::reader::{FileJob, Job, ReadThread};
+use crate::worker::snapshot::export::Export;
 
 /// A registry of the snapshots that peers may currently read.
 #[derive(Default)]
@@ -27,11 +28,28 @@ struct Readers {
     generate_id: Option<Box<dyn FnMut() -> u64 + Send>>,
 }
 
+/// A snapshot that a peer can read.
+#[derive(Clone)]
+pub(crate) enum Source {
+    /// Files on disk, and the worker that reads them.
+    Files(Arc<dyn SnapshotFiles>, Arc<ReadThread>),
+    /// A stream, and the table that lists it as the only file.
+    Stream(Arc<Export>, Arc<SnapshotTable>),
+}
+
+impl Source {
+    pub(crate) fn table(&self) -> &SnapshotTable {
+        match self {
+            Self::Files(files, _) => files.table(),
+            Self::Stream(_, table) => table,
+        }
+    }
+}
+
 #[derive(Clone)]
 struct Reader {
-    files: Arc<dyn SnapshotFiles>,
-    read_thread: Arc<ReadThread>,
-    clock: Arc<dyn Clock>,
+    source: Source,
+    env: Env,
     last_read_at: MonoTime,
 }
 
@@ -42,13 +60,8 @@ pub(crate) struct OpenReader {
 }
 
 impl FileService {
-    /// Makes a snapshot readable by a peer. Its files are read on `read_thread`.
-    pub(crate) fn open(
-        self: &Arc<Self>,
-        files: Arc<dyn SnapshotFiles>,
-        read_thread: Arc<ReadThread>,
-        env: &Env,
-    ) -> OpenReader {
+    /// Makes a snapshot readable by a peer.
+    pub(crate) fn open(self: &Arc<Self>, source: Source, env: &Env) -> OpenReader {
         let mut readers = self.0.lock();
         let id = loop {
             let generate_id =
@@ -58,35 +71,42 @@ impl FileService {
                 break id;
             }
         };
-        let clock = Arc::clone(&env.clock);
-        let last_read_at = clock.now();
-        readers.open.insert(id, Reader { files, read_thread, clock, last_read_at });
+        let last_read_at = env.clock.now();
+        readers.open.insert(id, Reader { source, env: env.clone(), last_read_at });
         drop(readers);
         OpenReader { service: Arc::clone(self), id }
     }
 
     /// Handles a request for a chunk of a snapshot file.
     pub(crate) fn get_file(&self, request: GetFileRequest, reply: ReplyTo) {
-        let Some(Reader { files, read_thread, .. }) = self.record_read(request.reader_id) else {
+        let Some(Reader { source, env, .. }) = self.record_read(request.reader_id) else {
             let text = format!("Fail to find reader={}", request.reader_id);
             reply.send(Err(Status::new(RaftError::ENOENT, text)));
             return;
         };
         // The snapshot's table (its metadata and the list of its files) is served from memory.
         if request.name == TABLE_NAME {
-            let data = files.table().encode().into();
+            let data = source.table().encode().into();
             let table = GetFileResponse { data, eof: true };
             reply.send(Ok(RaftResponse::GetFile(table)));
             return;
         }
-        read_thread.push(Job::File(FileJob { files, request, reply }));
+        match source {
+            Source::Files(files, worker) => {
+                worker.push(Job::File(FileJob { files, request, reply }))
+            }
+            Source::Stream(export, _) => env.spawn_on_loop("snapshot stream", async move {
+                let chunk = export.read(request.offset, request.count).await;
+                reply.send(chunk.map(RaftResponse::GetFile));
+            }),
+        }
     }
 
     /// Records that the peer of a reader has requested a chunk. Returns the reader if it is open.
     fn record_read(&self, reader_id: i64) -> Option<Reader> {
         let mut readers = self.0.lock();
         let reader = readers.open.get_mut(&reader_id)?;
-        reader.last_read_at = reader.clock.now();
+        reader.last_read_at = reader.env.clock.now();
         Some(reader.clone())
     }
 }

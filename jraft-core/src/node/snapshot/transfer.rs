@@ -9,19 +9,20 @@ use jraft_consensus::effect::{RequestKind, SentRequest, SnapshotResponder};
 use jraft_consensus::event::Event;
 use jraft_consensus::health::LONG_CALL_THRESHOLD;
 use jraft_consensus::snapshot::SnapshotPurpose;
-use jraft_spi::env::{BoxFuture, Env};
+use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::snapshot::SnapshotUri;
-use jraft_spi::{ClusterId, ConfigurationEntry, LogId, RaftError, Status};
+use jraft_spi::snapshot::{SnapshotFile, SnapshotTable, SnapshotUri};
+use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::file_service::OpenReader;
+use super::file_service::{OpenReader, Source};
 use super::served::ServedSnapshot;
 use crate::node::node_impl::NodeImpl;
 use crate::node::slots::Slot;
 use crate::rejection::NODE_SHUT_DOWN;
 use crate::worker::snapshot::SnapshotCommand;
+use crate::worker::snapshot::frames::STREAM_FILE;
 
 impl NodeImpl {
     /// Returns a snapshot that serves `purpose`, and saves it if necessary. See `Node::snapshot`.
@@ -91,7 +92,11 @@ impl Transfer {
                 rejection => return Ok(rejection),
             }
         }
-        self.choose_snapshot(slot).await.map_err(RpcError::Remote)?;
+        if self.node.with_state(|state| state.streams_snapshots()) {
+            return self.send_stream(slot).await;
+        }
+        let chosen = self.node.snapshot(SnapshotPurpose::Transfer(self.sent.clone().into()));
+        self.keep_slots_during(chosen, slot).await?;
         self.send_newest(slot).await
     }
 
@@ -130,20 +135,23 @@ impl Transfer {
         }
     }
 
-    /// Makes the node choose the snapshot, and save it if necessary. Keeps the slots of both sides
-    /// while that save progresses.
-    async fn choose_snapshot(&self, slot: &mut Slot) -> Result<LogId, Status> {
+    /// Awaits the save or the capture of the snapshot. Keeps the slots of both sides while that
+    /// progresses.
+    async fn keep_slots_during<T>(
+        &self,
+        mut prepare: BoxFuture<'_, Result<T, Status>>,
+        slot: &mut Slot,
+    ) -> Result<T, RpcError> {
         let node = &self.node;
-        let mut chosen = pin!(node.snapshot(SnapshotPurpose::Transfer(self.sent.clone().into())));
         let worker = node.storage.snapshots.as_ref();
         let progress = || worker.map_or(0, |worker| worker.processed_bytes());
         tokio::select! {
             biased;
-            result = &mut chosen => return result,
+            result = &mut prepare => return result.map_err(RpcError::Remote),
             () = slot.release_when_stalled(&node.env, progress) => {}
             () = self.renew_reservation_forever(), if self.reserves_slot => {}
         }
-        chosen.await
+        prepare.await.map_err(RpcError::Remote)
     }
 
     fn request(&self, last: ConfigurationEntry, reader_id: i64) -> InstallSnapshotRequest {
@@ -160,38 +168,31 @@ impl Transfer {
         }
     }
 
-    /// Sends InstallSnapshot for the latest snapshot. The request contains no snapshot data, but a
-    /// URI from which the peer downloads the snapshot's files. The files stay available until the
-    /// peer responds or stops downloading.
-    async fn send_newest(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
+    /// Captures a view of the database, and lets the peer download it as a stream.
+    async fn send_stream(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
         let node = &self.node;
+        let capture = self.keep_slots_during(node.capture(LogIndex(1)), slot).await?;
+        let last = capture.last.clone();
+        let export = node.export(ready(Ok(capture))).map_err(RpcError::Remote)?;
+        let purpose = SnapshotPurpose::Stream(self.sent.clone().into(), last.id);
+        node.snapshot(purpose).await.map_err(RpcError::Remote)?;
+
+        let file = SnapshotFile { name: STREAM_FILE.to_owned(), ..SnapshotFile::default() };
+        let table = SnapshotTable { last, files: vec![file], group: None };
+        self.install(Source::Stream(export, table.into()), slot).await
+    }
+
+    /// Lets the peer download the files of the latest snapshot.
+    async fn send_newest(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
+        let node = Arc::clone(&self.node);
         let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest_full())
         else {
             return Err(RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot")));
         };
-        // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that
-        // the snapshot covers, and the configuration at that entry.
-        let last = files.table().last.clone();
-        let index = last.id.index;
-        // Record which snapshot is actually sent, for the handler of the response.
-        if let RequestKind::Snapshot { last: last_index, .. } = &mut self.sent.kind {
-            *last_index = index;
-        }
-
+        let index = files.table().last.id.index;
         let files = Arc::new(ServedSnapshot::new(files));
         let read_thread = Arc::clone(&node.storage.file_read_thread);
-        // The peer can download the files until `reader` is dropped.
-        let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
-        let result = {
-            let request = self.request(last, reader.id);
-            let mut install = pin!(self.install_with_retries(request, &reader));
-            let progress = || reader.last_read_at().as_nanos();
-            tokio::select! {
-                biased;
-                result = &mut install => result,
-                () = slot.release_when_stalled(&node.env, progress) => install.await,
-            }
-        };
+        let result = self.install(Source::Files(files.clone(), read_thread), slot).await;
 
         // If the peer installed the snapshot despite a read error, that error was transient.
         let is_installed =
@@ -199,11 +200,37 @@ impl Transfer {
         if !is_installed && let Some(reason) = files.first_error() {
             node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
         }
-        // The snapshot cannot be pruned while either of these exists.
-        drop(reader);
+        // The snapshot cannot be pruned while this exists.
         drop(files);
         node.snapshot_worker().thread.push(SnapshotCommand::Prune);
         result
+    }
+
+    /// Sends InstallSnapshot. The request contains no snapshot data, but a URI from which the peer
+    /// downloads `source`. That stays available until the peer responds or stops downloading.
+    async fn install(&mut self, source: Source, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
+        let last = source.table().last.clone();
+        // Record which snapshot is actually sent, for the handler of the response.
+        if let RequestKind::Snapshot { last: last_index, .. } = &mut self.sent.kind {
+            *last_index = last.id.index;
+        }
+
+        let env = &self.node.env;
+        let reader = self.node.storage.file_service.open(source.clone(), env);
+        let request = self.request(last, reader.id);
+        let mut install = pin!(self.install_with_retries(request, &reader));
+        let release_when_stalled = async {
+            slot.release_when_stalled(env, || reader.last_read_at().as_nanos()).await;
+            if let Source::Stream(export, _) = &source {
+                wait_until_idle(env, &reader, MAX_STREAM_IDLE_TIME).await;
+                export.close("the receiver has stopped reading the stream");
+            }
+        };
+        tokio::select! {
+            biased;
+            result = &mut install => result,
+            () = release_when_stalled => install.await,
+        }
     }
 
     /// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`. The
@@ -270,3 +297,5 @@ async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration)
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before InstallSnapshot is retried after a connection failure.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the view of a database is kept for a peer that reads nothing. It holds disk space.
+const MAX_STREAM_IDLE_TIME: Duration = Duration::from_secs(30);

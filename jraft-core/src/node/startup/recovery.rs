@@ -170,14 +170,7 @@ impl Stored<'_> {
 
     /// Returns the configuration that is in effect at `index`, or at the snapshot if that is later.
     pub(crate) fn conf_at(&self, index: LogIndex) -> ConfigurationEntry {
-        let mut latest = self.snapshot.last.clone();
-        for conf in &self.log.configurations {
-            if conf.id.index > latest.id.index && conf.id.index <= index {
-                let previous = std::mem::replace(&mut latest, conf.clone());
-                latest.inherit_missing(&previous);
-            }
-        }
-        latest
+        self.log.conf_at(self.snapshot.last.clone(), index)
     }
 }
 

@@ -4,7 +4,7 @@
 
 use jraft_spi::NodeId;
 use jraft_spi::message::StartMethod;
-use jraft_spi::snapshot::SnapshotFiles;
+use jraft_spi::snapshot::{OMITTED_FILE, SnapshotFiles};
 use jraft_spi::storage::StorageError;
 
 use crate::state_machine::{DATABASE_FILE, HostedMachine, LIBRARY_STATE_FILE};
@@ -50,9 +50,10 @@ pub(crate) fn check_start_method(
 
 fn method_that_saved(snapshot: &dyn SnapshotFiles) -> StartMethod {
     let table = snapshot.table();
+    let has_database = table.find(DATABASE_FILE).or_else(|| table.find(OMITTED_FILE)).is_some();
     if table.find(LIBRARY_STATE_FILE).is_none() {
         StartMethod::Start
-    } else if table.is_checkpoint() || table.find(DATABASE_FILE).is_some() {
+    } else if table.is_checkpoint() || has_database {
         StartMethod::Stored
     } else {
         StartMethod::App

@@ -122,6 +122,12 @@ impl Location {
         self.directory.files.create_group(&self.group)
     }
 
+    /// Returns whether the group's directory or the [shared](Self::shared) one has the file `name`.
+    /// It creates nothing.
+    pub fn has_file(&self, name: &str) -> bool {
+        self.directory.files.has_file(&self.group, name)
+    }
+
     /// Returns the option `database_cache_bytes`, which is for a [shared](Self::shared) database.
     pub fn cache_bytes(&self) -> u64 {
         self.directory.options.database_cache_bytes
@@ -198,11 +204,6 @@ impl Location {
         self.directory.is_low_on_space.load(Ordering::Relaxed)
     }
 
-    /// Measures the disk space of all databases in the directory.
-    pub(crate) fn used_bytes(&self) -> u64 {
-        self.directory.files.used_bytes()
-    }
-
     /// Creates the group's directory, and frees what space it can for opening the store.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         self.dir()?;
@@ -252,7 +253,19 @@ impl Directory {
         // The margin keeps the state from changing with every small write.
         let was_low = self.is_low_on_space.load(Ordering::Relaxed);
         let margin = if was_low { (min_free_bytes / 32).min(4 << 20) } else { 0 };
-        Ok(DiskSpace { free_bytes, min_free_bytes, is_low: free_bytes < min_free_bytes + margin })
+        // The space that an export holds becomes reusable. It gets less than that half, because
+        // the store's buffered writes follow, and the disk must not be low afterwards.
+        let is_held_by_export =
+            || !was_low && free_bytes >= limit - limit / 4 && self.has_open_export();
+        let is_low = free_bytes < min_free_bytes + margin && !is_held_by_export();
+        Ok(DiskSpace { free_bytes, min_free_bytes, is_low })
+    }
+
+    fn has_open_export(&self) -> bool {
+        let has_export = |node: Arc<NodeImpl>| {
+            node.storage.snapshots.as_ref().is_some_and(|worker| worker.saves.has_open_export())
+        };
+        self.monitored.lock().iter().flatten().filter_map(Monitored::running_node).any(has_export)
     }
 
     /// Measures the free space, and notifies the nodes if it has crossed the limit.
@@ -265,6 +278,13 @@ impl Directory {
         if was_low != space.is_low {
             for node in monitored.iter().flatten().filter_map(Monitored::running_node) {
                 node.inbox.send(Event::LowSpace(space.is_low));
+            }
+        }
+        if space.is_low {
+            for node in monitored.iter().flatten().filter_map(Monitored::running_node) {
+                if let Some(snapshots) = &node.storage.snapshots {
+                    snapshots.saves.on_low_space(space.free_bytes);
+                }
             }
         }
         Ok(space)

@@ -137,8 +137,13 @@ impl Runtime {
         &self,
         work: impl FnOnce(&dyn crate::storage::Disk) -> T + Send + 'static,
     ) -> Result<T, crate::storage::StorageError> {
-        let disk = Arc::clone(&self.inner.directories.disk);
+        let disk = self.disk();
         crate::service::engine::run_blocking(&self.env(), "file", move || Ok(work(&*disk))).await
+    }
+
+    #[cfg(feature = "wal")]
+    pub(crate) fn disk(&self) -> Arc<dyn crate::storage::Disk> {
+        Arc::clone(&self.inner.directories.disk)
     }
 
     /// Waits until a node of this runtime has failed, and returns its ID and its error.

@@ -12,6 +12,7 @@ use jraft_spi::stats::PortStats;
 use tokio::sync::Mutex;
 
 use crate::node::{Node, NodeManager};
+use crate::service::admin::backup::BackupProcessor;
 use crate::service::admin::records::RecordsProcessor;
 use crate::service::admin::reports::PortNodes;
 use crate::service::error::StartError;
@@ -136,7 +137,9 @@ impl Listeners {
         let registry = Arc::new(Registry::with_shared(&self.shared));
         let nodes = Arc::<PortNodes>::default();
         let records = RecordsProcessor(Arc::clone(&self.manager));
-        let admin: [Arc<dyn UserProcessor>; 2] = [Arc::new(records), Arc::clone(&nodes) as _];
+        let backups = BackupProcessor::new(Arc::clone(&self.manager));
+        let admin: [Arc<dyn UserProcessor>; 3] =
+            [Arc::new(records), Arc::new(backups), Arc::clone(&nodes) as _];
         registry.add(&[&admin, processors].concat()).map_err(duplicate_error)?;
         {
             let mut registries = self.registries.lock();

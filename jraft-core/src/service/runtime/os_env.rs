@@ -174,6 +174,10 @@ impl Spawner for OsSpawner {
     fn batch(&self, run: &mut dyn FnMut()) {
         self.pool.batch(run);
     }
+
+    fn has_worker_threads(&self) -> bool {
+        true
+    }
 }
 
 /// Runs `task`. If it panics, logs the panic, which tokio would otherwise swallow.

@@ -82,6 +82,8 @@ pub(crate) struct FsmWorker {
     /// Whether the next entries to apply have been replaced by a snapshot from the leader, which
     /// the state machine has not loaded yet.
     pub(super) log_replaced_by_snapshot: bool,
+    /// Whether an import has begun, and its snapshot is not loaded yet.
+    is_database_discarded: bool,
     /// The fatal error or shutdown status of the node. Once it is set, no entries are applied.
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
@@ -131,6 +133,15 @@ impl Worker for FsmWorker {
                 self.machine.shrink_tables();
             }
             FsmCommand::SaveSnapshot(job_id, kind) => self.save_snapshot(job_id, kind),
+            FsmCommand::Capture(min_index, sender) => {
+                // Sending fails if the transfer or the backup has ended.
+                if !sender.is_closed() {
+                    drop(sender.send(self.capture(min_index)));
+                }
+            }
+            // Boxed, because these futures would be a part of every idle worker.
+            FsmCommand::Import(job_id) => Box::pin(self.import_download(job_id)).await,
+            FsmCommand::LoadAtStartup(export) => Box::pin(self.load_at_startup(export)).await,
             FsmCommand::Resume => self.resume(),
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(sender) => {
@@ -174,6 +185,7 @@ impl FsmWorker {
             term: Term::ZERO,
             applied_conf: ConfigurationEntry::default(),
             log_replaced_by_snapshot: false,
+            is_database_discarded: false,
             error: None,
             halted: None,
             is_leader: false,
@@ -319,6 +331,8 @@ impl FsmWorker {
         self.resolve_orphans();
         let result = match self.stop_reason() {
             Some(error) => Err(error),
+            // A read would see an incomplete database. It waits for the load, or times out.
+            None if self.is_database_discarded => return,
             None => Ok(()),
         };
         let last_index = if result.is_ok() { self.applied } else { LogIndex(u64::MAX) };
@@ -387,7 +401,9 @@ mod evaluate;
 mod on_disk;
 pub(crate) mod orphans;
 pub(crate) mod queue;
+mod restore;
 pub(crate) mod snapshot;
+mod stream;
 #[cfg(test)]
 #[cfg(not(feature = "shuttle"))]
 mod tests;

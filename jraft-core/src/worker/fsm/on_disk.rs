@@ -73,10 +73,9 @@ impl FsmWorker {
         SaveSnapshot::new(move |writer| {
             sim_point!("before database sync");
             if let Err(error) = sync.and_then(SyncState::run) {
-                // A retry is not safe: a second fsync may succeed although pages were lost.
-                let text = format!("the state machine failed to persist its database: {error}");
-                inbox.send(Event::Failed(Status::new(RaftError::ESTATEMACHINE, text.clone())));
-                return Err(ApplyError::new(text));
+                let status = sync_failure(&error);
+                inbox.send(Event::Failed(status.clone()));
+                return Err(ApplyError::new(status.message().to_owned()));
             }
             sim_point!("after database sync");
             writer.write_checkpoint_file(position)?;
@@ -86,4 +85,11 @@ impl FsmWorker {
             }
         })
     }
+}
+
+/// Returns the error that stops the node after a failed sync. A retry is not safe: a second fsync
+/// may succeed although pages were lost.
+pub(super) fn sync_failure(error: &ApplyError) -> Status {
+    let text = format!("the state machine failed to persist its database: {error}");
+    Status::new(RaftError::ESTATEMACHINE, text)
 }

@@ -13,7 +13,9 @@ use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
 use super::waiters::Waiters;
+use crate::state_machine::OpenExport;
 use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use crate::worker::snapshot::export::Capture;
 use crate::worker::thread::{Work, WorkerThread};
 
 /// A range of committed entries to apply.
@@ -56,8 +58,14 @@ pub(crate) enum FsmCommand {
     SaveSnapshot(JobId, SnapshotKind),
     /// Continue from the latest checkpoint or snapshot, which the database already holds.
     Resume,
-    /// Load the latest snapshot.
+    /// Capture the state for a stream, unless the applied index is lower than this one.
+    Capture(LogIndex, oneshot::Sender<Result<Capture, Status>>),
+    /// Replace the database with the one that this job is downloading.
+    Import(JobId),
+    /// Load the snapshot that this job has installed.
     LoadSnapshot(JobId),
+    /// Load the latest snapshot. If a restore has omitted its database, import this export first.
+    LoadAtStartup(Option<OpenExport>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -87,6 +95,9 @@ impl Work for FsmCommand {
             | Self::ShrinkTables
             | Self::SaveSnapshot(..)
             | Self::Resume
+            | Self::Capture(..)
+            | Self::Import(_)
+            | Self::LoadAtStartup(_)
             | Self::LoadSnapshot(_)
             | Self::Shutdown(_) => {}
         };

@@ -15,7 +15,10 @@ use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
-use super::{FsmWorker, replaced_by_snapshot_status};
+use super::on_disk::sync_failure;
+use super::restore::load_with_log;
+use super::{FsmWorker, replaced_by_snapshot_status, watched_call};
+use crate::state_machine::log_file::LOG_FILE;
 use crate::state_machine::{ApplyError, Position, SnapshotReader};
 use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;
@@ -31,11 +34,8 @@ impl FsmWorker {
             return;
         }
         assert!(!self.is_replaying(), "the database must not be ahead of the applied index");
-        // The snapshot's metadata: the ID of the last applied entry, and the configuration.
-        let last = ConfigurationEntry {
-            id: LogId::new(self.applied, self.term),
-            ..self.applied_conf.clone()
-        };
+        assert!(!self.is_database_discarded, "an incomplete database must not be saved");
+        let last = self.last_applied();
         sim_point!("before snapshot capture");
         let result = match kind {
             SnapshotKind::Full => {
@@ -62,6 +62,11 @@ impl FsmWorker {
             }
         };
         self.inbox.send(Event::Snapshot(job_id, event));
+    }
+
+    /// Returns the ID of the last applied entry, with the configuration at that entry.
+    pub(super) fn last_applied(&self) -> ConfigurationEntry {
+        ConfigurationEntry { id: LogId::new(self.applied, self.term), ..self.applied_conf.clone() }
     }
 
     /// Replaces the state with the latest snapshot. The entries that follow the snapshot are
@@ -92,23 +97,18 @@ impl FsmWorker {
         let position = self.positions.of_snapshot(&last);
         let reader = SnapshotReader::new(snapshot, position);
         sim_point!("before snapshot load");
-        let stored = self.positions.stored.get();
-        let result = self.call("on_snapshot_load", |machine| {
-            // A node that has lost its log follows a recovered group, whatever its database holds.
-            stored.check_not_after_fork(last.cluster_id).map_err(ApplyError::new)?;
-            machine.on_snapshot_load(&reader)
-        });
-        let failure = match result {
-            Ok(Ok(())) if self.positions.is_on_disk && !reader.was_position_read() => {
-                Some("on_snapshot_load did not call `snapshot.position()`".to_owned())
-            }
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error.to_string()),
-            Err(panic) => Some(format!("panicked: {}", panic_text(&*panic))),
-        };
+        let result = self.replace_state(&reader);
         self.log_replaced_by_snapshot = false;
-        if let Some(reason) = failure {
-            self.on_load_failed(job_id, last.id, &reason);
+        if let Err(error) = result {
+            self.on_load_failed(job_id, last.id, &error.to_string());
+            return;
+        }
+        // An imported database has no files from which a restart could load it again.
+        if std::mem::take(&mut self.is_database_discarded)
+            && let Err(error) = self.try_call("on_sync", |machine| machine.on_sync().run())
+        {
+            self.fail(sync_failure(&error));
+            self.resolve_orphans_and_applied_callbacks();
             return;
         }
 
@@ -122,8 +122,29 @@ impl FsmWorker {
         self.resolve_orphans_and_applied_callbacks();
     }
 
+    fn replace_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let last = snapshot.members();
+        let stored = self.positions.stored.get();
+        // A node that has lost its log follows a recovered group, whatever its database holds.
+        stored.check_not_after_fork(last.cluster_id).map_err(ApplyError::new)?;
+        self.positions.set_conf(last);
+
+        let result = watched_call(&*self.host, "on_snapshot_load", || {
+            if snapshot.has_file(LOG_FILE) {
+                load_with_log(&mut *self.machine, &self.positions, snapshot)
+            } else {
+                self.machine.on_snapshot_load(snapshot)
+            }
+        });
+        result.map_err(|panic| format!("panicked: {}", panic_text(&*panic)))??;
+        if self.positions.is_on_disk && !snapshot.was_position_read() {
+            return Err("on_snapshot_load did not call `snapshot.position()`".into());
+        }
+        Ok(())
+    }
+
     /// Fails the node or halts the state machine, which could not load the snapshot up to `last`.
-    fn on_load_failed(&mut self, job_id: JobId, last: LogId, reason: &str) {
+    pub(super) fn on_load_failed(&mut self, job_id: JobId, last: LogId, reason: &str) {
         let cause = format!("cannot load the snapshot up to {last}: {reason}");
         if job_id == JobId::default() {
             // The default job ID marks the load at startup, so the node fails to start.

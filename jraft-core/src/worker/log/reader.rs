@@ -155,7 +155,7 @@ impl FileJob {
 /// Estimated size of an entry without its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// Maximum size of a file chunk in one response.
-const MAX_CHUNK_BYTES: usize = 1 << 20;
+pub(crate) const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 impl ReplicationReadJob {
     /// Executes the job and returns the number of bytes read.

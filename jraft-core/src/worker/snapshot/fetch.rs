@@ -18,8 +18,10 @@ use jraft_spi::snapshot::{
 use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
+use super::frames::STREAM_FILE;
+use super::import::StreamReceiver;
 use super::throttle::RateLimit;
-use super::{Draft, Fetcher, SnapshotThread};
+use super::{AttachedNode, Draft, Fetcher, SnapshotThread};
 use crate::worker::storage_error_status;
 
 /// Resolves to the response to a GetFile request, or to `None` if the event loop has stopped.
@@ -42,7 +44,7 @@ struct Download<'a> {
     rate: RateLimit,
 }
 
-impl Fetcher {
+impl AttachedNode {
     /// Downloads the snapshot that ends at `last` into a draft (an unpublished snapshot), and seals
     /// the draft to mark it as complete.
     pub(super) async fn fetch(
@@ -54,15 +56,26 @@ impl Fetcher {
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
         let download = Download {
-            fetcher: self,
+            fetcher: &self.fetcher,
             snapshot_thread,
             job_id,
             source,
-            rate: RateLimit::new(self.bytes_per_sec),
+            rate: RateLimit::new(self.fetcher.bytes_per_sec),
         };
         let mut table = download.fetch_table(&last).await?;
+        if self.fetcher.is_streamed {
+            let draft = storage.create().map_err(|error| storage_error_status(&error))?;
+            let mut stream = StreamReceiver::new(snapshot_thread, self, job_id, table.last, draft);
+            // The size is unknown, but unlike SOFAJRaft, the sender accepts pipelined requests.
+            let max_size = Some(u64::MAX);
+            download.fetch_chunks(STREAM_FILE, max_size, |chunk| stream.receive(chunk)).await?;
+            sim_point!("snapshot file fetched");
+            return stream.finish().await;
+        }
+
         // `resume` returns a draft that keeps the complete files of an interrupted download.
-        let draft = if self.reuse_files { storage.resume(&table.files) } else { storage.create() };
+        let draft =
+            if self.fetcher.reuse_files { storage.resume(&table.files) } else { storage.create() };
         let mut draft = draft.map_err(|error| storage_error_status(&error))?;
         for file in &mut table.files {
             download.fetch_file(file, &mut *draft).await?;
@@ -89,6 +102,9 @@ impl Download<'_> {
         }
         if table.is_checkpoint() {
             return Err(invalid_table("it is a checkpoint, which has no data".to_owned()));
+        }
+        if table.find(STREAM_FILE).is_some() != self.fetcher.is_streamed {
+            return Err(invalid_table("only one of the two nodes runs a `StoredApp`".to_owned()));
         }
         Ok(table)
     }
@@ -405,6 +421,6 @@ const JAVA_MIN_CHUNK_BYTES: u64 = 1024;
 /// Target latency of a chunk request, including its wait for earlier requests.
 const TARGET_LATENCY: Duration = Duration::from_secs(1);
 /// Maximum number of requested bytes in flight.
-const MAX_WINDOW_BYTES: u64 = 4 << 20;
+pub(super) const MAX_WINDOW_BYTES: u64 = 4 << 20;
 /// Maximum number of requests in flight.
 const MAX_IN_FLIGHT: u64 = 64;

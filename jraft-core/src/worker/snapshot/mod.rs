@@ -6,6 +6,9 @@
 //! at a time, and requests each step only after the worker has reported the result of the previous
 //! step (`jraft_consensus::snapshot::job`).
 //!
+//! A backup, and the repair of a `StoredApp`, use a stream instead of the sender's files.
+//! [`export`] sends it, and [`import`] receives it on a peer.
+//!
 //! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
 //! fsyncs.
 
@@ -19,13 +22,15 @@ use jraft_consensus::ids::JobId;
 use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::{
-    OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable, SnapshotUri,
-    sha256,
+    OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
+    SnapshotUri, sha256,
 };
 use jraft_spi::storage::StorageError;
-use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
+use jraft_spi::{ConfigurationEntry, GroupId, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
+use self::activity::Saves;
+use self::import::PendingImport;
 use super::log::LogThread;
 use super::snapshot::throttle::{RateLimit, Throttle};
 use super::thread::{Work, Worker, WorkerThread};
@@ -86,8 +91,11 @@ pub(crate) struct SnapshotThread {
     pub(crate) written_bytes: Arc<AtomicU64>,
     /// Bytes written or read for all jobs so far. A job keeps its slot while this grows.
     processed_bytes: AtomicU64,
-    /// Held by the task of an export, so that a shutdown can wait for it.
-    running_export: Arc<tokio::sync::Mutex<()>>,
+    /// Shared by the tasks of the exports, so that a shutdown can wait for them.
+    running_exports: Arc<tokio::sync::RwLock<()>>,
+    pub(crate) saves: Saves,
+    /// Dropping it unblocks the download.
+    pending_import: Mutex<Option<Box<PendingImport>>>,
     /// Slows snapshot I/O while the log is busy.
     throttle: Mutex<Option<Throttle>>,
 }
@@ -104,7 +112,9 @@ impl SnapshotThread {
             stop_download: Notify::default(),
             written_bytes: Arc::default(),
             processed_bytes: AtomicU64::default(),
-            running_export: Arc::default(),
+            running_exports: Arc::default(),
+            saves: Saves::new(Arc::clone(&env.clock)),
+            pending_import: Mutex::default(),
             throttle: Mutex::default(),
         });
         let worker = SnapshotWorker {
@@ -137,6 +147,21 @@ impl SnapshotThread {
     pub(crate) fn cancel_download(&self, job_id: JobId) {
         *self.cancelled_download.lock() = Some(job_id);
         self.stop_download.notify_one();
+        drop(self.take_import(job_id));
+    }
+
+    /// Keeps a database for the FSM worker. Fails if its download was cancelled.
+    fn offer_import(&self, import: PendingImport) -> io::Result<()> {
+        let mut pending = self.pending_import.lock();
+        if self.should_stop_download(import.job_id) {
+            return Err(io::Error::other("the download was cancelled"));
+        }
+        *pending = Some(Box::new(import));
+        Ok(())
+    }
+
+    pub(crate) fn take_import(&self, job_id: JobId) -> Option<Box<PendingImport>> {
+        self.pending_import.lock().take_if(|import| import.job_id == job_id)
     }
 
     /// Returns the latest full snapshot, unless it has been released.
@@ -179,9 +204,13 @@ impl SnapshotThread {
     /// Counts `bytes` as written, and pauses if the throttle requires it. Returns an error during
     /// shutdown, so that the code that is writing the snapshot stops early.
     pub(super) fn record_write(&self, bytes: usize) -> io::Result<()> {
+        self.count_written(bytes);
+        self.pause_after(bytes)
+    }
+
+    fn count_written(&self, bytes: usize) {
         self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.record_progress(bytes);
-        self.pause_after(bytes)
     }
 
     /// Throttles after `bytes` of disk I/O. Fails during shutdown.
@@ -200,24 +229,21 @@ impl SnapshotThread {
         save: SaveSnapshot,
         with_hashes: bool,
     ) -> Result<Draft, Status> {
-        let save_error = |text: String| {
-            let text = format!("the state machine failed to write a snapshot: {text}");
-            Status::new(RaftError::ESTATEMACHINE, text)
+        let progress = self.saves.begin(/* export */ None);
+        progress.record_write(0);
+        let on_write = |bytes| {
+            progress.record_write(bytes);
+            self.record_write(bytes)
         };
-        let on_write = |bytes| self.record_write(bytes);
-        let mut writer = SnapshotWriter::new(&mut *draft, &on_write);
-        let result = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
-        result
-            .map_err(|panic| save_error(panic_text(&*panic)))?
-            .map_err(|error| save_error(error.to_string()))?;
-        let mut files = writer.finish().map_err(|error| save_error(error.to_string()))?;
+        let mut files = run_save(save, SnapshotWriter::new(&mut *draft, &on_write))?;
+        drop(progress);
 
         // The hashes let a peer that downloads this snapshot recognize the files that it already
         // has.
         if with_hashes {
             for file in &mut files {
                 let hash = sha256(|hasher| self.copy_from_draft(&*draft, &file.name, hasher));
-                file.sha256 = Some(hash.map_err(|error| save_error(error.to_string()))?);
+                file.sha256 = Some(hash.map_err(save_error)?);
             }
         }
         sim_point!("snapshot files written");
@@ -247,14 +273,34 @@ impl SnapshotThread {
     pub(crate) async fn stop(&self) {
         self.thread.close();
         self.stop_download.notify_one();
+        *self.pending_import.lock() = None;
+        self.saves.close_exports("the node is shutting down");
         self.thread.wait_stopped().await;
-        drop(self.running_export.lock().await);
+        drop(self.running_exports.write().await);
     }
+}
+
+/// Lets the state machine write its files, and returns their list.
+fn run_save(
+    save: SaveSnapshot,
+    mut writer: SnapshotWriter<'_>,
+) -> Result<Vec<SnapshotFile>, Status> {
+    let result = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
+    result.map_err(|panic| save_error(panic_text(&*panic)))?.map_err(save_error)?;
+    writer.finish().map_err(save_error)
+}
+
+fn save_error(reason: impl std::fmt::Display) -> Status {
+    let text = format!("the state machine failed to write a snapshot: {reason}");
+    Status::new(RaftError::ESTATEMACHINE, text)
 }
 
 /// Downloads snapshots for one node.
 pub(crate) struct Fetcher {
     pub(crate) env: Env,
+    pub(crate) group: GroupId,
+    /// Whether snapshots arrive as a stream, and not as files.
+    pub(crate) is_streamed: bool,
     /// The log worker, whose I/O has priority.
     pub(crate) log: Arc<LogThread>,
     pub(crate) client: Arc<dyn RaftClientService>,
@@ -444,7 +490,7 @@ impl SnapshotWorker {
     }
 
     async fn start_export(&mut self, job_id: JobId, last: ConfigurationEntry, save: SaveSnapshot) {
-        let running = Arc::clone(&self.handle.running_export).lock_owned().await;
+        let running = Arc::clone(&self.handle.running_exports).read_owned().await;
         let write = self.prepare_save(last, save);
         let handle = Arc::clone(&self.handle);
         self.export_job = Some(job_id);
@@ -476,9 +522,9 @@ impl SnapshotWorker {
         uri: SnapshotUri,
     ) -> Result<Draft, Status> {
         self.begin_job();
-        let AttachedNode { fetcher, .. } =
+        let node =
             self.attached.as_ref().expect("the node must be attached before the first download");
-        let result = fetcher.fetch(&self.handle, job_id, last, uri, &mut *self.storage).await;
+        let result = node.fetch(&self.handle, job_id, last, uri, &mut *self.storage).await;
         if result.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
             // The disk is full or faulty, so free the space of the partial download instead of
             // keeping it for a later resume. Creating a new draft deletes it.
@@ -508,6 +554,11 @@ impl SnapshotWorker {
     }
 }
 
+mod activity;
+pub(crate) mod export;
 pub(crate) mod fetch;
+pub(crate) mod frames;
+pub(crate) mod import;
 pub(crate) mod load;
+pub(crate) mod pipe;
 pub(crate) mod throttle;

@@ -67,7 +67,7 @@ fn restore_from_sofajraft_snapshot_adds_checksums() {
     let (group, members) = ("g".parse().unwrap(), "a:1".parse().unwrap());
     let from = backup.path().join("snapshot_300");
     let engine = crate::testing::engine_at(disk, dir.path(), crate::testing::SMALL_SEGMENT);
-    engine.dir().recover(&group, &members, &from).unwrap();
+    engine.dir().recover(&group, &members, &from, /* omitted */ None).unwrap();
     let mut storage = engine.dir().snapshots(&group, null_logger());
     assert!(storage.open().unwrap().newest.is_some());
     std::fs::write(dir.path().join("snapshot/1-g/snapshot_300/data"), "12 346").unwrap();

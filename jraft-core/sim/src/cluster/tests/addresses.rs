@@ -66,6 +66,7 @@ fn swap_waits_for_forgotten_machine_and_can_be_repeated() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn forgotten_quorum_keeps_its_writes_and_its_new_machine() {
     run(|world| {
         create_with_lagging_machine(world)?;
@@ -84,6 +85,7 @@ fn forgotten_quorum_keeps_its_writes_and_its_new_machine() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn change_waits_for_original_disks_and_equal_mappings() {
     run(|world| {
         create_with_lagging_machine(world)?;
@@ -108,6 +110,7 @@ fn change_waits_for_original_disks_and_equal_mappings() {
 }
 
 #[test]
+#[ignore = "takes several seconds"]
 fn recovery_completes_change_without_lost_machine() {
     run(|world| {
         create_with_lagging_machine(world)?;

@@ -195,7 +195,7 @@ impl Cluster {
         storage.publish(draft, /* is_from_leader */ false)?;
         let copy = format!("{BACKUP_DIR}/snapshot_{}", backup.table().last.id.index);
         let mut engine = engine(disk);
-        engine.dir().recover(&group, &self.members, copy.as_ref())?;
+        engine.dir().recover(&group, &self.members, copy.as_ref(), /* omitted */ None)?;
         Ok(engine.close()?)
     }
 

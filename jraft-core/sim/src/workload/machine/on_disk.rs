@@ -51,6 +51,18 @@ impl SimStateMachine {
         })
     }
 
+    /// Durably empties the database, as an import does first.
+    pub(super) fn discard_database(&self) {
+        let database = self.database.as_ref().expect("only a state machine on disk imports");
+        if self.group.executor.is_alive(self.pid) {
+            self.group.observe(&Observation::DiscardsDatabase { node: self.pid.node });
+            *self.group.members[self.pid.node].may_lack_database.lock() = true;
+        }
+        database.clear();
+        database.sync().run().expect("this sync cannot fail");
+        self.publish(&MachineState::default());
+    }
+
     /// Ends a transaction: stores the state with `position`, and shows it to readers.
     pub(super) fn commit(&self, position: Position) {
         if let Some(database) = &self.database

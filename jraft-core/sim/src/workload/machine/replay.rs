@@ -26,6 +26,16 @@ impl Evaluator for SimStateMachine {
         Ok(Box::new(SimRound::new(&self.group, self.pid, self.machine_state.clone(), app)))
     }
 
+    fn import(&mut self, input: &mut dyn io::BufRead) -> io::Result<()> {
+        self.discard_database();
+        self.group.block_if_stalled(self.pid, Callback::Load);
+        match &mut self.app {
+            Some(app) => app.evaluator().import(input),
+            // The simulated rows are in the other files of the snapshot.
+            None => io::copy(input, &mut io::sink()).map(drop),
+        }
+    }
+
     fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {
         self.inject_fault()?;
         self.group.block_if_stalled(self.pid, Callback::Apply);

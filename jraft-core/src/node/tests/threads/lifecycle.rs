@@ -54,6 +54,7 @@ impl Fixture {
         let read_thread = reader::start(&env, "test", /* log_worker */ None);
         let shutdowns = SharedCounter::default();
         let parts = NodeParts {
+            restored_export: None,
             app_version: 1,
             extract_command: None,
             id: id(),

@@ -1,0 +1,179 @@
+//! The commands `backup` and `verify-backup`, for a group or a sharded cluster.
+
+use std::path::{Path, PathBuf};
+
+use indicatif::{HumanBytes, ProgressBar};
+use jraft_core::admin::health::NodeReportExt;
+use jraft_core::backup::{self, BackupError, Part, StoppedDirectory, Target};
+use jraft_core::snapshot::SnapshotTable;
+use jraft_core::{GroupId, RaftError, Status};
+use jraft_db::open_stopped;
+use serde_json::json;
+
+use crate::admin::Admin;
+use crate::cluster::backup_output;
+use crate::output::{Failure, Output, list_names};
+use crate::progress;
+
+pub(crate) const HELP: &str = "\
+Save a group or a sharded cluster to a local directory
+
+With PEERS, the leaders stream their state over the network, while they keep serving. The backup \
+has every write that was acknowledged before the command, and all shards of a cluster as of one \
+instant. Commands wait for a few milliseconds at the start.
+
+With --from, the command reads the data directories of STOPPED processes instead, and takes each \
+group from the one with the newest log. Run it as the user that owns them. The processes can start \
+again afterwards.
+
+If the command fails or is interrupted, run it again with the same directory. To restore a cluster, \
+run `cluster restore`. To restore a group, start its members with `recover_from`.
+
+Examples:
+  jraft-admin 10.0.0.1:8081 backup ./monday
+  jraft-admin 10.0.0.1:8081 backup ./monday --group counter
+  jraft-admin backup ./monday --from /mnt/old1/data --from /mnt/old2/data
+  jraft-admin verify-backup ./monday";
+
+const STOPPED_HINT: &str = "The backup may lack acknowledged writes, unless these directories \
+                            include a quorum of each group, and it has not run since.";
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct BackupArgs {
+    /// A directory that is empty, does not exist, or holds an interrupted backup
+    dir: PathBuf,
+    /// Read this data directory of a stopped process, in place of PEERS. Can be repeated
+    #[arg(long, value_name = "DATA_DIR")]
+    pub(crate) from: Vec<PathBuf>,
+    /// The `database_dir` of each --from, if the application of a single group sets one
+    #[arg(long, value_name = "DIR", requires = "from")]
+    database_dir: Vec<PathBuf>,
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Remote(status) => Self::rejected(status),
+            error => Self::rejected(Status::new(RaftError::EIO, error.to_string())),
+        }
+    }
+}
+
+impl Admin {
+    pub(crate) async fn backup(
+        &self,
+        args: &BackupArgs,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        let cluster = self.cluster(bar)?;
+        let Some(data_dir) = args.from.first() else {
+            if cluster.is_cluster().await {
+                let Some(group) = &self.group else {
+                    return Ok(backup_output("saved", cluster.backup(&args.dir).await?));
+                };
+                if group.as_str().starts_with(&format!("{}-", cluster.status().await?.name)) {
+                    return Err(invalid(
+                        "one shard cannot be restored alone: omit `--group` to save the whole cluster",
+                    ));
+                }
+            }
+            return self.download_group(&args.dir, bar).await;
+        };
+
+        let output = if self.group.is_none() && data_dir.join("machine.json").exists() {
+            backup_output(
+                "saved",
+                cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?,
+            )
+        } else {
+            self.copy_stopped_group(args, bar).await?
+        };
+        Ok(Output { hint: Some(STOPPED_HINT.to_owned()), ..output })
+    }
+
+    pub(crate) async fn verify_backup(
+        &self,
+        dir: &Path,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        if ["manifest.json", "shard-0"].iter().any(|name| dir.join(name).exists()) {
+            return Ok(backup_output("verified", self.cluster(bar)?.verify_backup(dir).await?));
+        }
+        let bytes = backup::read_table(&self.runtime, dir).await?.bytes();
+        let on_bytes = progress::of_bytes(bar, "verified", bytes);
+        Ok(group_output("verified", &backup::verify(&self.runtime, dir, on_bytes).await?))
+    }
+
+    async fn download_group(&self, dir: &Path, bar: &ProgressBar) -> Result<Output, Failure> {
+        let inventory = self.inventory(&[]).await?;
+        let name = self.choose_group(&inventory.groups.keys().collect::<Vec<_>>())?;
+        let view = inventory.groups[&name].view();
+        if view.is_sofajraft() {
+            return Err(invalid(
+                "SOFAJRaft cannot stream a backup: run `snapshot`, and copy its directory",
+            ));
+        }
+        // PEERS may name only the member that is about to fail.
+        let members = if view.status.conf.is_empty() { &self.peers } else { &view.status.conf };
+        let target = self.create_target(dir, bar).await?;
+        let table = target.download_group(&name, members).await?;
+        target.complete().await?;
+        Ok(group_output("saved", &table))
+    }
+
+    async fn copy_stopped_group(
+        &self,
+        args: &BackupArgs,
+        bar: &ProgressBar,
+    ) -> Result<Output, Failure> {
+        let mut directories = Vec::new();
+        for (position, path) in args.from.iter().enumerate() {
+            let directory = StoppedDirectory::open(path, open_stopped)?;
+            directories.push(match args.database_dir.get(position) {
+                Some(database_dir) => directory.database_dir(database_dir),
+                None => directory,
+            });
+        }
+        let mut stored: Vec<_> = directories.iter().flat_map(StoppedDirectory::groups).collect();
+        stored.sort();
+        stored.dedup();
+        let group = self.choose_group(&stored)?;
+
+        let replica = StoppedDirectory::newest_replica(&mut directories, &group)?;
+        let target = self.create_target(&args.dir, bar).await?;
+        let table = target.copy(replica, &Part { group, subdir: None }).await?;
+        target.complete().await?;
+        Ok(group_output("saved", &table))
+    }
+
+    async fn create_target(&self, dir: &Path, bar: &ProgressBar) -> Result<Target, Failure> {
+        let target = Target::create(&self.runtime, dir).await?;
+        Ok(target.on_bytes(progress::of_bytes(bar, "saved", /* total */ 0)))
+    }
+
+    /// Returns the group of `--group`, or else the only one.
+    fn choose_group(&self, groups: &[&GroupId]) -> Result<GroupId, Failure> {
+        match (&self.group, groups) {
+            (Some(group), _) if groups.contains(&group) => Ok(group.clone()),
+            (Some(group), _) => Err(invalid(format!("there is no group {group}"))),
+            (None, [group]) => Ok((*group).clone()),
+            (None, []) => Err(invalid("there is no group")),
+            (None, _) => {
+                Err(invalid(format!("choose one group with `--group`: {}", list_names(groups))))
+            }
+        }
+    }
+}
+
+fn group_output(action: &str, table: &SnapshotTable) -> Output {
+    let name =
+        table.group.as_ref().map_or_else(|| "a group".to_owned(), |name| format!("group {name}"));
+    let index = table.last.id.index;
+    let bytes = table.bytes();
+    let text = format!("{action} {name} up to entry {index} ({})", HumanBytes(bytes));
+    Output::new(text, json!({ "group": table.group, "index": index, "bytes": bytes }))
+}
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::rejected(Status::new(RaftError::EINVAL, message.into()))
+}

@@ -1,0 +1,58 @@
+//! Reacts to the saves and exports that run in the background, in particular to a stalled one.
+//!
+//! The library cannot interrupt the application's code. While a save is stalled, the leader
+//! therefore repairs its peers with what it has: an older snapshot, or the whole log. If that is
+//! not enough, it transfers its leadership to a member that can save.
+
+use std::time::Duration;
+
+use jraft_spi::Cause;
+
+use crate::effect::Step;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
+use crate::reason::Reason;
+
+/// The state of a node's saves, and of its *exports*: the snapshots that it streams.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SaveActivity {
+    /// The number of exports that hold a copy or a view of the state.
+    pub open_exports: usize,
+    /// The bytes that the furthest of them has written.
+    pub exported_bytes: u64,
+    /// For how long a save or an export has written nothing, if that is too long.
+    pub stalled_for: Option<Duration>,
+}
+
+impl NodeState {
+    pub(crate) fn on_save_activity(&mut self, activity: SaveActivity, step: &mut Step) {
+        let previous = std::mem::replace(&mut self.snapshots.activity, activity);
+        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+            checkpoints.full_bytes = checkpoints.full_bytes.max(activity.exported_bytes);
+        }
+
+        let Some(reason) = self.stalled_save_reason() else { return };
+        if previous.stalled_for.is_none() {
+            step.record(LogEvent::SnapshotFailed(reason.status()));
+            self.reject_transfer_requests(&reason, step);
+        } else if self.is_repair_blocked(step) {
+            // Not at the first report, so that the alternatives have been tried.
+            self.transfer_to_best_successor(Cause::StateMachineFailed, step);
+        }
+    }
+
+    /// Describes the stalled save or export, if there is one.
+    pub(crate) fn stalled_save_reason(&self) -> Option<Reason> {
+        self.snapshots.activity.stalled_for.map(Reason::SaveStalled)
+    }
+
+    /// Returns whether a peer of this leader needs a snapshot that only a save can provide.
+    fn is_repair_blocked(&self, step: &Step) -> bool {
+        let Some(leadership) = &self.leadership else { return false };
+        leadership.responsive_peers(step.now).any(|replicator| {
+            let is_downloading_files = replicator.is_installing() && !self.streams_snapshots();
+            let has_lost_database = leadership.reports.has_lost_database(&replicator.peer);
+            (replicator.needs_snapshot() || has_lost_database) && !is_downloading_files
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! When the receiver of a streamed snapshot may discard its database.
+
+use jraft_spi::message::StartMethod;
+
+use super::*;
+use crate::snapshot::checkpoint::{Database, DatabaseState};
+
+const JOB: JobId = JobId(1);
+
+/// Returns a follower of a `StoredApp` that has five entries, of which its database holds two.
+fn follower() -> SingleNode {
+    let mut recovered = Recovered::empty();
+    (1..=5).for_each(|index| recovered.push(&data(index, 3)));
+    let state = DatabaseState::Current;
+    let database = Some(Database { index: LogIndex(2), state, has_checkpoint: false });
+    let snapshot = OpenedSnapshot { supported: true, database, ..Default::default() };
+    let mut node = SingleNode::recover(recovered, snapshot, |_| {});
+    node.step(NodeState::on_start);
+    std::sync::Arc::get_mut(&mut node.state.setup).unwrap().start_method = StartMethod::Stored;
+    node
+}
+
+#[test]
+fn follower_that_has_last_entry_keeps_its_database() {
+    let mut node = follower();
+    node.install(5);
+    assert!(node.state.snapshots.is_idle());
+
+    // The entry arrives after the download has started.
+    node.install(6);
+    node.append(6);
+    let effects = node.on_event(JOB, SnapshotEvent::ReadyToImport);
+    assert!(matches!(effects[..], [Effect::CancelSnapshot(JOB)]), "{effects:?}");
+    assert_eq!(node.state.lost_checkpoint(), None);
+}
+
+#[test]
+fn follower_has_no_database_from_import_until_install_succeeds() {
+    let mut node = follower();
+    node.install(9);
+    assert_eq!(node.state.lost_checkpoint(), None, "no data has arrived yet");
+    let effects = node.on_event(JOB, SnapshotEvent::ReadyToImport);
+    assert!(matches!(effects[..], [Effect::ImportDatabase(JOB)]), "{effects:?}");
+
+    node.on_event(JOB, SnapshotEvent::Failed(Status::new(RaftError::EIO, "no connection")));
+    node.step(|state, step| state.commit_as_follower(LogIndex(5), step));
+    assert_eq!(node.state.lost_checkpoint(), Some(LogIndex(2)));
+    assert!(!node.state.can_save_snapshot(node.now));
+    assert!(node.state.lost_database_reason().unwrap().to_string().contains("no connection"));
+
+    // Its log is now of no use without a snapshot.
+    node.install(5);
+    assert!(node.state.snapshots.is_installing());
+}

@@ -1,0 +1,334 @@
+//! Captures running groups at one instant, and downloads them from their leaders.
+//!
+//! `jraft_consensus::replication::hold` explains why there is such an instant, and
+//! `service::admin::backup` is the other end.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::{FuturesOrdered, FuturesUnordered};
+use jraft_consensus::replication::hold::MAX_HOLD_TIME;
+use jraft_spi::env::{BoxFuture, Env};
+use jraft_spi::snapshot::SnapshotTable;
+use jraft_spi::{Configuration, Endpoint, GroupId, RaftError, Status};
+
+use super::{BackupError, Part, Target};
+use crate::admin::CliService;
+use crate::service::UserClient;
+use crate::service::admin::backup::{
+    BACKUP_RPC, BackupRequest, BackupStep, CHUNK_BYTES, MAX_STREAMS, SESSION_TIMEOUT,
+};
+use crate::service::admin::codec::encode;
+use crate::service::admin::{REQUEST_TIMEOUT, rpc_status};
+use crate::service::backup_dir::BackupWriter;
+use crate::worker::snapshot::frames::{Frame, FrameDecoder, corrupt};
+
+/// The longest hold of the first attempt. One slow group makes all others wait for this long, so
+/// only later attempts get more time.
+const FIRST_HOLD_TIME: Duration = Duration::from_millis(250);
+/// How long the capture is repeated, which covers an election or the start of a process.
+const CAPTURE_RETRY_TIME: Duration = Duration::from_secs(20);
+/// How often the whole backup starts again because a leader's process has stopped.
+const MAX_RESTARTS: u32 = 3;
+const CHUNKS_IN_FLIGHT: u64 = 4;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_CHUNK_RETRIES: u32 = 3;
+const CHUNK_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The address of the leader of each group.
+pub type Leaders = BTreeMap<GroupId, Endpoint>;
+
+type FindLeaders<'a> = dyn Fn() -> BoxFuture<'a, Result<Leaders, Status>> + Sync + 'a;
+
+impl Target {
+    /// Downloads one group, with every write that was acknowledged before the call. `members` lists
+    /// some or all of its members.
+    ///
+    /// # Errors
+    /// Fails like [`download`](Self::download).
+    pub async fn download_group(
+        &self,
+        group: &GroupId,
+        members: &Configuration,
+    ) -> Result<SnapshotTable, BackupError> {
+        let cli = &CliService::new(&self.runtime);
+        let find_leader = || async move {
+            let leader = cli.get_leader(group, members).await?;
+            Ok([(group.clone(), leader.endpoint().clone())].into())
+        };
+        let parts = [Part { group: group.clone(), subdir: None }];
+        Ok(self.download(&parts, find_leader).await?.remove(0))
+    }
+
+    /// Downloads groups as of one instant during the call, and returns the table of each part.
+    ///
+    /// Their commands wait while the leaders capture the states: normally for milliseconds, and at
+    /// most for two seconds per attempt. `find_leaders` is called before each attempt. A group that
+    /// runs a `StateMachine` does not wait, and is saved at an instant of its own.
+    ///
+    /// # Errors
+    /// Returns [`BackupError::Remote`] if the groups cannot be captured for 20 s, or if the
+    /// transfer fails four times, and [`BackupError::Local`] if the directory cannot be written.
+    /// With TLS, the runtime needs an administrator's certificate.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the leaders release the states after ten seconds.
+    pub async fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+        &self,
+        parts: &[Part],
+        find_leaders: impl Fn() -> F + Sync,
+    ) -> Result<Vec<SnapshotTable>, BackupError> {
+        self.download_boxed(parts, &|| Box::pin(find_leaders())).await
+    }
+
+    #[inline(never)]
+    fn download_boxed<'a>(
+        &'a self,
+        parts: &'a [Part],
+        find_leaders: &'a FindLeaders<'a>,
+    ) -> BoxFuture<'a, Result<Vec<SnapshotTable>, BackupError>> {
+        Box::pin(async move {
+            let mut restarts = 0;
+            loop {
+                let attempt =
+                    self.capture(parts, find_leaders).await.map_err(BackupError::Remote)?;
+                let result = tokio::select! {
+                    biased;
+                    result = self.download_parts(&attempt, parts) => result,
+                    never = attempt.renew_forever() => never,
+                };
+                attempt.close().await;
+                let Err(error) = result else { return result };
+
+                // An incomplete backup only takes space.
+                self.clear().await?;
+                let may_pass = matches!(&error, BackupError::Remote(error) if !is_permanent(error));
+                if !may_pass || restarts == MAX_RESTARTS {
+                    return Err(error);
+                }
+                slog::warn!(attempt.env.log, "starting the backup again"; "error" => %error);
+                restarts += 1;
+            }
+        })
+    }
+
+    /// Repeats attempts until one has captured all parts at one instant.
+    async fn capture(
+        &self,
+        parts: &[Part],
+        find_leaders: &FindLeaders<'_>,
+    ) -> Result<Attempt, Status> {
+        let env = self.runtime.env();
+        let deadline = env.clock.now() + CAPTURE_RETRY_TIME;
+        let mut hold_time = FIRST_HOLD_TIME;
+        loop {
+            let attempt =
+                find_leaders().await.and_then(|leaders| Attempt::new(self, parts, &leaders));
+            let error = match attempt {
+                Ok(attempt) => {
+                    let Err(error) = attempt.hold_and_confirm(hold_time).await else {
+                        return Ok(attempt);
+                    };
+                    attempt.close().await;
+                    hold_time = (2 * hold_time).min(MAX_HOLD_TIME);
+                    error
+                }
+                Err(error) => error,
+            };
+            if is_permanent(&error) || env.clock.now() >= deadline {
+                return Err(error);
+            }
+            // The groups serve for most of the time, even if every attempt fails.
+            env.sleep(2 * hold_time).await;
+        }
+    }
+
+    async fn download_parts(
+        &self,
+        attempt: &Attempt,
+        parts: &[Part],
+    ) -> Result<Vec<SnapshotTable>, BackupError> {
+        let mut waiting = parts.iter().enumerate();
+        let mut running = FuturesUnordered::new();
+        let mut tables = Ok(BTreeMap::new());
+        loop {
+            // After an error, the running downloads are not dropped, because their writes on worker
+            // threads could overlap with the next attempt.
+            while tables.is_ok()
+                && running.len() < MAX_STREAMS
+                && let Some((position, part)) = waiting.next()
+            {
+                running.push(async move { (position, self.download_part(attempt, part).await) });
+            }
+            match (running.next().await, &mut tables) {
+                (None, _) => return tables.map(|tables| tables.into_values().collect()),
+                (Some((position, Ok(table))), Ok(tables)) => drop(tables.insert(position, table)),
+                (Some((_, Err(error))), Ok(_)) => {
+                    tables = Err(error);
+                    attempt.close().await;
+                }
+                (Some(_), Err(_)) => {}
+            }
+        }
+    }
+
+    async fn download_part(
+        &self,
+        attempt: &Attempt,
+        part: &Part,
+    ) -> Result<SnapshotTable, BackupError> {
+        let group = &part.group;
+        let read = |chunk: u64| attempt.read(group, chunk * CHUNK_BYTES);
+        let mut in_flight: FuturesOrdered<_> = (0..CHUNKS_IN_FLIGHT).map(read).collect();
+        let mut next_chunk = CHUNKS_IN_FLIGHT;
+        let mut decoder = FrameDecoder::default();
+        let mut writer = Box::new(self.writer(part));
+        loop {
+            let chunk = in_flight.next().await.expect("each chunk is replaced by a later one");
+            let chunk = chunk.map_err(BackupError::Remote)?;
+            in_flight.push_back(read(next_chunk));
+            next_chunk += 1;
+
+            let frames = if chunk.is_empty() {
+                Err(corrupt("it is incomplete"))
+            } else {
+                decoder.decode(&chunk)
+            };
+            let frames = frames.map_err(|error| {
+                BackupError::Remote(Status::new(RaftError::EIO, format!("{group}: {error}")))
+            })?;
+            let name = part.recorded_name();
+            let (table, returned) = self
+                .run(move |_, _| Ok((write_frames(&mut writer, frames, name)?, writer)))
+                .await?;
+            writer = returned;
+            (self.on_bytes)(chunk.len() as u64);
+            if let Some(table) = table {
+                // If this fails, the end of the session releases the group.
+                drop(attempt.call_with_retries(group, BackupStep::Finish(group.clone())).await);
+                return Ok(table);
+            }
+        }
+    }
+}
+
+/// Returns the table once the snapshot is complete.
+fn write_frames(
+    writer: &mut BackupWriter,
+    frames: Vec<Frame>,
+    group: Option<GroupId>,
+) -> io::Result<Option<SnapshotTable>> {
+    for frame in frames {
+        match frame {
+            Frame::File(name) => writer.start_file(&name)?,
+            Frame::Data(data) => writer.write_all(&data)?,
+            Frame::End(last) => return writer.finish(*last, group).map(Some),
+        }
+    }
+    Ok(None)
+}
+
+fn is_permanent(error: &Status) -> bool {
+    [RaftError::EACCES, RaftError::EPERM, RaftError::EINVAL, RaftError::ESTATEMACHINE]
+        .into_iter()
+        .any(|code| error.is(code))
+}
+
+/// One attempt at a backup, which has a session on the process of each leader.
+struct Attempt {
+    id: u64,
+    env: Env,
+    client: UserClient,
+    leaders: Leaders,
+    groups_by_process: BTreeMap<Endpoint, Vec<GroupId>>,
+}
+
+impl Attempt {
+    fn new(target: &Target, parts: &[Part], leaders: &Leaders) -> Result<Self, Status> {
+        let mut groups_by_process = BTreeMap::<_, Vec<_>>::new();
+        for Part { group, .. } in parts {
+            let no_leader = || Status::new(RaftError::EAGAIN, format!("{group} has no leader"));
+            let leader = leaders.get(group).ok_or_else(no_leader)?;
+            groups_by_process.entry(leader.clone()).or_default().push(group.clone());
+        }
+        let env = target.runtime.env();
+        let purpose = format!(
+            "backup to {} at {}",
+            target.staging_dir().display(),
+            env.clock.now().as_nanos()
+        );
+        let id = env.rng.stream(&purpose)();
+        let client = target.runtime.user_client();
+        Ok(Self { id, env, client, leaders: leaders.clone(), groups_by_process })
+    }
+
+    async fn hold_and_confirm(&self, time: Duration) -> Result<(), Status> {
+        let mut holds = Vec::new();
+        for (process, groups) in &self.groups_by_process {
+            let step = BackupStep::Hold { groups: groups.clone(), time };
+            holds.push(self.call(process, step, REQUEST_TIMEOUT));
+        }
+        try_join_all(holds).await?;
+        self.call_all(&BackupStep::Confirm, REQUEST_TIMEOUT).await
+    }
+
+    async fn renew_forever(&self) -> ! {
+        loop {
+            self.env.sleep(SESSION_TIMEOUT / 5).await;
+            // A session that has ended fails the next read.
+            drop(self.call_all(&BackupStep::Renew, SESSION_TIMEOUT / 5).await);
+        }
+    }
+
+    /// Ends the sessions. One that does not receive this times out.
+    async fn close(&self) {
+        drop(self.call_all(&BackupStep::Close, Duration::from_secs(1)).await);
+    }
+
+    async fn read(&self, group: &GroupId, offset: u64) -> Result<Bytes, Status> {
+        self.call_with_retries(group, BackupStep::Read { group: group.clone(), offset }).await
+    }
+
+    async fn call_with_retries(&self, group: &GroupId, step: BackupStep) -> Result<Bytes, Status> {
+        let mut retries = 0;
+        loop {
+            match self.call(&self.leaders[group], step.clone(), CHUNK_TIMEOUT).await {
+                // The leader has waited for its state machine, which is still capturing the state.
+                Err(error) if error.is(RaftError::EAGAIN) => {}
+                Err(error) if error.is(RaftError::ENOENT) || is_permanent(&error) => {
+                    return Err(error);
+                }
+                Err(_) if retries < MAX_CHUNK_RETRIES => {
+                    retries += 1;
+                    self.env.sleep(CHUNK_RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn call_all(&self, step: &BackupStep, timeout: Duration) -> Result<(), Status> {
+        let processes = self.groups_by_process.keys();
+        let calls: Vec<_> =
+            processes.map(|process| self.call(process, step.clone(), timeout)).collect();
+        join_all(calls).await.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    async fn call(
+        &self,
+        process: &Endpoint,
+        step: BackupStep,
+        timeout: Duration,
+    ) -> Result<Bytes, Status> {
+        let request = encode(BACKUP_RPC, &BackupRequest { id: self.id, step })?;
+        let response = self.client.invoke(process, request, timeout).await.map_err(rpc_status);
+        let name_process = |error: Status| {
+            Status::from_wire(error.code(), format!("{process}: {}", error.message()))
+        };
+        response.map(|response| response.body).map_err(name_process)
+    }
+}

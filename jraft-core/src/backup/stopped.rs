@@ -1,0 +1,343 @@
+//! Backs up the data directory of a member that is not running.
+//!
+//! The backup has the latest snapshot, or an export of the database, and the
+//! [rest of the log](crate::state_machine::log_file). It therefore needs no code of the
+//! application.
+
+use std::fmt;
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jraft_spi::message::StartMethod;
+use jraft_spi::snapshot::{
+    CHECKPOINT_FILE, OMITTED_FILE, SnapshotFiles, SnapshotStorage, SnapshotTable,
+};
+use jraft_spi::storage::{
+    LogEngine, LogReader, OpenedLog, RaftMeta, ReadLimit, Recovered, StorageError,
+};
+use jraft_spi::{ConfigurationEntry, EntryType, GroupId, LogId};
+
+use super::{BackupError, Counted, OnBytes, Part, Target};
+use crate::app::{Store, parse_header};
+use crate::command::initial_library_state;
+use crate::service::Location;
+use crate::service::backup_dir::{BackupWriter, DataDirEngine, DatabaseDir, real_disk};
+use crate::state_machine::log_file::{self, LOG_FILE};
+use crate::state_machine::{DATABASE_FILE, LIBRARY_STATE_FILE, Position, SnapshotReader};
+
+const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
+
+/// Opens the database of a `StoredApp`, such as `StoppedDatabase::open::<Sqlite>`.
+pub type OpenDatabase = fn(&Location) -> io::Result<StoppedDatabase>;
+
+type ExportFn = dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync;
+
+/// The database of a member that is not running, whatever its type of [`Store`].
+pub struct StoppedDatabase {
+    position: Position,
+    export: Box<ExportFn>,
+}
+
+impl StoppedDatabase {
+    /// Opens the database at `location`.
+    ///
+    /// # Errors
+    /// Fails like [`Store::open`].
+    pub fn open<S: Store>(location: &Location) -> io::Result<Self> {
+        let store = S::open(location)?;
+        let header = store.header()?.map(|header| parse_header(&header)).transpose();
+        let header = header.map_err(|error| io::Error::other(error.to_string()))?;
+        let position = header.map_or(Position::NONE, |(_, position)| position);
+        Ok(Self { position, export: Box::new(move |output| S::export(&store.view()?, output)) })
+    }
+}
+
+/// The data directory of a process that is not running. It is locked while this value exists.
+///
+/// Opening it runs the recovery after a crash, as a start would, but changes no configuration and
+/// applies no entry. The process can start on it afterwards. All methods block.
+#[derive(Debug)]
+pub struct StoppedDirectory {
+    path: PathBuf,
+    database_dir: PathBuf,
+    open_database: OpenDatabase,
+    engine: DataDirEngine,
+    groups: Vec<GroupId>,
+}
+
+/// What a [`StoppedDirectory`] stores of one group. Save it with [`Target::copy`].
+pub struct StoppedReplica {
+    start_method: Option<StartMethod>,
+    snapshot: Option<Arc<dyn SnapshotFiles>>,
+    database: Option<StoppedDatabase>,
+    /// Keeps the log open.
+    _storage: Box<dyn Send>,
+    log: Arc<dyn LogReader>,
+    recovered: Recovered,
+    /// The last entry, and the configuration at that entry.
+    last: ConfigurationEntry,
+}
+
+impl StoppedDirectory {
+    /// Opens the data directory `path`. `open_database` is called only for a `StoredApp`.
+    ///
+    /// # Errors
+    /// Fails if `path` is not a data directory, or if a process is using it.
+    pub fn open(path: &Path, open_database: OpenDatabase) -> Result<Self, BackupError> {
+        let no_directory =
+            || io::Error::other(format!("{} is not a data directory", path.display()));
+        let engine = DataDirEngine::existing(real_disk(), path, discarding_logger())?;
+        let mut engine = engine.ok_or_else(no_directory)?;
+        let groups = engine.groups()?;
+        let database_dir = DatabaseDir::in_data_dir(path).0;
+        Ok(Self { path: path.to_owned(), database_dir, open_database, engine, groups })
+    }
+
+    /// Looks for the databases in `path`, as set with
+    /// [`database_dir`](crate::RaftGroupBuilder::database_dir).
+    #[must_use = "this returns the modified directory"]
+    pub fn database_dir(self, path: impl Into<PathBuf>) -> Self {
+        Self { database_dir: path.into(), ..self }
+    }
+
+    /// Returns the stored groups, in ascending order.
+    pub fn groups(&self) -> &[GroupId] {
+        &self.groups
+    }
+
+    /// Returns the replica of `group` with the newest log among `directories`.
+    ///
+    /// # Errors
+    /// Fails if none has the group, or if they have different histories of it. Also fails if the
+    /// newest replica lacks its database, or if a damaged one might be the newest.
+    pub fn newest_replica(
+        directories: &mut [Self],
+        group: &GroupId,
+    ) -> Result<StoppedReplica, BackupError> {
+        let mut replicas = Vec::new();
+        for directory in directories.iter_mut().filter(|dir| dir.groups.contains(group)) {
+            let replica =
+                directory.open_log(group).map_err(|error| directory.error(group, error))?;
+            replicas.push((&*directory, replica));
+        }
+        let newest = replicas.iter().map(|(_, replica)| &replica.last).max_by_key(|last| last.id);
+        let newest = newest.cloned().unwrap_or_default();
+        if replicas.iter().any(|(_, other)| other.last.cluster_id.conflicts_with(newest.cluster_id))
+        {
+            let message = format!("the directories have different histories of {group}");
+            return Err(io::Error::other(message).into());
+        }
+
+        replicas.retain(|(_, replica)| replica.last.id == newest.id && newest.id != LogId::NONE);
+        let mut error = io::Error::other(format!("none of the directories has data of {group}"));
+        for (directory, replica) in replicas {
+            match directory.database_of(&replica, group) {
+                Ok(database) => return Ok(StoppedReplica { database, ..replica }),
+                Err(reason) => error = directory.error(group, reason),
+            }
+        }
+        Err(error.into())
+    }
+
+    fn open_log(&mut self, group: &GroupId) -> Result<StoppedReplica, StorageError> {
+        let OpenedLog { storage, reader, recovered, .. } = self.engine.open(group)?;
+        let meta = storage.load_meta()?.map(|bytes| RaftMeta::decode(&bytes)).transpose()?;
+        let start_method = meta.and_then(|meta| meta.start_method);
+        let opened = self.engine.dir().snapshots(group, discarding_logger()).open()?;
+        let snapshot = opened.newest;
+        let base = snapshot.as_ref().map(|files| files.table().last.clone()).unwrap_or_default();
+        let last = last_entry(base, &recovered, opened.is_install_pending)?;
+        Ok(StoppedReplica {
+            start_method,
+            snapshot,
+            database: None,
+            _storage: storage,
+            log: reader,
+            recovered,
+            last,
+        })
+    }
+
+    /// Opens the database of `replica`, unless its snapshot and its log have the whole state.
+    fn database_of(
+        &self,
+        replica: &StoppedReplica,
+        group: &GroupId,
+    ) -> io::Result<Option<StoppedDatabase>> {
+        if replica.start_method != Some(StartMethod::Stored) || replica.has_file(DATABASE_FILE) {
+            if replica.has_file(CHECKPOINT_FILE) || replica.has_file(OMITTED_FILE) {
+                return Err(io::Error::other("only its own state machine can read its database"));
+            }
+            return Ok(None);
+        }
+        let database = (self.open_database)(&Location::new(&self.database_dir, group.clone()))?;
+        let found = database.position;
+        let is_in_log = found.id() > replica.base()
+            && replica.recovered.continues(found.id())
+            && found.matches(Position::new(group, &replica.conf_at(found.id())));
+        if is_in_log || found.matches(replica.recorded_position(group)?) {
+            return Ok(Some(database));
+        }
+        Err(io::Error::other(format!("its database is lost or incomplete: it holds {found}")))
+    }
+
+    fn error(&self, group: &GroupId, reason: impl fmt::Display) -> io::Error {
+        io::Error::other(format!(
+            "{group} in {}: {reason}. To use the other directories, omit this one",
+            self.path.display()
+        ))
+    }
+}
+
+/// Returns the last entry of a replica whose snapshot ends at `base`, with its configuration.
+fn last_entry(
+    base: ConfigurationEntry,
+    log: &Recovered,
+    is_install_pending: bool,
+) -> Result<ConfigurationEntry, StorageError> {
+    if let Some(loss) = &log.data_loss {
+        return Err(StorageError::Other(format!("its log is damaged: {loss}")));
+    }
+    if !log.continues(base.id) {
+        let gap = StorageError::Other("its log does not continue its snapshot".to_owned());
+        return if is_install_pending { Ok(base) } else { Err(gap) };
+    }
+    let last_term = log.terms.last().map(|&(_, term)| term).unwrap_or_default();
+    let id = LogId::new(log.last, last_term).max(base.id);
+    Ok(ConfigurationEntry { id, ..log.conf_at(base, id.index) })
+}
+
+fn discarding_logger() -> slog::Logger {
+    slog::Logger::root(slog::Discard, slog::o!())
+}
+
+impl StoppedReplica {
+    /// Returns the last entry of the snapshot or the checkpoint.
+    fn base(&self) -> LogId {
+        self.snapshot.as_ref().map_or(LogId::NONE, |files| files.table().last.id)
+    }
+
+    /// Returns the configuration at the entry `id`, with that ID.
+    fn conf_at(&self, id: LogId) -> ConfigurationEntry {
+        let base = self.snapshot.as_ref().map(|files| files.table().last.clone());
+        ConfigurationEntry { id, ..self.recovered.conf_at(base.unwrap_or_default(), id.index) }
+    }
+
+    fn has_file(&self, name: &str) -> bool {
+        self.snapshot.as_ref().is_some_and(|files| files.table().find(name).is_some())
+    }
+
+    /// Returns what the database held at the time of the snapshot or the checkpoint.
+    fn recorded_position(&self, group: &GroupId) -> io::Result<Position> {
+        let Some(files) = &self.snapshot else { return Ok(Position::NONE) };
+        if !files.table().is_checkpoint() {
+            return Ok(Position::new(group, &files.table().last));
+        }
+        let bytes = SnapshotReader::new(Arc::clone(files), Position::NONE).read(CHECKPOINT_FILE)?;
+        Position::from_bytes(&bytes).map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    fn write_state(&self, writer: &mut BackupWriter, on_bytes: &OnBytes) -> io::Result<()> {
+        if let Some(database) = &self.database {
+            writer.start_file(DATABASE_FILE)?;
+            let mut output =
+                BufWriter::with_capacity(1 << 20, Counted { inner: &mut *writer, on_bytes });
+            (database.export)(&mut output)?;
+            output.flush()?;
+        }
+        let Some(snapshot) = &self.snapshot else {
+            let initial_version = match self.start_method {
+                Some(StartMethod::Stored) => 0,
+                Some(StartMethod::App) => 1,
+                _ => return Ok(()),
+            };
+            writer.start_file(LIBRARY_STATE_FILE)?;
+            return writer.write_all(&initial_library_state(initial_version));
+        };
+        for file in &snapshot.table().files {
+            if ![CHECKPOINT_FILE, OMITTED_FILE, LOG_FILE].contains(&file.name.as_str()) {
+                writer.start_file(&file.name)?;
+                let mut output = Counted { inner: &mut *writer, on_bytes };
+                snapshot.read_chunks(&file.name, &mut |chunk| output.write_all(chunk))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the commands after the snapshot, unless there are none.
+    fn write_log(&self, writer: &mut BackupWriter, on_bytes: &OnBytes) -> io::Result<()> {
+        let mut is_started = self.snapshot.is_none() || self.has_file(LOG_FILE);
+        if is_started {
+            self.start_log_file(writer)?;
+        }
+        let mut next = self.base().index.next();
+        while next <= self.last.id.index {
+            let mut entries = Vec::new();
+            self.log.read(next, READ_LIMIT, &mut entries).map_err(io::Error::other)?;
+            let missing = || io::Error::other(format!("the log lacks entry {next}"));
+            next = entries.last().ok_or_else(missing)?.id.index.next();
+
+            entries.retain(|entry| entry.kind == EntryType::Data);
+            if !entries.is_empty() && !std::mem::replace(&mut is_started, true) {
+                self.start_log_file(writer)?;
+            }
+            entries.iter().try_for_each(|entry| log_file::write_entry(writer, entry))?;
+            on_bytes(entries.iter().map(|entry| entry.data.len() as u64).sum());
+        }
+        Ok(())
+    }
+
+    fn start_log_file(&self, writer: &mut BackupWriter) -> io::Result<()> {
+        writer.start_file(LOG_FILE)?;
+        let database_index = self.database.as_ref().map(|database| database.position.id().index);
+        let Some(restored) = self.snapshot.clone().filter(|_| self.has_file(LOG_FILE)) else {
+            return log_file::write_state_index(
+                writer,
+                database_index.unwrap_or_else(|| self.base().index),
+            );
+        };
+        // The member was itself restored from such a backup, and has saved no snapshot since.
+        let mut earlier = SnapshotReader::new(restored, Position::NONE).open(LOG_FILE)?;
+        let state_index = log_file::read_state_index(&mut earlier)?;
+        log_file::write_state_index(writer, database_index.unwrap_or(state_index))?;
+        io::copy(&mut earlier, writer).map(drop)
+    }
+}
+
+impl Target {
+    /// Saves `replica` as `part`, and returns its table. Its directory must still be open.
+    ///
+    /// The backup has the replica's whole log. It lacks the writes that the group has acknowledged
+    /// without this member, and may include the last few whose callers got no response.
+    ///
+    /// # Errors
+    /// Fails if the replica cannot be read, or the target cannot be written.
+    pub async fn copy(
+        &self,
+        replica: StoppedReplica,
+        part: &Part,
+    ) -> Result<SnapshotTable, BackupError> {
+        let mut writer = self.writer(part);
+        let name = part.recorded_name();
+        let on_bytes = Arc::clone(&self.on_bytes);
+        self.run(move |_, _| {
+            replica.write_state(&mut writer, &on_bytes)?;
+            replica.write_log(&mut writer, &on_bytes)?;
+            writer.finish(replica.last, name)
+        })
+        .await
+    }
+}
+
+impl fmt::Debug for StoppedDatabase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StoppedDatabase({})", self.position)
+    }
+}
+
+impl fmt::Debug for StoppedReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StoppedReplica({})", self.last.id)
+    }
+}

@@ -1,0 +1,108 @@
+//! Captures the state of a node for a stream: to a peer, or as its part of a backup.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_consensus::effect::{Responder, SnapshotResponder};
+use jraft_consensus::event::Event;
+use jraft_spi::env::BoxFuture;
+use jraft_spi::snapshot::SnapshotFiles;
+use jraft_spi::{LogIndex, RaftError, Status, Term};
+use tokio::sync::oneshot;
+
+use super::served::ServedSnapshot;
+use crate::node::{Node, NodeImpl};
+use crate::state_machine::SaveSnapshot;
+use crate::worker::fsm::queue::FsmCommand;
+use crate::worker::fsm::shutdown_status;
+use crate::worker::snapshot::export::{Capture, Export};
+
+/// How long a backup waits for one call of the state machine, such as the encoding of an `App`.
+const MAX_CAPTURE_WAIT: Duration = Duration::from_secs(300);
+
+type PendingCapture = BoxFuture<'static, Result<Capture, Status>>;
+
+impl NodeImpl {
+    /// Queues a capture behind the entries that are committed now, and before all later ones. It
+    /// fails unless it includes `min_index`.
+    pub(super) fn capture(&self, min_index: LogIndex) -> PendingCapture {
+        let (sender, receiver) = oneshot::channel();
+        self.fsm.push(FsmCommand::Capture(min_index, sender));
+        Box::pin(async { receiver.await.map_err(|_| shutdown_status())? })
+    }
+
+    pub(super) fn export(&self, capture: PendingCapture) -> Result<Arc<Export>, Status> {
+        let worker = self.storage.snapshots.as_ref().ok_or_else(|| {
+            Status::new(RaftError::EINVAL, format!("{} does not support snapshots", self.id))
+        })?;
+        Ok(worker.export(capture, &self.env, &self.storage.log, &self.inbox))
+    }
+}
+
+impl Node {
+    /// Returns whether the node runs an `App` or a `StoredApp`.
+    pub(crate) fn is_typed_application(&self) -> bool {
+        self.inner().app_status.get().is_some()
+    }
+
+    /// Describes the call of the application that keeps a capture from running, if any.
+    pub(crate) fn why_export_is_blocked(&self) -> Option<String> {
+        let (method, elapsed) = self.inner().current_fsm_call()?;
+        let seconds = elapsed.as_secs();
+        (elapsed >= MAX_CAPTURE_WAIT)
+            .then(|| format!("`{method}` has not returned for {seconds} s"))
+    }
+
+    /// Holds commands back for at most `time`, and captures the state that includes all others.
+    /// Returns the term of the hold. `jraft_consensus::replication::hold` describes the protocol.
+    ///
+    /// The hold only fixes which entries the capture includes. It need not last while a slow state
+    /// machine applies them, or encodes its state.
+    pub(crate) async fn hold_and_export(
+        &self,
+        backup_id: u64,
+        time: Duration,
+    ) -> Result<(Term, Arc<Export>), Status> {
+        let node = self.inner();
+        let (sender, receiver) = oneshot::channel();
+        node.inbox.send(Event::Hold(backup_id, time, SnapshotResponder(sender)));
+        let last = receiver.await.map_err(|_| shutdown_status())??;
+        Ok((last.term, node.export(node.capture(last.index))?))
+    }
+
+    /// Releases the hold at once. The future fails if it had already ended.
+    pub(crate) fn release_hold(
+        &self,
+        backup_id: u64,
+    ) -> impl Future<Output = Result<(), Status>> + use<> {
+        let (sender, receiver) = oneshot::channel();
+        self.inner().inbox.send(Event::ReleaseHold(backup_id, Responder(sender)));
+        async { receiver.await.map_err(|_| shutdown_status())? }
+    }
+
+    /// Saves a snapshot that has all acknowledged writes, and exports its files. This is for a
+    /// `StateMachine`, which may need a directory to write into.
+    pub(crate) fn save_and_export(&self) -> Result<Arc<Export>, Status> {
+        self.inner().export(Box::pin(self.clone().capture_saved_files()))
+    }
+
+    async fn capture_saved_files(self) -> Result<Capture, Status> {
+        self.read(|| ()).await.map_err(|error| error.status().clone())?;
+        self.snapshot().await.map_err(|error| error.status().clone())?;
+        let replaced = || Status::new(RaftError::EBUSY, "another backup has released the snapshot");
+        let files = ServedSnapshot::new(self.backup().await.ok_or_else(replaced)?);
+        // `files` keeps the snapshot on disk.
+        self.keep_backup_for(Duration::ZERO);
+
+        let last = files.table().last.clone();
+        let save = SaveSnapshot::new(move |writer| {
+            for file in &files.table().files {
+                let mut output = writer.create(&file.name)?;
+                files.read_chunks(&file.name, &mut |chunk| output.write_all(chunk))?;
+            }
+            Ok(())
+        });
+        Ok(Capture { last, save })
+    }
+}

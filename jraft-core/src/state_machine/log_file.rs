@@ -1,0 +1,56 @@
+//! The snapshot file with the entries that the other files do not include yet.
+//!
+//! Only the backup of a stopped member has it. The tool that takes such a backup cannot run the
+//! application, so the node that loads the snapshot applies the entries.
+//!
+//! ```text
+//! file:  state index u64, entry...
+//! entry: index u64, term u64, length u32, data
+//! ```
+//!
+//! Integers are big-endian. The *state index* is the last entry that the application's files
+//! include, or 0 if there are none. The entries up to it only update the library's state.
+
+use std::io::{self, BufRead, Read};
+
+use jraft_spi::{LogEntry, LogId, LogIndex, Term};
+
+pub(crate) const LOG_FILE: &str = "jraft.log";
+
+#[cfg(feature = "wal")]
+pub(crate) fn write_state_index(output: &mut impl io::Write, index: LogIndex) -> io::Result<()> {
+    output.write_all(&index.0.to_be_bytes())
+}
+
+#[cfg(feature = "wal")]
+pub(crate) fn write_entry(output: &mut impl io::Write, entry: &LogEntry) -> io::Result<()> {
+    output.write_all(&entry.id.index.0.to_be_bytes())?;
+    output.write_all(&entry.id.term.0.to_be_bytes())?;
+    output.write_all(&(entry.data.len() as u32).to_be_bytes())?;
+    output.write_all(&entry.data)
+}
+
+pub(crate) fn read_state_index(input: &mut impl Read) -> io::Result<LogIndex> {
+    Ok(LogIndex(u64::from_be_bytes(read_array(input)?)))
+}
+
+/// Returns `None` at the end of the file.
+pub(crate) fn read_entry(input: &mut impl BufRead) -> io::Result<Option<LogEntry>> {
+    if input.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let index = LogIndex(u64::from_be_bytes(read_array(input)?));
+    let term = Term(u64::from_be_bytes(read_array(input)?));
+    let len = u32::from_be_bytes(read_array(input)?);
+    let mut data = Vec::new();
+    if input.take(len.into()).read_to_end(&mut data)? != len as usize {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(Some(LogEntry::data(LogId::new(index, term), data.into())))
+}
+
+fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes)?;
+    Ok(bytes)
+}
