@@ -472,7 +472,8 @@ fn all_machines_restart_at_other_addresses_with_every_write() {
     assert!(output.status.success(), "{output:?}");
 
     (0..3).for_each(|index| site.start(index));
-    site.wait_for_status(|it| it.to_string().contains(&format!("waits for {}", addresses[3])));
+    let expected_problem = format!("waits for {}", addresses[3]);
+    site.wait_for_status(|status| status.to_string().contains(&expected_problem));
     site.start(3);
     site.wait_until_balanced(4);
     let bank = site.connect(0);

@@ -102,7 +102,10 @@ fn shard_is_restored_although_its_survivors_have_logs_without_databases() {
 
     (0..3).for_each(|index| site.stop_and_delete_databases(index));
     (0..3).for_each(|index| site.start(index));
-    site.wait_for_status(|it| list(&it["machines"]).iter().all(|machine| machine["is_up"] == true));
+    site.wait_for_status(|status| {
+        let machines = list(&status["machines"]);
+        machines.iter().all(|machine| machine["is_up"] == true)
+    });
     site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
     site.admin(&format!("restore {backup}"));
     site.wait_until_balanced(3);

@@ -24,7 +24,7 @@ use crate::sync::timeout;
 
 /// How long a start waits for the next chunk.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(10);
-/// How long a chunk waits for the import, before the admin is told to send it again.
+/// The timeout for buffering a chunk under backpressure. After it, the client retries the chunk.
 const MAX_CHUNK_WAIT: Duration = Duration::from_secs(5);
 
 /// Starts a replica of `shard`. It bootstraps the shard from the backup `backup_id`, if that is

@@ -415,8 +415,8 @@ fn interrupted_restore_continues_with_same_backup_only() {
         let mut restore = |dir: &str, seconds| {
             let (dir, limit) = (dir.to_owned(), Duration::from_secs(seconds));
             world.sleep_ms(3000, 3000)?;
-            world.admin(async move |it| {
-                it.timeout(limit).restore(dir, RestoreOptions::default()).await
+            world.admin(async move |admin| {
+                admin.timeout(limit).restore(dir, RestoreOptions::default()).await
             })
         };
         assert!(matches!(restore(&new, 0)?, Err(Error::Incomplete(_))));
