@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService};
 use jraft_rpc::internal::PipeNet;
+use jraft_spi::snapshot::{SnapshotTable, TABLE_NAME};
 
 use crate::support::counter::Counter;
+use crate::support::follower::{Follower, TextMachine, install_success};
+use crate::support::remote_snapshot::RemoteSnapshot;
 use crate::support::{PEERS, in_virtual_time, runtime_builder, runtime_options};
 
 type Service = RaftGroupService<AppHandle<Counter>>;
@@ -100,6 +103,40 @@ fn bootstrap_with_snapshot() {
                 service.shutdown().await.unwrap();
             }
         }
+    });
+}
+
+/// A group is restored on one member, and grows. That member is wiped, and the leader fails after
+/// it has sent only the restored snapshot, in which the member is the only voter.
+#[test]
+fn wiped_member_does_not_form_second_group_from_restored_snapshot() {
+    in_virtual_time(async {
+        let dirs = tempfile::tempdir().unwrap();
+        let dir = |name: &str| dirs.path().join(name);
+        let net = PipeNet::new();
+        let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
+        lost_member.handle().propose(42).await.unwrap();
+        lost_member.node().snapshot().await.unwrap();
+        lost_member.shutdown().await.unwrap();
+
+        let backup = only_snapshot(&dir("old"));
+        let restored = start(&net, PEERS[1], PEERS[1], &dir("restored"), Some(&backup)).await;
+        assert_eq!(restored.handle().propose(1).await.unwrap(), 43);
+        restored.shutdown().await.unwrap();
+        let file = std::fs::read(only_snapshot(&dir("restored")).join(TABLE_NAME)).unwrap();
+        // The file has a class name and the table, each after its length in four bytes.
+        let table = SnapshotTable::decode(&file[8 + usize::from(file[3])..]).unwrap();
+
+        let mut snapshot = RemoteSnapshot::new(table.last.id.index.0, "42");
+        snapshot.table.last = table.last;
+        let wiped = Follower::start(&dir("wiped")).await;
+        assert_eq!(wiped.install(&snapshot, /* term */ 5).await, install_success(/* term */ 5));
+        wiped.service.shutdown().await.unwrap();
+
+        // A `Follower` never campaigns, so the member continues with ordinary options.
+        let builder = named_builder("scripted", &net, PEERS[1], PEERS[1], &dir("wiped"));
+        let wiped = builder.start(TextMachine::default()).await.unwrap();
+        wiped.node().wait_for_leader(Duration::from_secs(10)).await.unwrap_err();
     });
 }
 

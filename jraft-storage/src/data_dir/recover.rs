@@ -167,6 +167,9 @@ impl DataDir {
         let mut files = copy_files(source, &mut *draft).context("copy", source.dir)?;
         let mut last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
         last.cluster_id = cluster_id_of(&source.snapshot.table().last, &files);
+        // A member that is wiped later may receive this snapshot, and must not form a second group
+        // from it. The restored members campaign with their forced configuration.
+        last.exclude_all_directories();
         if let Some(file) = files.iter_mut().find(|file| source.omitted == Some(&file.name)) {
             *file = describe_omitted(file, &mut *draft).context("copy", source.dir)?;
         }

@@ -149,6 +149,19 @@ mod tests {
         );
     }
 
+    #[test]
+    fn sofajraft_entry_after_restored_snapshot_matches_any_directory() {
+        let mut restored = conf_at(1);
+        let voter = restored.conf.peers()[0].clone();
+        let next = ConfigurationEntry { id: conf_at(2).id, ..restored.clone() };
+        restored.exclude_all_directories();
+        assert!(!restored.matches_incarnation(&voter, 7));
+
+        let mut manager = ConfigurationManager::default();
+        assert!(manager.add(restored) && manager.add(next));
+        assert!(manager.last().matches_incarnation(&voter, 7));
+    }
+
     // SOFAJRaft: ConfigurationManagerTest.testTruncate
     #[test]
     fn truncates_configurations_at_both_ends() {

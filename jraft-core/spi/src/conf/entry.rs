@@ -3,6 +3,9 @@
 use super::{ClusterId, Configuration};
 use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId, PeerMap};
 
+/// An incarnation that matches no data directory.
+const NO_DIRECTORY: u64 = u64::MAX;
+
 /// A configuration and the ID of the log entry that holds it.
 ///
 /// During a membership change this is a joint configuration, and also holds the old members.
@@ -80,8 +83,18 @@ impl ConfigurationEntry {
     /// Copies from `previous` the incarnations of the voters that remain.
     pub fn inherit_incarnations(&mut self, previous: &Self) {
         for (peer, incarnation) in previous.incarnations.iter() {
-            self.record_incarnation(peer, *incarnation);
+            if *incarnation != NO_DIRECTORY {
+                self.record_incarnation(peer, *incarnation);
+            }
         }
+    }
+
+    /// Makes this configuration match no data directory, so that no node can campaign with it.
+    /// Later configurations do not inherit that.
+    #[doc(hidden)]
+    pub fn exclude_all_directories(&mut self) {
+        self.incarnations =
+            self.list_peers().into_iter().map(|peer| (peer, NO_DIRECTORY)).collect();
     }
 
     /// Copies the incarnations and the cluster ID from `previous` if this entry lacks them.
