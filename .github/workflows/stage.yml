@@ -127,6 +127,7 @@ jobs:
             target/interop/seata-run.*/*/out
             target/interop/seata-run.*/client
             target/kv-scripts/*.log
+            target/page
             target/kv-scripts/soak.*
             target/sim
             tests/fuzz/artifacts

@@ -105,14 +105,15 @@ groups:
       summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Members will then be unable to connect."
       description: "Replace the certificate file. No restart is needed."
 
-  # The same, for processes that export only totals (`MetricsLevel::Totals`).
+  # The same, for processes that export only totals (`MetricsLevel::Totals`). In a sharded cluster,
+  # those that would repeat its verdict stay silent.
   #
   # None of these replaces JraftSplitBrain: two leaders of one group give the same totals as the
   # leaders of two groups. Run `jraft-admin PEERS status` periodically, or scrape
   # `/metrics?group=NAME` for the groups that need the alert.
 
   - alert: JraftGroupsWithoutLeader
-    expr: jraft_groups{state="no_leader"} > 0
+    expr: jraft_groups{state="no_leader"} > 0 unless on (job) jraft_cluster_verdict
     for: 1m
     labels: {severity: page}
     annotations:
@@ -128,7 +129,7 @@ groups:
       description: "`jraft-admin PEERS status` identifies the unhealthy process."
 
   - alert: JraftGroupsFailed
-    expr: jraft_groups{state=~"failed|halted|diverged"} > 0
+    expr: jraft_groups{state=~"failed|halted|diverged"} > 0 unless on (job) jraft_cluster_verdict
     labels: {severity: page}
     annotations:
       summary: "{{ $value }} groups on {{ $labels.node }} have {{ $labels.state }}."
@@ -153,7 +154,7 @@ groups:
   # Early warnings.
 
   - alert: JraftGroupsNotReady
-    expr: jraft_groups{state="not_ready"} > 0
+    expr: jraft_groups{state="not_ready"} > 0 unless on (job) jraft_cluster_verdict
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -167,6 +168,14 @@ groups:
     annotations:
       summary: "The groups of {{ $labels.node }} have changed their leader {{ $value | humanize }} times in 15 minutes, on average."
       description: "`jraft-admin PEERS why --since 15m` shows the causes."
+
+  - alert: JraftAppFailed
+    expr: max by (job, group) (jraft_app_failed) == 1 unless on (job) jraft_cluster_verdict
+    for: 5m
+    labels: {severity: ticket}
+    annotations:
+      summary: "A migration or a callback of the application has failed, or is too slow."
+      description: "`jraft-admin PEERS status` shows the error."
 
   - alert: JraftCertificateExpires
     expr: jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
@@ -278,36 +287,29 @@ groups:
       summary: "Snapshots on {{ $labels.node }} are failing."
       description: "Without snapshots, the Raft log is not compacted and will fill the disk. The error is logged."
 
+# These follow the verdict of `jraft-admin status`, which every machine exports. A machine that is cut
+# off considers the cluster unavailable, so that alert needs all machines to agree.
 - name: jraft-cluster
   rules:
-  - alert: JraftClusterMachineDown
-    expr: max by (job) (jraft_cluster_machines_down) > 0
-    for: 10m
-    labels: {severity: ticket}
+  - alert: JraftClusterInconsistent
+    expr: max by (job) (jraft_cluster_verdict) == 3
+    labels: {severity: page}
     annotations:
-      summary: "{{ $value }} machines of the cluster are down."
-      description: "Restart them, or run `cluster drain`."
+      summary: "Replicas of the cluster disagree: clients may get wrong results."
+      description: "`jraft-admin PEERS status` names the shards."
 
-  - alert: JraftClusterMoveBlocked
-    expr: max by (job) (jraft_cluster_groups_blocked) > 0
-    for: 15m
-    labels: {severity: ticket}
+  - alert: JraftClusterUnavailable
+    expr: min by (job) (jraft_cluster_verdict) == 2
+    for: 30s  # an election takes one or two timeouts
+    labels: {severity: page}
     annotations:
-      summary: "{{ $value }} groups cannot move on one machine."
-      description: "`cluster status` shows the reason."
+      summary: "Some shards of the cluster are unavailable."
+      description: "`jraft-admin PEERS status` names the shards and the cause."
 
-  - alert: JraftClusterUnderReplicated
-    expr: max by (job) (jraft_cluster_groups_under_replicated) > 0
-    for: 15m
+  - alert: JraftClusterAtRisk
+    expr: min by (job) (jraft_cluster_verdict) >= 1 unless on (job) ALERTS{alertname=~"JraftClusterUnavailable|JraftClusterInconsistent", alertstate="firing"}
+    for: 10m  # longer than one step of a rolling restart
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $value }} groups have too few replicas, or none."
-      description: "Start more machines, and see `cluster status`."
-
-  - alert: JraftClusterQuorumInOneZone
-    expr: max by (job) (jraft_cluster_groups_with_quorum_in_zone) > 0
-    for: 15m
-    labels: {severity: ticket}
-    annotations:
-      summary: "{{ $value }} groups would not survive the loss of a zone."
-      description: "Start machines in at least three zones."
+      summary: "All shards of the cluster serve, but it needs repair."
+      description: "`jraft-admin PEERS status` and the metric `jraft_cluster_problem` name the cause."

@@ -428,19 +428,22 @@ tests:
     exp_samples:
     - {labels: '{alertname="JraftAllProcessesDown"}', value: 1}
 
-- name: each problem of a sharded cluster is one alert
+- name: a sharded cluster has one alert for its verdict, even if a machine is cut off
   interval: 30s
   input_series:
-  - {series: 'jraft_cluster_machines_down{job="jraft",instance="b"}', values: '1x60'}
-  - {series: 'jraft_cluster_machines_down{job="jraft",instance="a"}', values: '1x60'}
-  - {series: 'jraft_cluster_groups_blocked{job="jraft",instance="a"}', values: '1x60'}
-  - {series: 'jraft_cluster_groups_under_replicated{job="jraft",instance="a"}', values: '1x60'}
-  - {series: 'jraft_cluster_groups_with_quorum_in_zone{job="jraft",instance="a"}', values: '1x60'}
+  - {series: 'jraft_cluster_verdict{job="healthy",instance="a"}', values: '0x60'}
+  - {series: 'jraft_cluster_verdict{job="cut",instance="a"}', values: '1x60'}
+  - {series: 'jraft_cluster_verdict{job="cut",instance="b"}', values: '2x60'}
+  - {series: 'jraft_groups{job="cut",instance="b",state="no_leader"}', values: '8x60'}
+  - {series: 'jraft_cluster_verdict{job="outage",instance="a"}', values: '2x60'}
+  - {series: 'jraft_cluster_verdict{job="outage",instance="b"}', values: '2x60'}
+  - {series: 'jraft_cluster_verdict{job="diverged",instance="a"}', values: '3x60'}
+  - {series: 'jraft_app_failed{job="group",instance="a"}', values: '1x60'}
   promql_expr_test:
-  - expr: count by (alertname) (ALERTS{alertstate="firing",alertname=~"JraftCluster.*"})
+  - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
     eval_time: 20m
     exp_samples:
-    - {labels: '{alertname="JraftClusterMachineDown"}', value: 1}
-    - {labels: '{alertname="JraftClusterMoveBlocked"}', value: 1}
-    - {labels: '{alertname="JraftClusterUnderReplicated"}', value: 1}
-    - {labels: '{alertname="JraftClusterQuorumInOneZone"}', value: 1}
+    - {labels: '{alertname="JraftClusterAtRisk",job="cut"}', value: 1}
+    - {labels: '{alertname="JraftClusterUnavailable",job="outage"}', value: 1}
+    - {labels: '{alertname="JraftClusterInconsistent",job="diverged"}', value: 1}
+    - {labels: '{alertname="JraftAppFailed",job="group"}', value: 1}

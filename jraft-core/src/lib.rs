@@ -150,6 +150,7 @@ pub use service::TlsFiles;
 pub use service::tracing_logger;
 pub use service::{
     RaftGroupBuilder, RaftGroupService, Runtime, RuntimeBuilder, StartError, block_on,
+    default_logger,
 };
 
 #[doc(inline)]
@@ -205,6 +206,7 @@ pub mod snapshot {
 
 /// The status, health and metrics of a node.
 pub mod status {
+    pub use crate::admin::problem::{ProblemKind, Verdict};
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;

@@ -448,10 +448,8 @@ fn halt_logs_index_and_cause_and_remedy() {
         wait_for_status(service.node(), |status| status.role == Role::Leader).await;
         // The state machine `Sum` returns an error when it applies the number `FAIL`.
         service.node().propose::<i64>(encode_number(FAIL)).await.unwrap_err();
-        let line = "the state machine has halted at entry 2: injected failure. Restart this member \
-                    with a fixed binary. If the leader runs the same binary as this member, has \
-                    applied the entry and has not halted, you can instead restart this member \
-                    without its data for this group";
+        let line = "the state machine has halted at entry 2: injected failure. Restart it with \
+                    a fixed binary.";
         lines.wait_for(line).await;
         service.shutdown().await.unwrap();
     });

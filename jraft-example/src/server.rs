@@ -57,6 +57,10 @@ pub struct ServerArgs {
     /// certificate
     #[arg(long, value_name = "ADDRESS")]
     pub status: Option<Endpoint>,
+    /// What to log: error, warn or info
+    #[arg(long, value_name = "LEVEL", env = "JRAFT_LOG_LEVEL", default_value = "info")]
+    #[arg(value_parser = |name: &str| name.parse::<Level>().or(Err("expected error, warn or info")))]
+    pub log_level: Level,
     /// Export totals instead of Prometheus series for each group
     #[arg(long, requires = "status")]
     pub metrics_totals: bool,
@@ -156,7 +160,7 @@ async fn serve(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn 
         .certificates
         .runtime_builder_with_access(&args.access)
         .options(options.runtime.clone())
-        .logger(logging::to_stderr(Level::Info))
+        .logger(logging::to_stderr(args.log_level))
         .metrics(metrics)
         .build()?;
 

@@ -15,6 +15,7 @@ use slog::{Logger, info, warn};
 use crate::client::BoltClient;
 use crate::io::{Accept, Net};
 use crate::log_limit::LogLimit;
+use crate::member_names::MemberNames;
 use crate::observed_addrs::ObservedAddrs;
 use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};
 
@@ -27,6 +28,7 @@ pub struct BoltRpcFactory {
     net: Arc<dyn Net>,
     options: RuntimeOptions,
     observed_addrs: ObservedAddrs,
+    member_names: MemberNames,
 }
 
 impl BoltRpcFactory {
@@ -38,6 +40,7 @@ impl BoltRpcFactory {
             net,
             options,
             observed_addrs: ObservedAddrs::default(),
+            member_names: MemberNames::default(),
         }
     }
 
@@ -51,6 +54,13 @@ impl BoltRpcFactory {
         self
     }
 
+    /// Makes the factory share `member_names` with the other factories of the process.
+    #[must_use]
+    pub fn with_member_names(mut self, member_names: &MemberNames) -> Self {
+        self.member_names = member_names.clone();
+        self
+    }
+
     /// Makes servers spread their connections over `loops`, which must not be empty.
     #[doc(hidden)]
     #[must_use]
@@ -58,13 +68,28 @@ impl BoltRpcFactory {
         self.loops = loops.to_vec();
         self
     }
+
+    fn new_client(&self, calls_only_members: bool) -> Arc<dyn RaftClientService> {
+        let Self { env, net, options, observed_addrs, member_names, .. } = self.clone();
+        Arc::new(BoltClient::new(
+            env,
+            net,
+            options,
+            observed_addrs,
+            member_names,
+            calls_only_members,
+        ))
+    }
 }
 
 impl RaftRpcFactory for BoltRpcFactory {
     fn client(&self) -> Arc<dyn RaftClientService> {
-        let env = self.env.clone();
-        let net = Arc::clone(&self.net);
-        Arc::new(BoltClient::new(env, net, self.options.clone(), self.observed_addrs.clone()))
+        self.new_client(/* calls_only_members */ false)
+    }
+
+    fn member_client(&self, name: &Endpoint) -> Arc<dyn RaftClientService> {
+        self.member_names.add_local(name);
+        self.new_client(/* calls_only_members */ true)
     }
 
     fn listen(
@@ -78,6 +103,7 @@ impl RaftRpcFactory for BoltRpcFactory {
         let options = self.options.clone();
         let endpoint = endpoint.clone();
         let observed_addrs = self.observed_addrs.clone();
+        let member_names = self.member_names.clone();
         let listen_future = self.net.listen(&endpoint);
         Box::pin(async move {
             let socket = listen_future.await.map_err(|error| listen_error(&endpoint, &error))?;
@@ -92,6 +118,7 @@ impl RaftRpcFactory for BoltRpcFactory {
                 // `Some` if the socket uses TLS.
                 acceptor: socket.acceptor(),
                 observed_addrs,
+                member_names,
                 limits,
                 metrics: PortMetrics::default(),
                 log_limit: LogLimit::default(),

@@ -28,6 +28,7 @@ pub mod convert;
 mod factory;
 mod io;
 mod log_limit;
+mod member_names;
 mod observed_addrs;
 mod out_queue;
 mod server;
@@ -47,5 +48,6 @@ pub mod internal {
         Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
         TcpNet,
     };
+    pub use crate::member_names::MemberNames;
     pub use crate::observed_addrs::ObservedAddrs;
 }

@@ -526,9 +526,9 @@ impl Net for SingleAddressNet {
 }
 
 /// Restarted containers can swap addresses while DNS still returns the old ones. The client then
-/// reaches the wrong node, which responds with ENOENT, and must resolve the name again.
+/// reaches the wrong process, and must resolve the name again.
 #[test]
-fn reconnects_after_enoent_and_dns_change() {
+fn reconnects_after_dns_change() {
     run_paused(async {
         let [old_addr, new_addr] = ["127.0.0.1:1", "127.0.0.2:1"];
         let net =
@@ -540,16 +540,12 @@ fn reconnects_after_enoent_and_dns_change() {
         let (old_server, new_server) = (start(old_addr).await, start(new_addr).await);
         let client = old_server.factory.client();
         let member = "member:1".parse().unwrap();
-        // Both servers respond with ENOENT, because neither hosts the group "unknown".
-        let call = async || {
-            client.call(&member, vote("unknown", /* term */ 7), TIMEOUT).await.unwrap_err()
-        };
+        let call = async || drop(client.call(&member, vote("g", /* term */ 7), TIMEOUT).await);
         call().await;
         *net.address.lock() = new_addr;
-        while new_server.node.requests.lock().is_empty() {
-            call().await;
-            wait_ms(10).await;
-        }
+        wait_ms(1500).await;
+        call().await;
+        assert_eq!(new_server.node.requests.lock().len(), 1);
         let request_count = old_server.node.requests.lock().len();
         call().await;
         assert_eq!(old_server.node.requests.lock().len(), request_count);

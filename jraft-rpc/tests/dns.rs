@@ -132,3 +132,29 @@ fn follows_address_change_while_dns_is_slow() {
         ping().await.unwrap();
     });
 }
+
+#[test]
+fn connection_to_another_member_is_closed_before_any_call() {
+    run_paused(async {
+        let net = DnsNet::default();
+        let other = net.start_server(ADDRESSES[0]).await;
+        let member = net.start_server(ADDRESSES[1]).await;
+        let client = other.factory.member_client(&"other:1".parse().unwrap());
+        drop(member.factory.member_client(&MEMBER.parse().unwrap()));
+        let call =
+            async || client.call(&MEMBER.parse().unwrap(), vote("g", /* term */ 7), TIMEOUT).await;
+
+        net.set_record(0, Some(ADDRESSES[0]));
+        let error = call().await.unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "not connected to member:1: the process at that address is other:1"
+        );
+        assert!(other.node.requests.lock().is_empty());
+        net.pinger()().await.expect("for any other client, the name may be an alias");
+
+        net.set_record(0, Some(ADDRESSES[1]));
+        wait_ms(2000).await;
+        call().await.unwrap();
+    });
+}

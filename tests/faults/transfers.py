@@ -94,13 +94,13 @@ class Cluster:
         def is_healthy():
             for machine in self.members:
                 check(self.processes[machine].poll() is None, f"machine {machine} has exited")
-            return self.admin("cluster", "status", must_succeed=False).get("problems") == []
+            return self.admin("status", must_succeed=False).get("verdict") == "healthy"
 
         wait_until("the cluster is healthy", is_healthy)
 
     def leader(self):
         """Returns the machine that leads the first shard."""
-        address = self.admin("cluster", "status", must_succeed=False)["groups"][1]["leader"]
+        address = self.admin("status", must_succeed=False)["groups"][1]["leader"]
         return int(address.rpartition(":")[2]) - self.args.port
 
     def follower(self):
@@ -214,7 +214,7 @@ def drain(cluster):
     machine = cluster.leader()
     cluster.start(3)
     cluster.members.append(3)
-    status = lambda: cluster.admin("cluster", "status", must_succeed=False)
+    status = lambda: cluster.admin("status", must_succeed=False)
     wait_until("a machine has joined", lambda: len(status()["machines"]) == 4)
     cluster.admin("cluster", "drain", cluster.address(machine))
     check(cluster.processes[machine].wait(TIMEOUT_SECONDS) == 0, "a drained machine must exit")

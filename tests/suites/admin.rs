@@ -156,7 +156,7 @@ fn status_reports_halted_state_machines() {
     let halt_index = cluster.status()[0].applied.0 + 1;
     let (exit, status, _) = admin.run(&["status"]);
     let expected = format!("the state machine has halted at entry {halt_index}: ");
-    assert_eq!((exit, status.matches(&expected).count()), (1, 3), "{status}");
+    assert_eq!((exit, status.matches(&expected).count()), (1, 1), "{status}");
     let (_, status) = admin.json(&["status"]);
     let rows = status["groups"][0]["members"].as_array().unwrap();
     assert!(
@@ -197,8 +197,8 @@ fn status_shows_versions_and_whether_rollback_is_possible() {
     block_on(first.node().wait_for_leader(Duration::from_secs(30))).unwrap();
     let (_, status, _) = admin.run(&["status"]);
     let line = |me: &str| status.lines().find(|line| line.starts_with(me)).unwrap().to_owned();
-    assert!(line(&old).ends_with("; app version 1"), "{status}");
-    assert!(line(&new).ends_with("; app version 2"), "{status}");
+    assert!(line(&old).ends_with(" 1"), "{status}");
+    assert!(line(&new).ends_with(" 2"), "{status}");
     let pending = "App version 1 is active. A rollback from version 2 is still possible.";
     assert!(status.contains(pending), "{status}");
 
@@ -330,13 +330,13 @@ fn failed_commands_report_reason_and_exit_code() {
     let (exit, status, _) = admin.run(&["status"]);
     assert_eq!((exit, &admin.json(&["status"]).1["groups"][0]["leader"]), (1, &Value::Null));
     for part in
-        ["No leader. 1 of 3 members reachable", "  voter, unreachable; ", "  voter, no leader; "]
+        ["No leader. 1 of 3 members reachable", "  voter  unreachable", "  voter  no leader"]
     {
         assert!(status.contains(part), "{part} is not in:\n{status}");
     }
     assert_eq!(
-        survivor_admin.run(&["status"]).1.lines().count(),
-        4,
+        survivor_admin.run(&["status"]).1.matches("  voter  ").count(),
+        3,
         "the status must list all known members"
     );
     let reset = ["reset-peers", &survivor];
@@ -358,7 +358,7 @@ fn misspelled_group_name_is_reported() {
     let cluster = TestCluster::start("units", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
-    assert!(exit == 1 && out.starts_with("No node of group unit found"), "{out}");
+    assert!(exit == 1 && out.starts_with("Unavailable. No node of group unit found"), "{out}");
     assert!(out.contains("this server hosts group units"), "{out}");
     cluster.shutdown();
 }
@@ -373,7 +373,7 @@ fn distinguishes_groups_with_same_name() {
     });
     let (exit, status, _) = Admin { peers: peers.concat().join(",") }.run(&["status"]);
     assert_eq!(exit, 1, "{status}");
-    assert_eq!(status.matches(", leader;").count(), 2, "{status}");
+    assert_eq!(status.matches("  leader  ").count(), 2, "{status}");
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
@@ -437,13 +437,13 @@ fn commands_tolerate_and_report_hung_members() {
         assert_eq!(admin.run(command).0, 0, "{command:?}");
     }
     let (exit, status, _) = admin.run(&["status"]);
-    let expected = format!("{}  voter, unreachable", cluster.address(0));
+    let expected = format!("{}  voter  unreachable", cluster.address(0));
     assert!(exit == 1 && status.contains(&expected), "{status}");
 
     let second = hang(&mut cluster, 1);
     until("the leader steps down", Duration::from_secs(60), || cluster.leader().is_none());
     let (exit, status, _) = admin.run(&["status"]);
-    assert!(exit == 1 && status.matches("  voter, unreachable; ").count() == 2, "{status}");
+    assert!(exit == 1 && status.matches("  voter  unreachable").count() == 2, "{status}");
     let (exit, _, err) = admin.run(&["leader"]);
     for index in [0, 1] {
         let expected = format!("{} did not respond", cluster.address(index));

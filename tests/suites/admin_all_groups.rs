@@ -139,7 +139,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     wait_until_healthy(&world, &d);
     rebalance(&world, &a);
     [first, second, fourth].into_iter().for_each(Process::stop);
-    assert_prints(&format!("{all} status"), 1, "Cannot list the groups");
+    assert_prints(&format!("{all} status"), 1, "No process responds");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn recovers_all_groups_from_two_lost_disks() {
     let ([a, b, c], peers) = (&addresses, addresses.join(","));
     [second, third].into_iter().for_each(Process::stop);
     let status = format!("{a} status");
-    world.until("no group has a leader", || admin(&status).1.contains("6 without a leader"));
+    world.until("no group has a leader", || admin(&status).1.contains("6 unavailable"));
     let reset = format!("{a} --all reset-peers {peers} --yes");
     let wiped = [b, c].map(|me| Process::start(&world, me, &peers, &GROUPS));
     assert_prints(&status, 1, &format!("6 groups (such as g1): {b} has no data"));
@@ -192,7 +192,7 @@ fn forces_configuration_of_all_groups_only_after_quorum_loss() {
     let reset = format!("{a} --all reset-peers {a}");
     assert_prints(&format!("{reset} --yes"), 1, "is a running voter of g1");
     [second, third].into_iter().for_each(Process::stop);
-    let has_no_leaders = || admin(&format!("{a} status")).1.contains("6 without a leader");
+    let has_no_leaders = || admin(&format!("{a} status")).1.contains("6 unavailable");
     world.until("no group has a leader", has_no_leaders);
     assert_prints(&format!("{a} snapshot {a}"), 1, "may lack acknowledged writes");
     assert_prints(&reset, 1, "not confirmed");

@@ -151,7 +151,8 @@ impl Site {
     #[track_caller]
     fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Value {
         poll_every(Duration::from_millis(200), "the status matches", TIMEOUT, || {
-            Some(self.try_admin("status").1).filter(|it| it["groups"].is_array() && condition(it))
+            Some(self.try_admin("status").1)
+                .filter(|status| status["machines"].is_array() && condition(status))
         })
     }
 
@@ -186,6 +187,10 @@ impl Drop for Site {
 
 fn list(value: &Value) -> &[Value] {
     value.as_array().unwrap()
+}
+
+fn kinds(status: &Value) -> Vec<&str> {
+    list(&status["problems"]).iter().map(|problem| problem["kind"].as_str().unwrap()).collect()
 }
 
 fn is_moving(status: &Value) -> bool {
@@ -254,13 +259,14 @@ fn cluster_grows_loses_zone_and_shrinks_without_client_errors() {
     // The zone includes the only machine that the client was given.
     site.kill(0);
     site.kill(3);
-    site.wait_for_status(|it| list(&it["problems"]).len() == 2);
+    site.wait_for_status(|status| kinds(status) == ["down"]);
     site.admin("replace-after 10s");
-    assert!(site.wait_until_balanced(4)["warnings"].to_string().contains("holds a quorum"));
-    until("the metric shows it", TIMEOUT, || {
-        site.get(1, "/metrics").contains("with_quorum_in_zone{} 13")
+    site.wait_for_status(|status| {
+        let emptied = list(&status["machines"]).iter().filter(|machine| machine["shards"] == 0);
+        emptied.count() == 2 && kinds(status) == ["down", "quorum_in_zone"]
     });
     site.admin("replace-after never");
+    site.admin(&format!("drain {}", site.addresses(&[0, 3])));
     site.add("d");
     site.wait_for_status(|it| list(&it["machines"]).len() == 5);
     site.admin(&format!("drain {}", site.addresses(&[1, 2])));
@@ -345,7 +351,7 @@ fn restores_intact_backup_on_other_machines() {
         site.assert_rejected(&restore, reason);
         fs::write(path, original).unwrap();
     }
-    site.assert_rejected("status", "cannot connect to a cluster");
+    site.assert_rejected("status", "has not been created");
     site.admin(&restore);
     site.assert_rejected(&restore, "all its shards have data");
     assert_eq!(sum(&site.connect(0), "account*"), paid);
@@ -358,17 +364,39 @@ fn restores_intact_backup_on_other_machines() {
         fs::remove_dir_all(site.path(index)).unwrap();
         site.start(index);
     }
-    until("they have joined", TIMEOUT, || {
-        (0..3).all(|it| site.get(it, "/readyz").contains("process: shard"))
-    });
+    site.wait_for_status(|status| kinds(status) == ["no_leader", "no_data"]);
     site.assert_rejected("status", "no quorum");
-    site.assert_rejected("status", r#""hint":"If machines are lost for good"#);
+    site.assert_rejected("status", "lost for good");
     site.assert_rejected("init --shards=4", "exists already");
     site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
-    site.wait_for_status(|it| it.to_string().contains("no data until") && it["hint"].is_null());
+    site.wait_for_status(|it| kinds(it) == ["missing"]);
     assert_eq!(site.admin(&restore)["shards"], 1);
     until("it is ready", TIMEOUT, || site.get(0, "/readyz").contains(" 200 "));
     assert_eq!(sum(&site.connect(0), "account*"), paid);
+}
+
+#[test]
+#[ignore = "starts real processes"]
+fn log_has_one_line_for_each_event() {
+    let mut site = Site::new(&[""; 3]);
+    site.admin("init --shards=24");
+    let expect_line = |site: &mut Site, machine: usize, event: &str| {
+        let text = format!("machine {} {event}", site.machines[machine].raft);
+        site.machines[0].process.as_mut().unwrap().wait_for_line(|line| line.contains(&text));
+    };
+    expect_line(&mut site, 0, "is serving");
+    site.kill(2);
+    expect_line(&mut site, 2, "is unreachable");
+    site.start(2);
+    expect_line(&mut site, 2, "has returned");
+    site.add("");
+    expect_line(&mut site, 3, "has joined");
+    site.admin(&format!("drain {}", site.addresses(&[1])));
+    expect_line(&mut site, 1, "was drained");
+
+    let log = site.machines[0].process.as_ref().unwrap().stdout();
+    assert!(log.lines().count() < 24, "{log}");
+    assert!(log.lines().all(|line| line.starts_with("20") && line.contains("Z jraft ")), "{log}");
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Upgrades, errors and queries of sharded applications, in virtual time.
 
+mod health;
+mod identity;
+
 use std::future::pending;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -20,6 +23,9 @@ use tempfile::TempDir;
 const UPGRADE_TIME: Duration = Duration::from_secs(4);
 /// The key that makes the migration to version 2 fail.
 const OBSTACLE: &str = "obstacle";
+/// The keys that make the replicas of `Memory` panic, and differ.
+const HALT: &str = "halt";
+const DIVERGE: &str = "diverge";
 const TOO_OLD: &str = "the cluster runs version 2 of the application, but this binary is version 1";
 
 static FAILED_COMMANDS: AtomicUsize = AtomicUsize::new(0);
@@ -46,14 +52,22 @@ impl Api for Keys {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Memory<const VERSION: u32> {}
+struct Memory<const VERSION: u32> {
+    noise: usize,
+}
 
 impl<const VERSION: u32> App for Memory<VERSION> {
     type Command = String;
     type Reply = ();
     const VERSION: u32 = VERSION;
 
-    fn apply(&mut self, _key: String) {}
+    fn apply(&mut self, key: String) {
+        static NOISE: AtomicUsize = AtomicUsize::new(0);
+        assert!(key != HALT, "injected panic");
+        if key == DIVERGE {
+            self.noise = NOISE.fetch_add(1, Relaxed);
+        }
+    }
 }
 
 impl<const VERSION: u32> Sharded for Memory<VERSION> {
@@ -139,6 +153,10 @@ struct Site {
     dir: TempDir,
 }
 
+fn has_only_problem(status: &ClusterStatus, text: &str) -> bool {
+    matches!(&status.problems[..], [only] if only.to_string().contains(text))
+}
+
 fn address(machine: usize) -> String {
     format!("127.0.0.1:808{machine}")
 }
@@ -203,7 +221,7 @@ impl Site {
         for &machine in machines {
             self.stop(machine);
             let cluster = self.world.block_on(self.starting::<S>(machine)).unwrap();
-            self.world.until("the machine is ready", || cluster.readiness_problems().is_empty());
+            self.world.until("the machine is ready", || cluster.startup_problems().is_empty());
             self.machines[machine] = Some(cluster);
         }
     }
@@ -332,9 +350,8 @@ fn old_binary_returns_after_migration_has_failed_in_every_shard() {
     site.put(0, OBSTACLE);
     site.put(1, OBSTACLE);
     site.deploy::<Database<2>>(&[0, 1, 2]);
-    let status = site.wait_for_status(|status| {
-        matches!(&status.problems[..], [only] if only.starts_with("shards 0-1: the migration"))
-    });
+    let status =
+        site.wait_for_status(|status| has_only_problem(status, "shards 0-1: the migration"));
     assert!(status.can_roll_back && status.active_app_version == 1, "{status:?}");
 
     site.deploy::<Database<1>>(&[0, 1, 2]);
@@ -349,9 +366,7 @@ fn old_binary_is_refused_after_migration_has_failed_in_one_shard() {
     site.put(1, OBSTACLE);
     site.deploy::<Database<2>>(&[0, 1, 2]);
     site.wait_until_active(2);
-    let status = site.wait_for_status(
-        |status| matches!(&status.problems[..], [only] if only.contains("there is an obstacle")),
-    );
+    let status = site.wait_for_status(|status| has_only_problem(status, "there is an obstacle"));
     assert!(!status.can_roll_back, "{status:?}");
     assert!(status.rollback.ends_with("have migrated, although not shard 1"), "{status:?}");
     assert_eq!(site.shard_versions(), [2, 1]);
@@ -384,6 +399,32 @@ fn error_of_command_reaches_caller_and_is_not_retried() {
         assert_eq!(error.message(), "the key is empty");
         assert_eq!(FAILED_COMMANDS.swap(0, Relaxed), 1);
     }
+}
+
+#[test]
+fn call_to_halted_shard_fails_with_one_sentence() {
+    let site = Site::create::<Memory<1>>(/* machines */ 3, /* shards */ 1);
+    let shard = site.connect(&site.runtime()).shard(0);
+    for key in [HALT, "next", "later"] {
+        let message = site.world.block_on(shard.propose(key.into())).unwrap_err().to_string();
+        assert_eq!(message.matches("halted").count(), 1, "{message}");
+        assert!(message.len() < 250 && !message.contains(". "), "{message}");
+    }
+}
+
+#[test]
+fn development_cluster_refuses_another_number_of_shards() {
+    let site = Site::new();
+    let start = |shards| {
+        let builder = Cluster::builder("keys", &address(0))
+            .runtime(&site.runtime())
+            .data_dir(site.dir.path());
+        site.world.block_on(builder.create_for_development(shards).start::<Memory<1>>())
+    };
+    site.world.block_on(start(4).unwrap().shutdown()).unwrap();
+    let error = start(8).unwrap_err();
+    assert!(error.to_string().starts_with("the cluster has 4 shards, not 8"), "{error}");
+    assert_eq!(start(4).unwrap().shards().len(), 4);
 }
 
 #[test]

@@ -9,6 +9,13 @@ clientPort: 6379
 # The number of pods. Before you lower it, drain the pods with the highest ordinals.
 replicas: 3
 
+# How long a pod that is being deleted keeps running while a shard needs it for its quorum. After
+# that time, Kubernetes stops it anyway.
+maxStopDelaySeconds: 3600
+
+# error, warn, info or debug.
+logLevel: info
+
 # The job that creates the cluster. Only `helm install` runs it.
 init:
   # Disable it to restore a backup, or if your tool runs `helm template`, which cannot distinguish

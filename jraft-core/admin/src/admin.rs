@@ -2,16 +2,33 @@
 
 use std::time::Duration;
 
+use jraft_cluster::admin::ClusterStatus;
+use jraft_cluster::placement::Group;
 use jraft_core::admin::CliService;
 use jraft_core::admin::health::{ClusterHealth, Inventory, Listing};
-use jraft_core::members::Endpoint;
+use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use serde_json::json;
 
-use crate::output::{Failure, Output, count_of};
+use crate::output::{Failure, Output, count_of, join};
 
 /// How long to wait for each page of a process's groups.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The value of `--group`. The name of a group starts with a letter.
+#[derive(Clone, Debug)]
+pub(crate) enum GroupChoice {
+    Name(GroupId),
+    Shard(usize),
+}
+
+impl std::str::FromStr for GroupChoice {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self::Shard).or_else(|_| text.parse().map(Self::Name))
+    }
+}
 
 /// Runs commands against one group or all groups of a cluster.
 pub(crate) struct Admin {
@@ -22,11 +39,66 @@ pub(crate) struct Admin {
     pub(crate) group: Option<GroupId>,
     /// How long `reset-peers` waits for leaders.
     pub(crate) election_wait: Duration,
+    /// How long `can-restart` waits.
+    pub(crate) restart_wait: Duration,
     /// How long `cluster` waits for replicas to move.
     pub(crate) timeout: Duration,
 }
 
 impl Admin {
+    /// Returns the handle of the sharded cluster at PEERS, without contacting it.
+    pub(crate) fn cluster(&self) -> Result<jraft_cluster::admin::Admin, Failure> {
+        let seeds = join(&endpoints(&self.peers));
+        Ok(jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?.timeout(self.timeout))
+    }
+
+    /// Returns whether PEERS are machines of a sharded cluster.
+    pub(crate) async fn is_cluster(&self) -> bool {
+        self.cli.is_sharded_cluster(&endpoints(&self.peers), LIST_TIMEOUT).await
+    }
+
+    /// Returns the status of the sharded cluster, if the command applies to a whole one.
+    pub(crate) async fn cluster_status(&self) -> Result<Option<ClusterStatus>, Failure> {
+        if self.group.is_some() || !self.is_cluster().await {
+            return Ok(None);
+        }
+        Ok(Some(self.cluster()?.status().await?))
+    }
+
+    /// Returns whether the command applies to groups that a sharded cluster manages. Its machines
+    /// may run other groups too.
+    pub(crate) async fn selects_shards(&self) -> Result<bool, Failure> {
+        if !self.is_cluster().await {
+            return Ok(false);
+        }
+        let Some(selected) = &self.group else { return Ok(true) };
+        Ok(self.cluster()?.status().await?.groups.iter().any(|group| group.name == *selected))
+    }
+
+    /// Applies `--group`. For a shard, its replicas replace PEERS, which may not store it.
+    pub(crate) async fn select_group(&mut self, choice: &GroupChoice) -> Result<(), Failure> {
+        let group = match choice {
+            GroupChoice::Shard(number) => Group::Shard(*number),
+            GroupChoice::Name(name) if name.as_str() == "placement" && self.is_cluster().await => {
+                Group::Placement
+            }
+            GroupChoice::Name(name) => {
+                self.group = Some(name.clone());
+                return Ok(());
+            }
+        };
+        let status = self.cluster()?.status().await?;
+        let Some(selected) = status.groups.iter().find(|listed| listed.group == group) else {
+            let shards = count_of(status.shards().len(), "shard");
+            let message = format!("there is no {group}: the cluster has {shards}, numbered from 0");
+            return Err(Failure::invalid(message));
+        };
+        let hosts = selected.replicas.union(&selected.leaving).cloned().map(PeerId::from);
+        self.peers = Configuration::new(hosts.collect(), Vec::new());
+        self.group = Some(selected.name.clone());
+        Ok(())
+    }
+
     /// Lists the selected groups, starting from PEERS and from `others`.
     pub(crate) async fn try_inventory(&self, others: &[PeerId]) -> Inventory {
         let seeds = [self.peers.peers(), self.peers.learners(), others].concat();

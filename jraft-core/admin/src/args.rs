@@ -3,46 +3,54 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use jraft_cluster::cli::TlsArgs;
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Configuration, GroupId, PeerId};
 
+use crate::admin::GroupChoice;
 use crate::cluster::ClusterCommand;
 
 /// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
 /// ten election timeouts.
 const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_WAIT: Duration = Duration::from_secs(86_400);
 
-/// Administer Raft groups of jraft or SOFAJRaft nodes: health, membership, leadership, backups
+/// Administer a sharded cluster, or Raft groups of jraft or SOFAJRaft nodes
 ///
-/// The command asks the processes in PEERS for their groups, and then every process that shares a
-/// group with one of them. SOFAJRaft cannot list its groups, so it needs --group.
+/// The command finds all processes from those in PEERS, of which one that is up is enough.
+/// SOFAJRaft cannot list its groups, so it needs --group.
 #[derive(Parser, Debug)]
 #[command(name = "jraft-admin", version, after_help = EXAMPLES)]
+// The machines share these arguments, and must not start with the certificate of an operator's
+// shell. Only this program therefore reads them from the environment.
+#[command(mut_arg("cert", |arg| arg.env("JRAFT_CERT")))]
+#[command(mut_arg("key", |arg| arg.env("JRAFT_KEY")))]
+#[command(mut_arg("ca", |arg| arg.env("JRAFT_CA")))]
+#[command(mut_arg("server_name", |arg| arg.env("JRAFT_SERVER_NAME")))]
 pub(crate) struct Args {
     /// Some or all of the processes: host:port,host:port,host:port. Required unless the command
-    /// works on local files
+    /// works on local files [env: JRAFT_PEERS]
     #[arg(value_parser = parse_peers)]
     pub(crate) peers: Option<Configuration>,
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Apply the command to this group. Required from `leader` to `transfer`; `replace` and
-    /// `reset-peers` need this or --all [default: all groups]
+    /// Apply the command to this group; in a cluster, a shard number or `placement`. Required from
+    /// `leader` to `transfer`; `replace` and `reset-peers` need this or --all [default: all groups]
     #[arg(long, short, global = true, value_name = "NAME")]
-    pub(crate) group: Option<GroupId>,
+    pub(crate) group: Option<GroupChoice>,
     /// Apply `replace` or `reset-peers` to all groups
     #[arg(long, global = true)]
     all: bool,
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for a membership change or snapshot, or (at most 30 s) for a leader after
-    /// `reset-peers`. If this time expires, the operation is not cancelled
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
-    wait: u32,
+    /// How long to wait for a membership change or snapshot, for `can-restart` to succeed, or (at
+    /// most 30 s) for a leader after `reset-peers`. If this time expires, the operation is not
+    /// cancelled [default: one day, and no wait for `can-restart`]
+    #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_wait)]
+    wait: Option<Duration>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
 }
@@ -50,22 +58,26 @@ pub(crate) struct Args {
 impl Args {
     /// Parses the command line, and exits with 2 if it is invalid.
     pub(crate) fn parse_or_exit() -> Self {
-        let args = Self::parse();
+        let mut args = Self::try_parse().unwrap_or_else(|error| explain_error(error).exit());
+        if args.peers.is_none() && !args.command.is_local() {
+            args.peers = peers_from_environment();
+        }
         let problem = match (&args.command, &args.group) {
             #[cfg(feature = "sqlite")]
             (Command::Sqlite(_), group) if group.is_some() || args.peers.is_some() => {
                 "this command works on local files: omit PEERS and `--group`"
             }
-            #[cfg(feature = "sqlite")]
-            (Command::Sqlite(_), _) => return args,
-            (command, _) if command.works_on_local_directory() => match args.peers {
+            (Command::Completions { .. }, _) => return args,
+            (command, _) if command.is_local() => match args.peers {
                 Some(_) => "this command works on a local directory: omit PEERS",
                 None => return args,
             },
             (Command::Backup(_), _) if args.peers.is_none() => {
                 "write <PEERS> before the command, or name a stopped data directory with `--from`"
             }
-            _ if args.peers.is_none() => "write <PEERS> before the command: host:port,host:port",
+            _ if args.peers.is_none() => {
+                "write <PEERS> before the command, or set JRAFT_PEERS: host:port,host:port"
+            }
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
             (Command::Cluster(_), Some(_)) => "this command applies to all shards: omit `--group`",
             (Command::OneGroup(_), None) => {
@@ -81,7 +93,12 @@ impl Args {
 
     /// Returns how long to wait for a membership change or snapshot (`--wait`).
     pub(crate) fn operation_timeout(&self) -> Duration {
-        Duration::from_secs(self.wait.into())
+        self.wait.unwrap_or(MAX_WAIT)
+    }
+
+    /// Returns how long `can-restart` waits.
+    pub(crate) fn restart_wait(&self) -> Duration {
+        self.wait.unwrap_or_default()
     }
 
     /// Returns how long `reset-peers` waits for a leader.
@@ -92,8 +109,16 @@ impl Args {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Show the health of each member of one group, or of each process and each problem
+    /// Show whether everything serves, and what is wrong. Exits with 0 only if all is healthy
+    #[command(long_about = STATUS)]
     Status,
+    /// Check that a process can be stopped without the loss of a quorum
+    #[command(long_about = CAN_RESTART)]
+    CanRestart {
+        /// The Raft address of the process [default: any one process]
+        #[arg(env = "JRAFT_MACHINE")]
+        address: Option<Endpoint>,
+    },
     /// List the groups, with the leader, members and problems of each
     #[command(long_about = GROUPS)]
     Groups(Filter),
@@ -114,7 +139,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
         listen: String,
     },
-    /// Create, inspect, shrink, back up and recover a sharded cluster, such as jraft-kv
+    /// Create, shrink, back up and recover a sharded cluster, such as jraft-kv
     #[command(subcommand)]
     Cluster(ClusterCommand),
     #[command(flatten)]
@@ -169,11 +194,32 @@ pub(crate) enum Command {
     #[cfg(feature = "sqlite")]
     #[command(flatten)]
     Sqlite(crate::sqlite::SqliteCommand),
+    /// Print a script that completes commands and options in a shell. Needs no PEERS
+    #[command(long_about = COMPLETIONS)]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
 }
 
 impl Command {
-    const fn works_on_local_directory(&self) -> bool {
+    /// Returns whether the command changes the members of groups.
+    pub(crate) const fn changes_members(&self) -> bool {
+        use GroupCommand::{Leader, Learners, Peers, Transfer};
         match self {
+            Self::OneGroup(command) => {
+                !matches!(command, Leader | Peers { .. } | Learners { .. } | Transfer { .. })
+            }
+            command => matches!(command, Self::Replace { .. } | Self::ResetPeers { .. }),
+        }
+    }
+
+    /// Returns whether the command contacts no process.
+    pub(crate) const fn is_local(&self) -> bool {
+        match self {
+            #[cfg(feature = "sqlite")]
+            Self::Sqlite(_) => true,
+            Self::Completions { .. } => true,
             Self::Backup(args) => !args.from.is_empty(),
             Self::VerifyBackup { .. } | Self::Cluster(ClusterCommand::Readdress { .. }) => true,
             _ => false,
@@ -272,6 +318,41 @@ pub(crate) struct WhyArgs {
     pub(crate) file: Vec<PathBuf>,
 }
 
+#[expect(clippy::disallowed_methods, reason = "a program reads its own environment")]
+fn peers_from_environment() -> Option<Configuration> {
+    let text = std::env::var("JRAFT_PEERS").ok().filter(|text| !text.is_empty())?;
+    let invalid =
+        |error| Args::command().error(ErrorKind::InvalidValue, format!("JRAFT_PEERS: {error}"));
+    Some(parse_peers(&text).unwrap_or_else(|error| invalid(error).exit()))
+}
+
+/// Improves the error for a mistyped command, which is taken for PEERS if those are omitted.
+fn explain_error(error: clap::Error) -> clap::Error {
+    let Some(word) = std::env::args_os().nth(1).filter(|_| error.use_stderr()) else {
+        return error;
+    };
+    let word = word.to_string_lossy();
+    if Command::has_subcommand(&word) {
+        return error;
+    }
+    if ClusterCommand::has_subcommand(&word) {
+        return Args::command()
+            .error(ErrorKind::InvalidSubcommand, format!("write `cluster {word}`"));
+    }
+    match Args::try_parse_from(["jraft-admin", "host:1", &word]) {
+        Err(retry) if retry.get(ContextKind::SuggestedSubcommand).is_some() => retry,
+        _ => error,
+    }
+}
+
+/// Parses a number of seconds, or a duration with a unit.
+fn parse_wait(text: &str) -> Result<Duration, &'static str> {
+    let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
+    time.ok()
+        .filter(|time| !time.is_zero() && *time <= MAX_WAIT)
+        .ok_or("expected 1 to 86400 seconds, or a duration such as 10m")
+}
+
 fn parse_peer(text: &str) -> Result<PeerId, ParseError> {
     text.parse().and_then(PeerId::validate_port)
 }
@@ -292,6 +373,41 @@ impl std::str::FromStr for TransferTarget {
         Ok(Self(target))
     }
 }
+
+const STATUS: &str = "\
+Show whether everything serves, and what is wrong. Exits with 0 only if all is healthy
+
+The first line is the verdict:
+
+  Healthy       everything serves, and the next failure can be survived and repaired
+  At risk       everything serves, but something needs repair
+  Unavailable   some calls cannot succeed
+  Inconsistent  replicas disagree, so some calls may return wrong results
+
+For a sharded cluster, the problems and the machines follow, and `--group 3` shows the replicas of
+shard 3. Otherwise the members of the group follow, or the processes of several groups.
+
+The status page and the metrics show the same verdict. To pace a rolling restart, use `can-restart`.";
+
+const CAN_RESTART: &str = "\
+Check that a process can be stopped without the loss of a quorum
+
+Run this before each step of a rolling restart:
+
+  for host in a b c; do
+    jraft-admin can-restart $host:8081 --wait 600 && ssh $host systemctl restart myapp || break
+  done
+
+It exits with 1 while a group needs the process, because another member is down or catching up. It
+ignores the problems that a restart does not worsen, such as a failed migration. It reserves nothing,
+so restart only one process at a time.";
+
+const COMPLETIONS: &str = "\
+Print a script that completes commands and options in a shell. Needs no PEERS
+
+  source <(jraft-admin completions bash)      in ~/.bashrc
+  source <(jraft-admin completions zsh)       in ~/.zshrc
+  jraft-admin completions fish | source       in ~/.config/fish/config.fish";
 
 const GROUPS: &str = "\
 List the groups, with the leader, members and problems of each
@@ -384,17 +500,18 @@ Exit status:
      For `why`: the cause is unknown
 
 Examples:
-  PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
-  jraft-admin $PEERS status                                   (find an unhealthy member)
-  jraft-admin $PEERS why --since 15m                          (explain the last elections)
-  jraft-admin $PEERS top
-  jraft-admin $PEERS cluster status                           (a sharded cluster)
-  jraft-admin $PEERS groups --unhealthy                       (one line per group)
-  jraft-admin $PEERS rebalance                                (after a restart)
-  jraft-admin $PEERS backup ./monday                          (a group or a whole cluster)
-  jraft-admin $PEERS -g counter status                        (one of many groups)
-  jraft-admin $PEERS -g counter transfer best                 (before stopping the leader)
-  jraft-admin $PEERS -g counter add 127.0.0.1:8084
-  jraft-admin $PEERS -g counter peers --alive --json
-  jraft-admin $PEERS --all replace 127.0.0.1:8083 127.0.0.1:8084    (8083 has failed)
-  jraft-admin $PEERS --all reset-peers 127.0.0.1:8081               (the other two are lost)";
+  export JRAFT_PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+  jraft-admin status                                   (find what is wrong)
+  jraft-admin why --since 15m                          (explain the last elections)
+  jraft-admin top
+  jraft-admin can-restart 127.0.0.1:8082 --wait 600    (before each restart)
+  jraft-admin cluster init --shards 16                 (create a sharded cluster)
+  jraft-admin groups --unhealthy                       (one line per group)
+  jraft-admin rebalance                                (after a restart)
+  jraft-admin backup ./monday                          (a group or a whole cluster)
+  jraft-admin -g counter status                        (one of many groups)
+  jraft-admin -g counter transfer best                 (before stopping the leader)
+  jraft-admin -g counter add 127.0.0.1:8084
+  jraft-admin -g counter peers --alive --json
+  jraft-admin --all replace 127.0.0.1:8083 127.0.0.1:8084    (8083 has failed)
+  jraft-admin --all reset-peers 127.0.0.1:8081               (the other two are lost)";

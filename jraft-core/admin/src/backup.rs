@@ -65,17 +65,15 @@ impl Admin {
         args: &BackupArgs,
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
-        let cluster = self.cluster(bar)?;
+        let cluster = self.cluster()?.on_progress(progress::of_cluster(bar));
         let Some(data_dir) = args.from.first() else {
-            if cluster.is_cluster().await {
-                let Some(group) = &self.group else {
-                    return Ok(backup_output("saved", cluster.backup(&args.dir).await?));
-                };
-                if group.as_str().starts_with(&format!("{}-", cluster.status().await?.name)) {
+            if self.selects_shards().await? {
+                if self.group.is_some() {
                     return Err(invalid(
                         "one shard cannot be restored alone: omit `--group` to save the whole cluster",
                     ));
                 }
+                return Ok(backup_output("saved", cluster.backup(&args.dir).await?));
             }
             return self.download_group(&args.dir, bar).await;
         };
@@ -97,7 +95,10 @@ impl Admin {
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
         if ["manifest.json", "shard-0"].iter().any(|name| dir.join(name).exists()) {
-            return Ok(backup_output("verified", self.cluster(bar)?.verify_backup(dir).await?));
+            return Ok(backup_output(
+                "verified",
+                self.cluster()?.on_progress(progress::of_cluster(bar)).verify_backup(dir).await?,
+            ));
         }
         let bytes = backup::read_table(&self.runtime, dir).await?.bytes();
         let on_bytes = progress::of_bytes(bar, "verified", bytes);

@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, ProgressBar};
 use jraft_cluster::Error;
-use jraft_cluster::admin::{
-    Admin, BackupInfo, ClusterStatus, InitOptions, MachineStatus, Recovery, RestoreOptions,
-};
+use jraft_cluster::admin::{Admin, BackupInfo, InitOptions, Recovery, RestoreOptions};
 use jraft_cluster::placement::Group;
 use jraft_core::members::Endpoint;
 use jraft_core::{RaftError, Status};
 use serde_json::json;
 
-use crate::output::{Failure, Output, align, confirm, count_of, or_dash};
+use crate::output::{Failure, Output, confirm, count_of, join};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
@@ -29,21 +27,23 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         options: InitArgs,
     },
-    /// Show the machines and any problems. Exits with 0 only if it is safe to restart any machine
-    ///
-    /// Also shows the application's versions. Exits with 1 if a migration, `on_time` or `wake_at`
-    /// has failed.
+    /// The same as `status`
+    #[command(hide = true)]
     Status,
     /// Move all replicas off machines, and remove them from the cluster
     ///
     /// A machine may be up or down. When it runs, it deletes its data and exits. The cluster keeps
     /// serving, and completes the drain even if this command is interrupted.
     Drain {
-        /// Raft addresses, as `cluster status` shows them
+        /// Raft addresses, as `status` shows them
         #[arg(required = true, value_delimiter = ',')]
         machines: Vec<Endpoint>,
     },
-    /// Drain machines automatically, one at a time, once they have been down for this long
+    /// Rebuild a replica on another machine once it has been unhealthy for this long
+    ///
+    /// The leader of each shard decides which replicas are unhealthy. The cluster rebuilds those of
+    /// one machine at a time, and needs a machine that has no replica of the shard. The unhealthy
+    /// machine stays a member, and gets replicas again once it has been healthy for 20 s.
     ReplaceAfter {
         /// A duration such as 10m, or `never`
         time: ReplaceAfter,
@@ -83,9 +83,12 @@ pub(crate) enum ClusterCommand {
     },
     /// Continue without machines that are lost for good. Unsafe: acknowledged writes may be lost
     ///
-    /// Use this if `cluster status` shows groups without a quorum, and `drain` otherwise. All other
+    /// Use this if `status` shows groups without a quorum, and `drain` otherwise. All other
     /// machines must be up. It shows what may be lost, and asks before it acts. It can be repeated.
     /// Exits with 1 if some shards have no surviving copy.
+    ///
+    /// It is refused while any other machine still reaches a lost one. Do not use it to read the
+    /// data of an old machine: `backup --from` does that without a change.
     Recover {
         /// The Raft addresses of the LOST machines. Omit those that run again with empty disks
         #[arg(value_delimiter = ',')]
@@ -114,10 +117,10 @@ Use this if machines have kept their disks, but not their Raft addresses:
   2. On each, run this command with the same mapping, as the user that owns the directory:
        jraft-admin cluster readdress data a:8081=x:8081,b:8081=y:8081,c:8081=c:8081
   3. Start each machine with its new --raft and --seeds.
-  4. Wait until `jraft-admin x:8081 cluster status` exits with 0.
+  4. Wait until `jraft-admin x:8081 status` exits with 0.
 
 The change completes once ALL machines run, and loses no acknowledged write. Until then,
-`cluster status` names what is missing, and you can repeat the command or correct the mapping.
+`status` names what is missing, and you can repeat the command or correct the mapping.
 If a machine or its disk is lost, map it too, and name its new address in `cluster recover`.
 
 Never use this on a copy of a cluster that still exists: restore a backup instead.";
@@ -135,7 +138,7 @@ pub(crate) struct InitArgs {
     /// The number of machines that must be up [default: --replicas]
     #[arg(long, value_name = "N")]
     machines: Option<usize>,
-    /// Drain a machine automatically once it has been down for this long, such as 10m
+    /// Rebuild a replica elsewhere once it has been unhealthy for this long, such as 10m
     #[arg(long, value_name = "TIME", default_value = "never")]
     replace_after: ReplaceAfter,
 }
@@ -162,8 +165,8 @@ pub(crate) struct RestoreArgs {
     /// The number of machines that must be up [default: the number of replicas]
     #[arg(long, value_name = "N")]
     machines: Option<usize>,
-    /// Drain a machine automatically once it has been down for this long, such as 10m, or `never`
-    /// [default: as in the backup]
+    /// Rebuild a replica elsewhere once it has been unhealthy for this long, such as 10m, or
+    /// `never` [default: as in the backup]
     #[arg(long, value_name = "TIME")]
     replace_after: Option<ReplaceAfter>,
 }
@@ -186,11 +189,14 @@ pub(crate) struct ReplaceAfter {
 }
 
 impl std::str::FromStr for ReplaceAfter {
-    type Err = humantime::DurationError;
+    type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let time = if text == "never" { None } else { Some(humantime::parse_duration(text)?) };
-        Ok(Self { time })
+        match humantime::parse_duration(text) {
+            Ok(time) => Ok(Self { time: Some(time) }),
+            Err(_) if text == "never" => Ok(Self { time: None }),
+            Err(_) => Err("expected a duration such as 10m, or `never`"),
+        }
     }
 }
 
@@ -220,7 +226,7 @@ impl ClusterCommand {
                     Err(error) => Err(error.into()),
                 }
             }
-            Self::Status => Ok(status_output(&admin.status().await?)),
+            Self::Status => unreachable!("`Admin::run` handles it"),
             Self::Drain { machines } => {
                 admin.drain(machines).await?;
                 let text = format!("drained and removed {}", join(machines));
@@ -277,71 +283,10 @@ fn readdress_output(dir: &Path, address: &Endpoint) -> Output {
     Output { hint: Some(hint.to_owned()), ..Output::new(text, json!({ "address": address })) }
 }
 
-fn status_output(status: &ClusterStatus) -> Output {
-    let mut output = Output::new(format_status(status), json!(status));
-    if status.groups.iter().any(|group| group.is_created && group.leader.is_none()) {
-        output.hint =
-            Some("If machines are lost for good, see `cluster recover --help`.".to_owned());
-    }
-    output.fail_if(!status.is_healthy())
-}
-
-fn format_status(status: &ClusterStatus) -> String {
-    let mut rows = vec![
-        ["MACHINE", "ZONE", "SHARDS", "LEADS", "VERSION", "STATE", "METADATA"].map(String::from),
-    ];
-    rows.extend(status.machines.iter().map(machine_row));
-    let mut lines = align(&rows, |column| matches!(column, 2..=4));
-
-    // The first group is the placement group.
-    let shards = count_of(status.groups.len() - 1, "shard");
-    let replicas = count_of(status.settings.replicas, "replica");
-    let balance = format_balance(status);
-    let replacement = format_replacement(status.settings.replace_after);
-    lines.push(format!("\n{}: {shards} with {replicas}, {balance}; {replacement}", status.name));
-    lines.push(format!("app version {} is active; {}", status.active_app_version, status.rollback));
-
-    lines.extend(status.problems.iter().map(|problem| format!("problem: {problem}")));
-    lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
-    lines.join("\n")
-}
-
-fn machine_row(machine: &MachineStatus) -> [String; 7] {
-    let health = if !machine.is_up {
-        "down"
-    } else if machine.not_ready.is_empty() {
-        "up"
-    } else {
-        "not ready"
-    };
-    let state = if machine.is_draining { format!("{health}, draining") } else { health.to_owned() };
-    [
-        machine.address.to_string(),
-        or_dash(machine.zone.as_ref()),
-        machine.shards.to_string(),
-        machine.leaders.to_string(),
-        or_dash(machine.app_version),
-        state,
-        machine.metadata.clone(),
-    ]
-}
-
-fn format_balance(status: &ClusterStatus) -> String {
-    if status.is_balanced {
-        return "balanced".to_owned();
-    }
-    let moving =
-        status.groups.iter().filter(|group| !group.joining.is_empty() || !group.leaving.is_empty());
-    match moving.count() {
-        0 => "not balanced".to_owned(),
-        count => format!("{count} moving"),
-    }
-}
-
 fn format_replacement(time: Option<Duration>) -> String {
     match time.map(humantime::format_duration) {
-        Some(time) => format!("a machine is replaced after {time}"),
-        None => "no automatic replacement".to_owned(),
+        Some(time) => format!("an unhealthy replica is rebuilt after {time}"),
+        None => "unhealthy replicas are not rebuilt automatically".to_owned(),
     }
 }
 
@@ -376,7 +321,7 @@ fn recovery_output(plan: &Recovery) -> Output {
     let (text, hint) = match &plan.missing[..] {
         [] => (
             "all shards serve".to_owned(),
-            "Start new machines if `cluster status` shows too few replicas.",
+            "Start new machines if `status` shows too few replicas.",
         ),
         missing if !plan.warnings.is_empty() => (
             format!("no readable copy of {}; all others serve", Group::describe(missing)),
@@ -390,8 +335,4 @@ fn recovery_output(plan: &Recovery) -> Output {
     };
     Output { hint: Some(hint.to_owned()), ..Output::new(text, json!(plan)) }
         .fail_if(!plan.missing.is_empty())
-}
-
-pub(crate) fn join(machines: &[Endpoint]) -> String {
-    machines.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -2,6 +2,7 @@
 
 use std::slice;
 
+use clap::CommandFactory;
 use indicatif::ProgressBar;
 use jraft_core::admin::health::Group;
 use jraft_core::members::Endpoint;
@@ -9,9 +10,11 @@ use jraft_core::{Error, GroupId, RaftError, Rejection};
 use serde_json::json;
 
 use crate::admin::{Admin, endpoints};
-use crate::args::Command;
+use crate::args::{Args, Command};
+use crate::cluster::ClusterCommand;
 use crate::members::{LEADER_TIMEOUT, Members};
 use crate::output::{Failure, Output, count_of, rejection, summarize};
+use crate::progress;
 
 /// The maximum number of groups whose states are hashed at a time.
 const CONCURRENT_HASH_CHECKS: usize = 8;
@@ -22,14 +25,26 @@ impl Admin {
         command: &Command,
         bar: &ProgressBar,
     ) -> Result<Output, Failure> {
+        if command.changes_members() && self.selects_shards().await? {
+            let message =
+                "a sharded cluster manages the members of its groups, and would undo this";
+            let hint = "Start a machine to add it. See `cluster drain --help` to remove one, and \
+                        `cluster recover --help` after the loss of a quorum.";
+            return Err(Failure::invalid(message).hint(hint));
+        }
+
         let members = self.group.as_ref().map(|group| Members { admin: self, group });
         match command {
-            Command::Status => Ok(self.status().await),
+            Command::Status | Command::Cluster(ClusterCommand::Status) => self.status().await,
+            Command::CanRestart { address } => self.can_restart(address.as_ref()).await,
+            Command::Completions { shell } => Ok(completions(*shell)),
             Command::Groups(filter) => self.list_groups(filter).await,
             Command::Why(args) => self.why(args).await,
-            Command::Top { once } => Ok(self.top(*once).await),
+            Command::Top { once } => self.top(*once).await,
             Command::Dashboard { listen } => self.dashboard(listen).await,
-            Command::Cluster(command) => command.run(self.cluster(bar)?, bar).await,
+            Command::Cluster(command) => {
+                command.run(self.cluster()?.on_progress(progress::of_cluster(bar)), bar).await
+            }
             Command::Backup(args) => self.backup(args, bar).await,
             Command::VerifyBackup { dir } => self.verify_backup(dir, bar).await,
             Command::OneGroup(command) => {
@@ -49,15 +64,6 @@ impl Admin {
             #[cfg(feature = "sqlite")]
             Command::Sqlite(command) => command.run(bar),
         }
-    }
-
-    pub(crate) fn cluster(
-        &self,
-        bar: &ProgressBar,
-    ) -> Result<jraft_cluster::admin::Admin, Failure> {
-        let seeds = crate::cluster::join(&endpoints(&self.peers));
-        let admin = jraft_cluster::admin::Admin::new(&self.runtime, &seeds)?;
-        Ok(admin.timeout(self.timeout).on_progress(crate::progress::of_cluster(bar)))
     }
 
     async fn replace_everywhere(&self, old: &Endpoint, new: &Endpoint) -> Result<Output, Failure> {
@@ -133,4 +139,17 @@ impl Admin {
         let code = if check.has_diverged() { RaftError::ESTATEMACHINE } else { RaftError::EAGAIN };
         Err(rejection(code, check.to_string()))
     }
+}
+
+fn completions(shell: clap_complete::Shell) -> Output {
+    // With PEERS before it, a shell would offer no command for the first word.
+    let full = Args::command();
+    let options = full.get_arguments().filter(|argument| !argument.is_positional());
+    let mut command =
+        clap::Command::new("jraft-admin").args(options).subcommands(full.get_subcommands());
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command, "jraft-admin", &mut script);
+    // For bash, clap_complete 4.6 escapes the hyphen of the name in two different ways.
+    let script = String::from_utf8_lossy(&script).replace("jraft__subcmd__admin", "jraft__admin");
+    Output::new(script.clone(), json!({ "script": script }))
 }

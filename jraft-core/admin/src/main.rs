@@ -5,6 +5,7 @@ mod admin;
 mod args;
 mod backup;
 mod cluster;
+mod cluster_status;
 mod commands;
 mod members;
 mod output;
@@ -51,14 +52,18 @@ async fn run(args: &Args) -> Result<Output, Failure> {
         updated_bar.set_position(finished as u64);
     });
 
-    let admin = Admin {
+    let mut admin = Admin {
         cli,
         runtime,
         peers: args.peers.clone().unwrap_or_default(),
-        group: args.group.clone(),
+        group: None,
+        restart_wait: args.restart_wait(),
         election_wait: args.election_wait(),
         timeout: args.operation_timeout(),
     };
+    if let Some(choice) = &args.group {
+        admin.select_group(choice).await?;
+    }
     let result = admin.run(&args.command, &bar).await;
     bar.finish_and_clear();
     result

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use jraft_core::admin::GroupResults;
+use jraft_core::members::Endpoint;
 use jraft_core::{Error, GroupId, PeerId, RaftError, Rejection, Status};
 use serde_json::{Value, json};
 
@@ -298,4 +299,9 @@ pub(crate) fn print(
         Err(failure) => failure.print_text(err)?,
     }
     Ok(ExitCode::from(exit_code))
+}
+
+/// Lists addresses, separated by commas.
+pub(crate) fn join<'a>(addresses: impl IntoIterator<Item = &'a Endpoint>) -> String {
+    addresses.into_iter().map(Endpoint::to_string).collect::<Vec<_>>().join(", ")
 }

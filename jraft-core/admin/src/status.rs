@@ -1,19 +1,36 @@
-//! The commands `status` and `groups`.
+//! The commands `status`, `can-restart` and `groups`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jraft_core::PeerId;
 use jraft_core::admin::health::{
-    ClusterHealth, GroupHealth, Listing, MemberHealth, MemberRole, SharedProblem, UpgradeState,
+    ClusterHealth, GroupHealth, Listing, MemberHealth, SharedProblem, UpgradeState,
 };
+use jraft_core::members::Endpoint;
 use serde_json::json;
 
 use crate::admin::Admin;
 use crate::args::Filter;
-use crate::output::{Failure, Output, align, count_of, or_dash};
+use crate::cluster_status;
+use crate::output::{Failure, Output, align, count_of, join, or_dash};
+
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Admin {
-    /// Prints one line per member of a single group, and otherwise per process and per problem.
-    pub(crate) async fn status(&self) -> Output {
+    /// Prints the machines of a cluster, the members of a single group, or the processes of
+    /// several.
+    pub(crate) async fn status(&self) -> Result<Output, Failure> {
+        if let Some(status) = self.cluster_status().await? {
+            return Ok(cluster_status::output(&status));
+        }
         let inventory = self.try_inventory(&[]).await;
+        // A machine may have started since the first request.
+        if self.group.is_none()
+            && inventory.process_reports.values().any(|process| process.is_machine)
+        {
+            return Ok(cluster_status::output(&self.cluster()?.status().await?));
+        }
         let health = self.assess(&inventory, /* previous */ None);
         let mut output = Output::new(format_processes(&health), json!(health));
         match (&health.groups[..], health.problems.first()) {
@@ -24,9 +41,72 @@ impl Admin {
                      `jraft-admin PEERS status --group {example}`."
                 ));
             }
+            ([], _) => return Ok(output.fail_if(true)),
             _ => {}
         }
-        self.add_coverage(output.fail_if(!health.is_healthy()), &inventory, &[])
+        if !health.is_healthy()
+            && inventory.process_reports.values().any(|process| process.is_machine)
+        {
+            let hint =
+                "In a sharded cluster, follow the advice of `status` without `--group` instead.";
+            output.hint = Some(hint.to_owned());
+        }
+        Ok(self.add_coverage(output.fail_if(!health.is_healthy()), &inventory, &[]))
+    }
+
+    /// Waits until `process`, or any one process, can be stopped.
+    pub(crate) async fn can_restart(&self, process: Option<&Endpoint>) -> Result<Output, Failure> {
+        let env = self.runtime.env();
+        let deadline = env.clock.now() + self.restart_wait;
+        if self.group.is_some() && self.is_cluster().await {
+            return Err(Failure::invalid(
+                "a restart affects all shards of a machine: omit `--group`",
+            ));
+        }
+        let mut problems = match self.restart_problems(process).await {
+            // One lost request must not skip the wait. If no process runs, waiting would not help.
+            Err(_) if !self.restart_wait.is_zero() => {
+                env.sleep(RESTART_POLL_INTERVAL).await;
+                self.restart_problems(process).await?
+            }
+            result => result?,
+        };
+        if let Some(first) = problems.first().filter(|_| !self.restart_wait.is_zero()) {
+            eprintln!("waiting, because {first}");
+        }
+        while !problems.is_empty() && env.clock.now() < deadline {
+            env.sleep(RESTART_POLL_INTERVAL).await;
+            // A failed request must not end the wait, because Kubernetes would then stop the pod.
+            problems = self.restart_problems(process).await.unwrap_or(problems);
+        }
+
+        let subject = process.map_or_else(|| "any one process".to_owned(), Endpoint::to_string);
+        let can_restart = problems.is_empty();
+        let text = if can_restart {
+            format!("Yes, {subject} can be restarted.")
+        } else {
+            format!("No. `status` shows what to repair first.\n  {}", problems.join("\n  "))
+        };
+        Ok(Output::new(text, json!({ "can_restart": can_restart, "problems": problems }))
+            .fail_if(!can_restart))
+    }
+
+    /// Fails for an unknown address, because a typo must not permit a restart.
+    async fn restart_problems(&self, process: Option<&Endpoint>) -> Result<Vec<String>, Failure> {
+        let Some(status) = self.cluster_status().await? else {
+            let inventory = self.inventory(&[]).await?;
+            if let Some(process) = process.filter(|process| !inventory.has_member_at(process)) {
+                return Err(Failure::rejected(inventory.not_a_member(process)));
+            }
+            return Ok(self.assess(&inventory, /* previous */ None).restart_problems(process));
+        };
+        let machines: Vec<_> = status.machines.iter().map(|machine| &machine.address).collect();
+        if let Some(process) = process.filter(|process| !machines.contains(process)) {
+            let message =
+                format!("{process} is not a machine of this cluster, which has {}", join(machines));
+            return Err(Failure::invalid(message));
+        }
+        Ok(status.restart_problems(process))
     }
 
     /// Lists the groups by name. Unlike `status`, succeeds even if some are unhealthy.
@@ -83,7 +163,7 @@ pub(crate) fn format_processes(health: &ClusterHealth) -> String {
         ]);
     }
     let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
-    let mut text = format!("{}\n\n{table}\n", health.summary);
+    let mut text = format!("{}. {}\n\n{table}\n", health.verdict, health.summary);
     if let Some(versions) = versions {
         text += &format!("\n{versions}");
     }
@@ -98,40 +178,53 @@ pub(crate) fn format_processes(health: &ClusterHealth) -> String {
 }
 
 fn format_members(group: &GroupHealth) -> String {
-    let mut text = format!("{}: {}", group.group, group.summary);
+    let mut text = format!("{}. {}: {}", group.verdict, group.group, group.summary);
     let unhealthy = group.members.iter().filter(|member| member.unhealthy);
     let unhealthy: Vec<String> = unhealthy.map(|member| member.peer.to_string()).collect();
     if group.leader.is_some() && !unhealthy.is_empty() {
         text += &format!(" Unhealthy: {}", unhealthy.join(", "));
     }
 
-    let versions = group.app_versions.filter(UpgradeState::is_relevant);
+    let header =
+        ["MEMBER", "KIND", "ROLE", "TERM", "LAST INDEX", "LAST TERM", "APPLIED", "VERSION"];
+    let mut rows = vec![header.map(str::to_owned)];
+    rows.extend(group.members.iter().map(member_row));
+    text += &format!("\n\n{}\n", align(&rows, |column| column >= 3).join("\n"));
+
+    let mut members_by_warning = BTreeMap::<_, Vec<_>>::new();
     for member in &group.members {
-        text += &format!("\n{}  {}", member.peer, describe_member(member));
-        if versions.is_some()
-            && let Some(version) = member.app_version
-        {
-            text += &format!("; app version {version}");
+        for warning in &member.warnings {
+            members_by_warning.entry(warning).or_default().push(member.peer.to_string());
         }
     }
-    if let Some(versions) = versions {
+    for problem in group.problems.iter().filter(|problem| problem.process.is_none()) {
+        let is_stated = members_by_warning.keys().any(|warning| problem.detail.contains(*warning));
+        if !is_stated && !problem.detail.is_empty() {
+            text += &format!("\n{}: {}", problem.cause, problem.detail);
+        }
+    }
+    for (warning, members) in members_by_warning {
+        text += &format!("\n{}: {warning}", members.join(", "));
+    }
+    if group.members.iter().any(|member| member.halted_at.is_some()) {
+        text += "\nRestart halted members with a fixed binary. See \"Halted state machines\" in \
+                 docs/operations.md.";
+    }
+    if let Some(versions) = group.app_versions.filter(UpgradeState::is_relevant) {
         text += &format!("\n{versions}");
     }
-    text
+    text.trim_end().to_owned()
 }
 
-fn describe_member(member: &MemberHealth) -> String {
-    let mut parts = vec![match (member.role, &member.leader) {
-        (MemberRole::Follower, Some(leader)) => format!("{}, follower of {leader}", member.kind),
-        (role, _) => format!("{}, {role}", member.kind),
-    }];
-    if let (Some(term), Some(last), Some(applied)) = (member.term, member.last_log, member.applied)
-    {
-        parts.push(format!(
-            "term {term}, last index {} (term {}), applied index {applied}",
-            last.index, last.term
-        ));
-    }
-    parts.extend(member.warnings.iter().cloned());
-    parts.join("; ")
+fn member_row(member: &MemberHealth) -> [String; 8] {
+    [
+        member.peer.to_string(),
+        member.kind.to_string(),
+        member.role.to_string(),
+        or_dash(member.term),
+        or_dash(member.last_log.map(|last| last.index)),
+        or_dash(member.last_log.map(|last| last.term)),
+        or_dash(member.applied),
+        or_dash(member.app_version),
+    ]
 }

@@ -7,6 +7,7 @@ use jraft_core::admin::health::{ClusterHealth, GroupHealth, MemberHealth, format
 use serde_json::json;
 
 use crate::admin::{Admin, endpoints};
+use crate::cluster_status;
 use crate::output::{Failure, Output, align, or_dash};
 use crate::status::format_processes;
 
@@ -14,6 +15,7 @@ use crate::status::format_processes;
 const TOP_GROUPS: usize = 15;
 /// The interval between redraws, and the period over which rates are computed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const CLUSTER_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Moves the cursor to the top left and clears the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 const HEADERS: [&str; 7] =
@@ -22,21 +24,42 @@ const HEADERS: [&str; 7] =
 impl Admin {
     /// Redraws the table until interrupted. If `once` is set or stdout is not a terminal, returns a
     /// single table instead. Rates are computed from two inventories taken one interval apart.
-    pub(crate) async fn top(&self, once: bool) -> Output {
+    pub(crate) async fn top(&self, once: bool) -> Result<Output, Failure> {
         let is_interactive = !once && io::stdout().is_terminal();
-        let mut health = self.assess(&self.try_inventory(&[]).await, /* previous */ None);
+        let (mut output, mut health) = self.sample(/* previous */ None).await?;
         loop {
-            if is_interactive && !redraw(&format_top(&health)) {
-                return Output::new(String::new(), json!({}));
+            if is_interactive && !redraw(&output.text) {
+                return Ok(Output::new(String::new(), json!({})));
             }
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
-            let inventory = self.try_inventory(&[]).await;
-            health = self.assess(&inventory, Some(&health));
+            let (next_output, next_health) = self.sample(Some(&health)).await?;
             if !is_interactive {
-                let output = Output::new(format_top(&health), json!(health));
-                return self.add_coverage(output.fail_if(!health.is_healthy()), &inventory, &[]);
+                return Ok(next_output);
             }
+            output = next_output;
+            health = next_health;
         }
+    }
+
+    /// Returns one screen of `top`, and the assessment from which the next one computes its rates.
+    async fn sample(
+        &self,
+        previous: Option<&ClusterHealth>,
+    ) -> Result<(Output, ClusterHealth), Failure> {
+        let inventory = self.try_inventory(&[]).await;
+        let health = self.assess(&inventory, previous);
+        if let Some(status) = self.cluster_status().await? {
+            let mut output = cluster_status::output(&status);
+            output.text += &format!("\n\n{}", format_busiest(&health));
+            output.json["commits_per_s"] = json!(health.commits_per_s);
+            return Ok((output, health));
+        }
+        let text = match &health.groups[..] {
+            [group] => format_group(group),
+            _ => format!("{}\n\n{}", format_processes(&health), format_busiest(&health)),
+        };
+        let output = Output::new(text, json!(health)).fail_if(!health.is_healthy());
+        Ok((self.add_coverage(output, &inventory, &[]), health))
     }
 
     /// Serves the status page until interrupted.
@@ -47,11 +70,25 @@ impl Admin {
             Some(group) => server.watch(group.clone(), self.peers.clone()),
             None => server.watch_cluster(endpoints(&self.peers)),
         };
+        let mut monitor = self.cluster_monitor().await?;
         // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors,
         // because the page can be served even if that pipe is closed.
         let mut out = io::stdout();
         let _ = writeln!(out, "{}\nPress Ctrl-C to exit.", server.url()).and_then(|()| out.flush());
+        // The machines of a cluster may be down at first.
+        while monitor.is_none() {
+            self.runtime.env().sleep(CLUSTER_CHECK_INTERVAL).await;
+            monitor = self.cluster_monitor().await?;
+        }
         std::future::pending().await
+    }
+
+    /// Makes the page show a sharded cluster until the result is dropped, if PEERS belong to one.
+    async fn cluster_monitor(&self) -> Result<Option<impl Sized>, Failure> {
+        if self.group.is_some() || !self.is_cluster().await {
+            return Ok(None);
+        }
+        Ok(Some(self.cluster()?.monitor()))
     }
 }
 
@@ -62,10 +99,7 @@ fn redraw(text: &str) -> bool {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok()
 }
 
-fn format_top(health: &ClusterHealth) -> String {
-    if let [group] = &health.groups[..] {
-        return format_group(group);
-    }
+fn format_busiest(health: &ClusterHealth) -> String {
     let rate = |rate: Option<f64>| or_dash(rate.map(|rate| format!("{rate:.0}")));
     let mut rows = vec![["GROUP", "LEADER", "COMMITS/S", "PROBLEMS"].map(str::to_owned)];
     for group in health.groups.iter().take(TOP_GROUPS) {
@@ -77,12 +111,12 @@ fn format_top(health: &ClusterHealth) -> String {
         ]);
     }
     rows.push(["all".to_owned(), String::new(), rate(health.commits_per_s), String::new()]);
-    format!("{}\n\n{}", format_processes(health), align(&rows, |column| column == 2).join("\n"))
+    align(&rows, |column| column == 2).join("\n")
 }
 
 fn format_group(group: &GroupHealth) -> String {
     let load = &group.load;
-    let mut text = format!("{}: {}\n", group.group, group.summary);
+    let mut text = format!("{}. {}: {}\n", group.verdict, group.group, group.summary);
     let commits = load.commits_per_s.map(|rate| format!("{rate:.0} commits/s"));
     let latency = load.proposal_p99_us.map(|micros| format!("p99 {}", format_micros(micros)));
     let queued = load.queued.map(|count| format!("{count} queued"));

@@ -82,7 +82,7 @@ pub trait Sharded: Sized + 'static {
     /// [timers paused](RaftGroupBuilder::pause_timers).
     ///
     /// Each command should do a bounded amount of work, such as 1,000 rows. After a restart or a
-    /// failed command, pruning starts again without a reply. `cluster status` shows a failure that
+    /// failed command, pruning starts again without a reply. `status` shows a failure that
     /// persists. This function must not block.
     ///
     /// Without a `previous` reply, it must return a command. The default does not, so a restore
@@ -111,7 +111,7 @@ pub trait ShardState<S>: 'static {
     /// Starts a replica. The builder has all its settings. Must not block.
     ///
     /// # Errors
-    /// The machine retries after an error, and reports it in `cluster status`.
+    /// The machine retries after an error, and reports it in `status`.
     fn start(
         builder: RaftGroupBuilder,
     ) -> impl Future<Output = Result<RaftGroupService<AppHandle<Self::App>>, StartError>> + Send;

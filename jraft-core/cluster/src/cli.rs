@@ -3,18 +3,24 @@
 use std::io::IsTerminal;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
+use std::sync::Weak;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::option::PlaintextPolicy;
 use jraft_core::status::{MetricsLevel, StatusPort};
 use jraft_core::{NodeOptions, Runtime, RuntimeBuilder, TlsFiles};
+use slog::Level;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::admin::status::Monitor;
 use crate::app::Sharded;
 use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::machine::{Cluster, ClusterBuilder};
 use crate::sync::until;
+
+const LOG_LEVELS: [&str; 4] = ["error", "warn", "info", "debug"];
 
 /// Run one machine of a cluster
 ///
@@ -46,6 +52,12 @@ pub struct MachineArgs {
     /// Serve the status page, Prometheus metrics and health probes. With TLS, this uses HTTPS
     #[arg(long, value_name = "HOST:PORT")]
     pub status: Option<String>,
+    /// What to log: `info` has one line for each event of the cluster, and `debug` adds the
+    /// elections, snapshots and connections of each group
+    #[arg(long, value_name = "LEVEL", env = "JRAFT_LOG_LEVEL", default_value = "info")]
+    #[arg(value_parser = PossibleValuesParser::new(LOG_LEVELS).map(|name| parse_level(&name)))]
+    #[arg(ignore_case = true)]
+    pub log_level: Level,
     /// Set an option of the Raft library, such as election_timeout_ms=2000; may be repeated
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
@@ -118,10 +130,14 @@ impl MachineArgs {
             if let Some(files) = self.tls_files() {
                 runtime = runtime.tls(files);
             }
-            let runtime =
-                runtime.options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?;
+            let runtime = runtime
+                .log_level(self.log_level)
+                .options(options.runtime.clone())
+                .metrics(MetricsLevel::Totals)
+                .build()?;
             // A machine must not look ready while it opens its data directory.
             runtime.set_readiness_check(|| vec!["this machine is starting".into()]);
+            runtime.set_cluster_monitor(Weak::<Monitor>::new());
             let status = match &self.status {
                 Some(address) if self.tls.cert.is_some() => {
                     Some(runtime.serve_status_with_tls(address).await?)
@@ -140,10 +156,10 @@ impl MachineArgs {
             if let Some(shards) = self.dev {
                 builder = builder.create_for_development(shards);
             }
-            let status = status.map(|port| {
-                port.allow_host(self.raft.host()).watch_cluster(vec![self.raft.clone()])
-            });
-            Ok((builder, status))
+            if let Some(port) = &status {
+                slog::info!(runtime.env().log, "the status page is at {}", port.url());
+            }
+            Ok((builder, status.map(|port| port.allow_host(self.raft.host()))))
         })
     }
 
@@ -154,6 +170,10 @@ impl MachineArgs {
             if self.accept_plain { PlaintextPolicy::Accept } else { PlaintextPolicy::Reject };
         Some(files.plain(policy).connect_plain(self.connect_plain))
     }
+}
+
+fn parse_level(name: &str) -> Level {
+    name.parse().expect("slog knows each of the levels")
 }
 
 /// Mutual TLS between processes.

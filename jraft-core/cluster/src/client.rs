@@ -6,19 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::env::MonoTime;
 use jraft_core::members::Endpoint;
 use jraft_core::{Error, RaftError, Rejection, RequestId, Runtime, Status};
 use parking_lot::Mutex;
 
-use crate::directory::{Directory, parse_addresses};
+use crate::directory::{Directory, FAULT_TIME, parse_addresses};
 use crate::error::{ErrorDetails, ensure};
 use crate::placement::{Assignment, Change, Group, Placement, PlacementApp, Version, slot_of};
+use crate::protocol::ReplicaState;
 use crate::sync::{TaskGuard, guarded, timeout};
 
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time without a leader after which calls fail at once. It spans several probes.
-const MIN_LEADERLESS_TIME: Duration = Duration::from_secs(3);
+/// How long a new client waits for the other machines, once one has responded.
+const FIRST_ROUND_TIME: Duration = Duration::from_millis(100);
 
 /// Calls the shards of a cluster. Cloning is cheap.
 ///
@@ -72,6 +74,8 @@ impl<P: Api> ClusterClient<P> {
         let first_placement = directory.placement.wait_for(|placement| placement);
         timeout(&directory.env, DEFAULT_TIMEOUT, first_placement).await;
         directory.current()?;
+        // The first calls should already know which machines and shards are down.
+        timeout(&directory.env, FIRST_ROUND_TIME, directory.refresh()).await;
         Ok(Self { _probes: Some(guard.into()), ..Self::new(&directory) })
     }
 
@@ -106,8 +110,11 @@ impl<P: Api> ClusterClient<P> {
     /// Returns the machines, their replicas and the leaders, without an RPC.
     pub fn topology(&self) -> Topology {
         let directory = &self.router.directory;
-        let down = directory.availability().down.into_keys().collect();
-        Topology { placement: self.placement(), leaders: directory.leaders(), down }
+        Topology {
+            placement: self.placement(),
+            leaders: directory.leaders(),
+            down: directory.down(),
+        }
     }
 
     fn placement(&self) -> Arc<Placement> {
@@ -131,7 +138,7 @@ impl<P> fmt::Debug for ClusterClient<P> {
 ///
 /// The methods have the guarantees and errors of those of [`GroupClient`]. In addition, they fail
 /// at once with [`Rejection::Failed`] (`EHOSTDOWN`) if the shard is known to have no quorum or no
-/// data.
+/// data, or to have halted.
 #[derive(Debug)]
 pub struct Shard<P> {
     cluster: ClusterClient<P>,
@@ -162,7 +169,7 @@ impl<P: Api> Shard<P> {
 
     /// Fetches a new idempotency key from this shard.
     pub async fn new_request_id(&self) -> Result<RequestId, Rejection> {
-        self.client().await?.new_request_id().await
+        self.observe(self.client().await?.new_request_id().await)
     }
 
     /// Runs a linearizable query.
@@ -194,15 +201,24 @@ impl<P: Api> Shard<P> {
             }
             Some(assignment) if assignment.is_missing() => "has no data until it is restored",
             Some(assignment) if assignment.is_new() => "is being created",
-            Some(assignment) if self.is_down() => {
-                match assignment.hosts().find_map(|machine| directory.report(machine).err()) {
-                    Some(error) => &format!("has no quorum: {error}"),
-                    None => "has no quorum",
-                }
-            }
+            Some(assignment) if self.is_down() => &self.describe_outage(assignment),
             Some(assignment) => return router.client(&placement, group, assignment),
         };
         Err(Rejection::Failed(Status::new(RaftError::EHOSTDOWN, format!("{group} {problem}"))))
+    }
+
+    fn describe_outage(&self, assignment: &Assignment) -> String {
+        let directory = &self.cluster.router.directory;
+        let reports: Vec<_> = assignment.hosts().map(|machine| directory.report(machine)).collect();
+        let mut states =
+            reports.iter().flatten().flat_map(|report| report.replicas.get(&self.group()));
+        if states.any(|state| *state == ReplicaState::Halted) {
+            return "has halted at a command that it cannot apply".to_owned();
+        }
+        match reports.into_iter().find_map(Result::err) {
+            Some(error) => format!("has no quorum: {error}"),
+            None => "has no quorum".to_owned(),
+        }
     }
 
     const fn group(&self) -> Group {
@@ -216,15 +232,35 @@ impl<P: Api> Shard<P> {
     /// Returns whether the shard has had no leader for longer than a call would wait for one.
     fn is_down(&self) -> bool {
         let router = &self.cluster.router;
-        router.directory.leaderless_for(self.group()) > router.timeout.max(MIN_LEADERLESS_TIME)
+        router.directory.leaderless_for(self.group()) > router.timeout.max(FAULT_TIME)
     }
 
-    /// Records a successful call as a sign that the shard has a leader.
-    fn observe<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
-        if result.is_ok() {
-            self.cluster.router.directory.on_success(self.group());
+    /// Records a successful call as a sign that the shard has a leader, and a timeout as a sign
+    /// that its client may have the wrong members.
+    fn observe<T, E: CallError>(&self, result: Result<T, E>) -> Result<T, E> {
+        let router = &self.cluster.router;
+        match &result {
+            Ok(_) => router.directory.on_success(self.group()),
+            Err(error) => router.on_error(self.group(), error),
         }
         result
+    }
+}
+
+trait CallError {
+    /// Returns whether no member has accepted the call in time.
+    fn is_timeout(&self) -> bool;
+}
+
+impl CallError for Rejection {
+    fn is_timeout(&self) -> bool {
+        matches!(self, Self::Timeout(_))
+    }
+}
+
+impl CallError for Error {
+    fn is_timeout(&self) -> bool {
+        matches!(self, Self::Rejected(rejection) if rejection.is_timeout())
     }
 }
 
@@ -239,10 +275,11 @@ struct Route<P> {
     client: GroupClient<P>,
     /// The version of the replicas from which the client has started.
     version: ReplicasVersion,
+    created_at: MonoTime,
 }
 
-/// Orders the replicas that a group has had.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Identifies the replicas that a group has had.
+#[derive(Clone, Copy)]
 struct ReplicasVersion {
     generation: u64,
     epoch: u64,
@@ -265,7 +302,8 @@ impl<P: Api> Router<P> {
             ReplicasVersion { generation: placement.version.generation, epoch: assignment.epoch };
         let mut routes = self.routes.lock();
         if let Some(route) = routes.get(&group)
-            && route.version >= version
+            && route.version.generation == version.generation
+            && route.version.epoch >= version.epoch
         {
             return Ok(route.client.clone());
         }
@@ -277,8 +315,21 @@ impl<P: Api> Router<P> {
             .map_err(|error| {
                 Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
             })?;
-        routes.insert(group, Route { client: client.clone(), version });
+        let created_at = self.directory.env.clock.now();
+        routes.insert(group, Route { client: client.clone(), version, created_at });
         Ok(client)
+    }
+
+    /// Discards the client of a group after a timeout. It follows any recovery that it reaches,
+    /// even an outdated one, and the real members reject it from then on.
+    fn on_error(&self, group: Group, error: &dyn CallError) {
+        let now = self.directory.env.clock.now();
+        // A younger client has not caused the timeout.
+        let is_old = |route: &Route<P>| now.since(route.created_at) >= self.timeout;
+        let mut routes = self.routes.lock();
+        if error.is_timeout() && routes.get(&group).is_some_and(is_old) {
+            routes.remove(&group);
+        }
     }
 
     /// Lists all machines, separated by commas, in the order in which a client should try them.
@@ -297,12 +348,12 @@ impl<P: Api> Router<P> {
 }
 
 impl Router<PlacementApp> {
-    /// Returns a client of the placement group in the generation of `placement`, or a later one.
+    /// Returns a client of the placement group in the generation of `placement`.
     pub(crate) fn group(&self, placement: &Placement) -> crate::Result<GroupClient<PlacementApp>> {
         ensure!(
             placement.pending_mapping.is_none(),
             Unavailable,
-            "an address change is incomplete: see `cluster status`"
+            "an address change is incomplete: see `status`"
         );
         Ok(self.client(placement, Group::Placement, &placement.placement_group)?)
     }
@@ -320,7 +371,8 @@ impl Router<PlacementApp> {
             Unavailable,
             "the cluster was recovered meanwhile"
         );
-        client.propose(change).await?.map_err(|status| {
+        let result = client.propose(change).await;
+        result.inspect_err(|error| self.on_error(Group::Placement, error))?.map_err(|status| {
             crate::Error::from_code(
                 status.error(),
                 ErrorDetails::new(status.message(), status.clone()),

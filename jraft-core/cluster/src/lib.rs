@@ -11,12 +11,14 @@ mod client;
 mod directory;
 mod error;
 mod files;
+mod links;
 mod machine;
 pub mod placement;
 mod protocol;
 mod sync;
 
+pub use crate::admin::status::describe_metrics;
 pub use crate::app::{BoxError, InDatabase, InMemory, Leader, Replica, ShardState, Sharded};
 pub use crate::client::{ClusterClient, Shard, Topology};
 pub use crate::error::{Error, ErrorDetails, Result};
-pub use crate::machine::{Cluster, ClusterBuilder, describe_metrics};
+pub use crate::machine::{Cluster, ClusterBuilder};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_core::admin::health::DISK_STALL_LIMIT;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, Identity, RpcError, UserMessage};
 use jraft_core::{GroupId, LogId, RaftError, Runtime};
@@ -38,6 +39,7 @@ macro_rules! rpcs {
 
 rpcs! {
     Probe -> ProbeResponse, Anyone, 2 s;
+    RecentEvents -> Vec<Event>, MemberOrAdmin, 1 s;
     ConfirmRemoval -> (), MemberOrAdmin, 5 s;
     Install -> (), Admin, 10 s;
     Upload -> (), Admin, 30 s;
@@ -73,18 +75,28 @@ pub(crate) fn is_trusted(sender: Option<&Identity>) -> bool {
     sender.is_none_or(|sender| sender.has_access(Access::MemberOrAdmin))
 }
 
-/// Asks for a machine's report, and for its placement if that is newer than `known`.
+/// Asks for a machine's report, and for its placement if that may be newer than `known`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Probe {
     /// Set by a machine, so that the receiver can fetch its placement in turn.
-    pub(crate) sender: Option<Endpoint>,
+    pub(crate) sender: Option<Process>,
     pub(crate) known: Option<Version>,
+}
+
+/// One run of a machine.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub(crate) address: Endpoint,
+    /// Differs after each start.
+    pub(crate) id: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ProbeResponse {
     pub(crate) report: Arc<Report>,
     pub(crate) placement: Option<Arc<Placement>>,
+    /// Whether the receiver has just reached another process at the sender's address.
+    pub(crate) is_sender_duplicate: bool,
 }
 
 /// What a machine says about itself.
@@ -113,9 +125,77 @@ pub(crate) struct Report {
     /// The checksum of the pending address mapping in its placement, if there is one.
     pub(crate) mapping_checksum: Option<u32>,
     pub(crate) replicas: BTreeMap<Group, ReplicaState>,
+    /// The version of this library.
+    pub(crate) library_version: String,
+    pub(crate) health: Health,
+}
+
+/// What a machine has observed of itself and of the others.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) uptime: Duration,
+    /// The part of the last seconds in which its event loop was late.
+    pub(crate) paused_percent: u32,
+    pub(crate) disk_usage: Option<DiskUsage>,
     pub(crate) is_low_on_space: bool,
+    /// The age of its oldest incomplete disk write.
+    pub(crate) disk_stall: Duration,
+    /// Why it cannot write to its data directory.
+    pub(crate) disk_error: Option<String>,
     /// Why some of its replicas cannot start, move or be deleted.
     pub(crate) problems: BTreeMap<Group, String>,
+    /// The machines that have not responded to its last probe.
+    pub(crate) down: BTreeSet<Endpoint>,
+    /// The machines that it has not reached for several seconds, each with the last error.
+    pub(crate) unreachable: BTreeMap<Endpoint, String>,
+    /// The unhealthy replicas of the groups that it leads, by machine.
+    pub(crate) unhealthy_replicas: BTreeMap<Endpoint, Vec<Group>>,
+    /// The groups that it leads, but in which too few voters can store an entry.
+    pub(crate) blocked_groups: BTreeSet<Group>,
+    /// The groups that have had no working leader for several seconds, each with that time.
+    pub(crate) outages: BTreeMap<Group, Duration>,
+}
+
+impl Health {
+    pub(crate) const fn is_slow(&self) -> bool {
+        self.paused_percent >= 40
+    }
+
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.disk_stall >= DISK_STALL_LIMIT
+    }
+
+    pub(crate) fn has_bad_disk(&self) -> bool {
+        self.is_low_on_space || self.is_disk_stalled() || self.disk_error.is_some()
+    }
+}
+
+/// The size of a machine's data directory and of its disk, measured every few seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DiskUsage {
+    /// The size of all files in the data directory, including the preallocated log.
+    pub data_bytes: u64,
+    /// The free space of the file system.
+    pub free_bytes: u64,
+    /// The size of the file system.
+    pub total_bytes: u64,
+}
+
+/// Asks for the latest events that a machine has logged, oldest first.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RecentEvents;
+
+/// A change in the cluster that a machine has logged, such as the failure of another machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// When it was observed, in Unix milliseconds.
+    pub time_ms: u64,
+    /// Whether it is the start of a fault.
+    pub is_warning: bool,
+    /// What has happened.
+    pub message: String,
 }
 
 impl Report {
@@ -132,6 +212,8 @@ pub(crate) enum ReplicaState {
     /// It keeps failing to start.
     Failed,
     Leaderless,
+    /// Its state machine has halted, so it serves no calls.
+    Halted,
     Follower,
     Leader,
 }

@@ -164,8 +164,9 @@ pub enum LogEvent {
     StuckCall(&'static str, Duration),
     /// The state machine halted.
     #[error(
-        "{}. Until it is restarted, this member still votes and stores entries, but serves no \
-         reads. See \"Halted state machines\" in docs/operations.md", .0.reason.message()
+        "{}. Restart it with a fixed binary. Until then, this member still votes and stores \
+         entries, but serves no reads. See \"Halted state machines\" in docs/operations.md",
+        .0.reason.message()
     )]
     Halted(Halted),
     #[error("{0} {1}. See \"State divergence\" in docs/operations.md")]
@@ -285,6 +286,11 @@ impl LogEvent {
             line += &format!("{separator}{key}={value}");
         }
         line
+    }
+
+    /// Returns whether the failure or the return of one process causes this event in many groups.
+    pub const fn is_caused_by_peer(&self) -> bool {
+        matches!(self, Self::ReplicationFailed { .. } | Self::NoLeader(..) | Self::DataLoss(_))
     }
 
     /// Returns the severity, which determines whether the event is logged.

@@ -177,7 +177,7 @@ impl NodeStatus {
 pub struct Halted {
     /// The index of the entry.
     pub index: LogIndex,
-    /// Why the entry cannot be applied. The message also names the entry and the ways to recover.
+    /// Why the entry cannot be applied. The message also names the entry.
     pub reason: Status,
 }
 

@@ -31,6 +31,9 @@ pub struct NodeReport {
     pub active_app_version: u32,
     /// Whether the node is running or replaying a migration of a `StoredApp`.
     pub is_migrating: bool,
+    /// Whether the commands of a `StoredApp` cannot run: its first migration has failed, or one
+    /// call of `apply` or `migrate` has taken at least 5 s.
+    pub are_commands_blocked: bool,
     /// The problems of a `StoredApp` that concern more than one command: a failed or long
     /// migration, and on the leader an error of `on_time` or `wake_at`, a stuck `apply`, or an
     /// overload. Each is also one of the [`warnings`](Self::warnings).
@@ -49,7 +52,7 @@ pub struct NodeReport {
     /// stream. Each holds a view of the database, or a copy of the state.
     pub open_exports: usize,
     /// The number of additional voters that can fail before the group loses its quorum. Only voters
-    /// that are [ready](Self::is_ready) and not low on space count. Set only on the leader.
+    /// that pass all checks count. Set only on the leader.
     pub failure_tolerance: Option<u64>,
     /// Problems that need the operator's attention.
     pub warnings: Vec<String>,
@@ -60,25 +63,23 @@ pub struct NodeReport {
     pub lost_data: bool,
     /// Whether the node has its log but not its database, and waits for a snapshot from a leader.
     pub lost_database: bool,
-    /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
-    pub low_on_space: bool,
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,
-    /// The readiness checks that fail, each with the reason.
+    /// The checks that fail, each with the reason.
     pub failed_checks: BTreeMap<Check, String>,
     /// The replication progress of each other member. Empty except on the leader.
     pub peers: BTreeMap<PeerId, PeerReport>,
 }
 
 impl NodeReport {
-    /// Returns whether the node passes all readiness checks, as `/readyz` does.
+    /// Returns whether the node passes all checks except [`Check::Space`], as `/readyz` does.
     ///
     /// A ready node counts toward the quorum, can vote, and has persisted and applied the entries
     /// that were committed three election timeouts ago. Stop a voter only if the other ready voters
     /// form a quorum.
     pub fn is_ready(&self) -> bool {
-        self.failed_checks.is_empty()
+        self.failed_checks.keys().all(|check| !check.affects_readiness())
     }
 
     /// Returns the members that do not respond, lag or are not ready. Empty except on the leader.
@@ -105,7 +106,7 @@ impl NodeReport {
     }
 }
 
-/// A readiness check.
+/// A condition that a healthy node meets.
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -122,9 +123,19 @@ pub enum Check {
     Votes,
     /// The node knows the group time, if its group has one.
     Time,
+    /// The disk of the database has at least `min_free_disk_bytes` free. A node that fails only
+    /// this check is still ready, so that clients can reach it to delete data.
+    Space,
     /// A check that this version of the library does not know, reported by a newer node.
     #[serde(other)]
     Unknown,
+}
+
+impl Check {
+    /// Returns whether a node that fails this check should receive no clients.
+    pub fn affects_readiness(self) -> bool {
+        self != Self::Space
+    }
 }
 
 impl fmt::Display for Check {
@@ -269,7 +280,7 @@ pub struct PeerReport {
     /// Why the leader considers the member unhealthy, if it does. The member's own
     /// [checks](NodeReport::failed_checks) can show further problems.
     pub problem: Option<String>,
-    /// Whether the member passed its own readiness checks at its last response.
+    /// Whether the member passed all its own checks at its last response.
     pub ready: bool,
     /// Time since the member's last response.
     pub last_contact_ms: u64,

@@ -185,12 +185,11 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
     let b = member("b:1", false);
     wait_until(|| !a.node().is_leader() && set(&a, "text").is_ok());
 
-    assert!(a.node().report().low_on_space);
+    assert!(a.node().report().failed_checks.contains_key(&jraft_core::status::Check::Space));
     wait_until(|| {
         let reports = [&b, &c].map(|it| it.node().report());
         let leader = reports.iter().find(|it| it.status.is_leader() && it.is_ready());
-        let leader =
-            leader.filter(|it| it.peers.values().all(|it| it.ready && it.problem.is_none()));
+        let leader = leader.filter(|leader| leader.unhealthy_peers().eq([a.node().id()]));
         leader.inspect(|it| assert_eq!(it.failure_tolerance, Some(0))).is_some()
     });
 }

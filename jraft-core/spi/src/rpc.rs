@@ -95,8 +95,14 @@ fn round_timeout(timeout: Duration) -> Duration {
 /// Creates the clients and listeners of one transport.
 #[doc(hidden)]
 pub trait RaftRpcFactory: Send + Sync + 'static {
-    /// Creates a client. The nodes that have the same address and event loop share one.
+    /// Creates a client.
     fn client(&self) -> Arc<dyn RaftClientService>;
+
+    /// Creates the client of the nodes at `name`, which calls only other members. The nodes that
+    /// have the same address and event loop share one.
+    fn member_client(&self, _name: &Endpoint) -> Arc<dyn RaftClientService> {
+        self.client()
+    }
 
     /// Starts listening on `endpoint`. The future completes when the listener accepts connections.
     ///

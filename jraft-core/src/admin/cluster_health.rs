@@ -9,17 +9,20 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, GroupId};
 use serde::Serialize;
 
-use super::group_health::{GroupHealth, Membership, Problem, describe_tolerance};
+use super::group_health::{GroupHealth, Membership, describe_tolerance};
 use super::inventory::Inventory;
+use super::problem::{Problem, Verdict};
 use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct ClusterHealth {
+    /// The worst verdict of any group. Without a group, it is `Unavailable`.
+    pub verdict: Verdict,
     /// One or two sentences that count the unhealthy groups and the reachable processes.
     pub summary: String,
     pub total_groups: usize,
     pub unhealthy_groups: usize,
-    pub leaderless_groups: usize,
+    pub unavailable_groups: usize,
     /// The sum over all groups since the previous assessment, if there is one.
     pub commits_per_s: Option<f64>,
     pub app_versions: Option<UpgradeState>,
@@ -79,10 +82,14 @@ impl ClusterHealth {
         let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
         let has_leaders = groups.iter().all(|group| group.leader.is_some());
         let mut health = Self {
+            verdict: groups.iter().map(|group| group.verdict).max().unwrap_or(Verdict::Unavailable),
             summary: String::new(),
             total_groups: groups.len(),
             unhealthy_groups: groups.iter().filter(|group| !group.problems.is_empty()).count(),
-            leaderless_groups: groups.iter().filter(|group| group.leader.is_none()).count(),
+            unavailable_groups: groups
+                .iter()
+                .filter(|group| group.verdict == Verdict::Unavailable)
+                .count(),
             commits_per_s: previous.map(|_| rates.fold(0.0, |sum, rate| sum + rate)),
             app_versions: UpgradeState::of(nodes, has_leaders),
             processes: assess_processes(inventory, &groups),
@@ -95,8 +102,24 @@ impl ClusterHealth {
     }
 
     /// Returns whether there are groups, and all of them are healthy.
-    pub const fn is_healthy(&self) -> bool {
-        self.total_groups > 0 && self.unhealthy_groups == 0
+    pub fn is_healthy(&self) -> bool {
+        self.verdict == Verdict::Healthy
+    }
+
+    /// Returns why `process`, or with `None` some process, must not be stopped now.
+    pub fn restart_problems(&self, process: Option<&Endpoint>) -> Vec<String> {
+        if self.groups.is_empty() {
+            return vec![self.summary.clone()];
+        }
+        let mut needed_by = BTreeMap::new();
+        for group in &self.groups {
+            for voter in &group.critical_voters {
+                needed_by.entry(voter.endpoint()).or_insert(&group.group);
+            }
+        }
+        needed_by.retain(|address, _| process.is_none_or(|process| process == *address));
+        let describe = |(address, group)| format!("group {group} would stop without {address}");
+        needed_by.into_iter().map(describe).collect()
     }
 
     fn summarize(&self, selected: Option<&GroupId>) -> String {
@@ -108,6 +131,14 @@ impl ClusterHealth {
                     "No node of group {group} found. Check its name and the addresses."
                 );
             }
+            ([], None)
+                if !self.processes.is_empty()
+                    && self.processes.iter().all(|process| !process.reachable) =>
+            {
+                return "No process responds. Check that they run, and that these are their Raft \
+                        addresses."
+                    .to_owned();
+            }
             ([], None) if self.processes.iter().any(|process| !process.warnings.is_empty()) => {
                 return "Cannot list the groups.".to_owned();
             }
@@ -117,8 +148,8 @@ impl ClusterHealth {
             _ if unhealthy == 1 => format!("1 of {total} groups is unhealthy"),
             _ => format!("{unhealthy} of {total} groups are unhealthy"),
         };
-        if self.leaderless_groups > 0 {
-            text += &format!(", {} without a leader", self.leaderless_groups);
+        if self.unavailable_groups > 0 {
+            text += &format!(", {} unavailable", self.unavailable_groups);
         }
 
         // A process that is in no group, such as one that was replaced, is not counted.
@@ -138,11 +169,10 @@ impl ClusterHealth {
 
 /// Returns the sort key that lists the worst groups first, and then the busiest.
 fn rank(group: &GroupHealth) -> impl Ord + use<> {
-    let worst_scope = group.problems.first().map(|problem| problem.scope);
-    let is_healthy = worst_scope.is_none();
+    let is_healthy = group.verdict == Verdict::Healthy;
     let tolerance = if is_healthy { None } else { group.failure_tolerance };
     let rate = group.load.commits_per_s.map(|rate| rate as u64);
-    (is_healthy, worst_scope, tolerance, Reverse(rate))
+    (Reverse(group.verdict), tolerance, Reverse(rate))
 }
 
 fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<ProcessHealth> {
@@ -166,6 +196,7 @@ fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<Proces
             && process.warnings.is_empty()
         {
             process.warnings.extend(node.clock_warning());
+            process.warnings.extend(inventory.certificate_warning(peer.endpoint()));
         }
     }
 
@@ -201,6 +232,6 @@ fn shared_problems(groups: &[GroupHealth]) -> Vec<SharedProblem> {
         }
     }
     let mut problems: Vec<SharedProblem> = by_cause.into_values().collect();
-    problems.sort_by_key(|shared| (shared.problem.scope, Reverse(shared.groups)));
+    problems.sort_by_key(|shared| Reverse((shared.problem.severity, shared.groups)));
     problems
 }

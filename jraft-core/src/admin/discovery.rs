@@ -109,24 +109,59 @@ impl CliService {
                 }
 
                 let Some((result, peer)) = requests.next().await else { return inventory };
-                let page = match result {
-                    Ok(page) => page,
-                    Err(failure) => {
-                        inventory.processes.entry(peer.endpoint().clone()).or_insert(failure);
-                        continue;
-                    }
-                };
+                for (report, _) in result.iter().flat_map(|page| &page.nodes) {
+                    discovered.extend(known_peers(report).cloned());
+                }
+                record(&mut inventory, &peer, result);
+            }
+        })
+    }
 
-                // A process is recorded under the address of its nodes, which may differ from the
-                // address that was queried.
-                let node = page.nodes.first().map_or(&peer, |(report, _)| &report.status.id);
-                let listing = Listing::Listed { hidden: page.hidden };
-                inventory.processes.insert(node.endpoint().clone(), listing);
-                for (report, metrics) in page.nodes {
-                    discovered.extend(known_peers(&report).cloned());
-                    inventory.add(report, metrics);
+    /// Adds the nodes of `processes` to `inventory`, without discovering any other process.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn list_processes<'a>(
+        &'a self,
+        inventory: &'a mut Inventory,
+        processes: Vec<Endpoint>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut requests = FuturesUnordered::new();
+            for peer in processes.into_iter().map(PeerId::from) {
+                requests.push(async move {
+                    (self.list_process(&peer, /* group */ None, timeout).await, peer)
+                });
+            }
+            while let Some((result, peer)) = requests.next().await {
+                record(inventory, &peer, result);
+            }
+        })
+    }
+
+    /// Returns whether the first of `seeds` that responds is a machine of a sharded cluster.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn is_sharded_cluster<'a>(
+        &'a self,
+        seeds: &'a [Endpoint],
+        timeout: Duration,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let request = PageRequest { group: None, after: None, omits_nodes: true };
+            let mut responses = FuturesUnordered::new();
+            for seed in seeds {
+                responses.push(self.query(REPORTS_RPC, seed, &request, timeout));
+            }
+            while let Some(response) = responses.next().await {
+                match response {
+                    Ok(Page { process, .. }) => return process.is_machine,
+                    // The process runs SOFAJRaft.
+                    Err(error) if error.is(RaftError::ENOENT) => return false,
+                    Err(_) => {}
                 }
             }
+            false
         })
     }
 
@@ -167,14 +202,14 @@ impl CliService {
             for _ in 0..MAX_PAGES {
                 let last = all.nodes.last().map(|(report, _)| &report.status);
                 let after = last.map(|status| (status.group.clone(), status.id.clone()));
-                let request = PageRequest { group: group.cloned(), after };
+                let request = PageRequest { group: group.cloned(), after, omits_nodes: false };
                 let page = self.query(REPORTS_RPC, endpoint, &request, timeout).await;
                 let page: Page = page.map_err(|error| explain_listing_error(endpoint, error))?;
                 let is_selected =
                     |report: &NodeReport| group.is_none_or(|group| report.status.group == *group);
                 all.nodes.extend(page.nodes.into_iter().filter(|(report, _)| is_selected(report)));
                 if !page.has_more {
-                    return Ok(Page { hidden: page.hidden, ..all });
+                    return Ok(Page { hidden: page.hidden, process: page.process, ..all });
                 }
             }
             Err(Status::new(
@@ -206,6 +241,26 @@ impl CliService {
             report.status.conf = self.request_members(group, peer, Members::All, timeout).await?;
         }
         Ok(report)
+    }
+}
+
+/// Adds the result of listing the process of `peer` to `inventory`.
+fn record(inventory: &mut Inventory, peer: &PeerId, result: Result<Page, Listing>) {
+    let page = match result {
+        Ok(page) => page,
+        Err(failure) => {
+            inventory.processes.entry(peer.endpoint().clone()).or_insert(failure);
+            return;
+        }
+    };
+
+    // A process is recorded under the address of its nodes, which may differ from the address that
+    // was queried.
+    let address = page.nodes.first().map_or(peer, |(report, _)| &report.status.id).endpoint();
+    inventory.processes.insert(address.clone(), Listing::Listed { hidden: page.hidden });
+    inventory.process_reports.insert(address.clone(), page.process);
+    for (report, metrics) in page.nodes {
+        inventory.add(report, metrics);
     }
 }
 

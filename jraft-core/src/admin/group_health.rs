@@ -1,8 +1,7 @@
 //! Assesses the health of one group of an inventory.
 //!
 //! `jraft-admin` and the status page both display a [`GroupHealth`], so they agree on what is
-//! unhealthy. It combines each member's readiness checks with the leader's view of that member, as
-//! the leader does for its failure tolerance (`jraft_consensus::health::readiness`).
+//! unhealthy. The rules are in `group_problems`.
 
 #![allow(missing_docs, reason = "hidden from the documentation")]
 
@@ -12,22 +11,27 @@ use std::time::Duration;
 use jraft_consensus::health::report::spare_voters;
 use jraft_consensus::{Check, NodeMetrics, NodeReport, PeerReport};
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
+use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, Term};
 use serde::Serialize;
 
+use super::group_problems::Subject;
 use super::inventory::NodeReportExt;
 use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
+use super::problem::{Problem, Verdict, format_duration};
 use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupHealth {
     pub group: GroupId,
+    pub verdict: Verdict,
     /// One or two sentences that name the leader and state how many failures the group tolerates.
     pub summary: String,
     pub leader: Option<PeerId>,
     pub term: Term,
     pub conf: Configuration,
     pub failure_tolerance: Option<u64>,
+    /// The voters that must not be stopped now.
+    pub critical_voters: Vec<PeerId>,
     pub committed: LogIndex,
     pub load: Load,
     pub app_versions: Option<UpgradeState>,
@@ -126,53 +130,26 @@ pub struct Load {
     pub queued: Option<u64>,
 }
 
-#[derive(Clone, Debug, Serialize)]
-pub struct Problem {
-    /// A description that is the same for all groups with this problem.
-    pub cause: String,
-    /// The particulars for this group. May be empty.
-    pub detail: String,
-    #[serde(skip)]
-    pub(super) scope: Scope,
-}
-
-/// What a problem affects, from most to least severe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Scope {
-    Consistency,
-    Availability,
-    Member,
-}
-
-impl Problem {
-    fn new(scope: Scope, cause: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { cause: cause.into(), detail: detail.into(), scope }
-    }
-}
-
-/// A group, with what all parts of its assessment need.
-struct Subject<'a> {
-    inventory: &'a Inventory,
-    group: &'a Group,
-    view: &'a NodeReport,
-    leader: Option<&'a PeerId>,
-}
-
 impl GroupHealth {
-    pub(super) fn new(inventory: &Inventory, group: &Group) -> Self {
-        let view = group.view();
+    pub fn new(inventory: &Inventory, group: &Group) -> Self {
+        let subject = Subject::new(inventory, group);
+        let Subject { view, leader, .. } = subject;
         let status = &view.status;
-        let leader = status.leader.as_ref().filter(|leader| may_lead(group, view, leader));
-        let subject = Subject { inventory, group, view, leader };
 
-        let mut problems = subject.group_problems();
+        let mut problems = subject.consistency_problems();
         // Operators destroy removed members, so the configuration must be beyond doubt.
         let is_conf_certain = status.is_leader() && problems.is_empty();
+        problems.extend(subject.outage());
         problems.extend(subject.app_problem());
         let mut members = Vec::new();
         for peer in status.members() {
             let problem = subject.member_problem(peer);
             members.push(subject.member(peer, subject.membership(peer), problem.as_ref()));
+            // If the whole group has halted, that is stated once.
+            let is_stated = |own: &Problem| {
+                problems.iter().any(|stated| stated.process.is_none() && stated.kind == own.kind)
+            };
+            let problem = problem.filter(|problem| !is_stated(problem));
             problems.extend(problem);
         }
         // The leader learns of a failure only after a delay.
@@ -195,6 +172,8 @@ impl GroupHealth {
         let metrics = group.metrics.get(&status.id);
         let mut health = Self {
             group: status.group.clone(),
+            verdict: problems.iter().map(|problem| problem.severity).max().unwrap_or_default(),
+            critical_voters: subject.critical_voters(),
             summary: String::new(),
             leader: leader.cloned(),
             term: status.term,
@@ -281,34 +260,6 @@ impl GroupHealth {
 }
 
 impl Subject<'_> {
-    fn group_problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
-        if let Err(error) = self.group.check_same_group() {
-            problems.push(Problem::new(Scope::Consistency, "split brain", error.message()));
-        } else if let Some(other) = self.other_sofajraft_leader() {
-            let detail = format!("{other} considers itself the leader too; {SPLIT_BRAIN_ADVICE}");
-            problems.push(Problem::new(Scope::Consistency, "two leaders", detail));
-        }
-        if let Some(divergence) = &self.view.state_divergence {
-            problems.push(Problem::new(Scope::Consistency, "the states have diverged", divergence));
-        }
-        if self.leader.is_none() {
-            let reason =
-                self.view.warnings.first().or_else(|| self.view.failed_checks.get(&Check::Member));
-            let detail = reason.map_or("", String::as_str);
-            problems.push(Problem::new(Scope::Availability, "no leader", detail));
-        }
-        problems
-    }
-
-    /// Returns the problem that [`NodeReport::app_failures`] describes.
-    fn app_problem(&self) -> Option<Problem> {
-        let failures = &self.view.app_failures;
-        let cause = "the application has failed or is too slow";
-        (!failures.is_empty())
-            .then(|| Problem::new(Scope::Availability, cause, failures.join("; ")))
-    }
-
     /// Returns the warnings of `node`. Every member reports a failed migration, so only those of
     /// one node include the failures that they share.
     fn warnings_of(&self, node: &NodeReport) -> Vec<String> {
@@ -317,59 +268,6 @@ impl Subject<'_> {
             warnings.retain(|warning| !self.view.app_failures.contains(warning));
         }
         warnings
-    }
-
-    /// Returns a second leader, if no term shows which of the two is outdated.
-    fn other_sofajraft_leader(&self) -> Option<&PeerId> {
-        let leader = self.group.nodes.get(self.leader?)?;
-        let other = self.group.nodes.values().find(|node| {
-            let is_term_unknown = node.is_sofajraft() || leader.is_sofajraft();
-            node.status.id != leader.status.id && node.status.is_leader() && is_term_unknown
-        })?;
-        Some(&other.status.id)
-    }
-
-    fn member_problem(&self, member: &PeerId) -> Option<Problem> {
-        let address = member.endpoint();
-        let problem = |cause: &str, detail: &str| {
-            Some(Problem::new(Scope::Member, format!("{address} {cause}"), detail))
-        };
-        let progress = self.view.peers.get(member);
-        let observed = progress.and_then(|progress| progress.problem.as_deref());
-        let Some(node) = self.group.nodes.get(member) else {
-            return match self.inventory.processes.get(address) {
-                // Only the leader can assess a process that cannot list its groups.
-                Some(Listing::Unsupported(_)) => problem(observed?, ""),
-                Some(listing) if !listing.is_reachable() => problem("is unreachable", ""),
-                Some(Listing::Failed(error)) if !error.is(RaftError::ENOENT) => {
-                    problem("does not report its status", "")
-                }
-                _ => problem("does not run the group", ""),
-            };
-        };
-
-        if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
-            return problem("has no data", "");
-        }
-        if node.is_sofajraft()
-            && let Some((own, leader)) = node.status.leader.as_ref().zip(self.leader)
-            && own != leader
-        {
-            return problem("follows another leader", &format!("it follows {own}, not {leader}"));
-        }
-
-        let is_own_problem = |(check, _): &(&Check, &String)| match check {
-            // In a group without a leader, this check fails on all members.
-            Check::Leader => self.leader.is_some(),
-            // This check includes the leader's result, but only the leader knows the reason.
-            Check::Log => observed.is_none(),
-            _ => true,
-        };
-        match node.failed_checks.first_key_value().filter(is_own_problem) {
-            Some((check, reason)) => problem(&format!("fails the check `{check}`"), reason),
-            None if node.low_on_space => problem("is low on disk space", ""),
-            None => problem(observed?, ""),
-        }
     }
 
     fn membership(&self, peer: &PeerId) -> Membership {
@@ -418,6 +316,7 @@ impl Subject<'_> {
         }
         // A wrong clock does not make the member unhealthy.
         warnings.extend(report.and_then(NodeReport::clock_warning));
+        warnings.extend(self.inventory.certificate_warning(peer.endpoint()));
 
         let status = report.filter(|report| !report.is_sofajraft()).map(|report| &report.status);
         MemberHealth {
@@ -457,16 +356,6 @@ impl MemberHealth {
     }
 }
 
-/// Returns whether `leader`, which the node `view` follows, may still lead the group.
-fn may_lead(group: &Group, view: &NodeReport, leader: &PeerId) -> bool {
-    match group.nodes.get(leader) {
-        // A follower may not have noticed yet that its leader has stepped down.
-        Some(node) => node.status.is_leader(),
-        // A SOFAJRaft follower knows no members, so none would be reported as unreachable.
-        None => !view.is_sofajraft(),
-    }
-}
-
 /// A node that is being added is not a member either, but it has no log or follows the leader.
 fn is_removed(node: &NodeReport, leader: &NodeReport) -> bool {
     let status = &node.status;
@@ -484,18 +373,4 @@ pub(super) fn describe_tolerance(failures: Option<u64>) -> String {
 
 fn p99_us(histogram: &HistogramSnapshot) -> Option<u64> {
     histogram.quantile(0.99).map(|p99| u64::try_from(p99.as_micros()).unwrap_or(u64::MAX))
-}
-
-/// Formats a duration in a single unit: `350 µs`, `4.1 ms`, `41 ms`, `12 s`, `4 minutes`.
-pub fn format_duration(duration: Duration) -> String {
-    match (duration.as_secs(), duration.as_micros()) {
-        (_, 0) => "0 ms".to_owned(),
-        (_, micros @ ..1000) => format!("{micros} µs"),
-        (_, micros @ ..10_000) => format!("{:.1} ms", micros as f64 / 1000.0),
-        (..10, _) => format!("{} ms", duration.as_millis()),
-        (seconds @ ..120, _) => format!("{seconds} s"),
-        (seconds @ ..7200, _) => format!("{} minutes", seconds / 60),
-        (seconds @ ..172_800, _) => format!("{} hours", seconds / 3600),
-        (seconds, _) => format!("{} days", seconds / 86_400),
-    }
 }

@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
+use crate::service::Runtime;
+use crate::service::admin::reports::ProcessReport;
+
 /// The `version` of the reports that are derived from the responses of SOFAJRaft nodes. They hold
 /// only the leader and, on the leader, the configuration.
 pub(super) const SOFAJRAFT: &str = "SOFAJRaft";
@@ -21,6 +24,8 @@ pub struct Inventory {
     pub selected: Option<GroupId>,
     /// Each process that was queried.
     pub processes: BTreeMap<Endpoint, Listing>,
+    /// The report of each process that has listed its nodes.
+    pub process_reports: BTreeMap<Endpoint, ProcessReport>,
     pub groups: BTreeMap<GroupId, Group>,
 }
 
@@ -55,6 +60,22 @@ impl Listing {
 impl Inventory {
     pub fn new(selected: Option<GroupId>) -> Self {
         Self { selected, ..Self::default() }
+    }
+
+    /// Reads the nodes of `runtime` without a request, even if they have the option `disable_cli`.
+    pub fn of_runtime(runtime: &Runtime, selected: Option<&GroupId>) -> Self {
+        let mut inventory = Self::new(selected.cloned());
+        let process = runtime.process_report();
+        let nodes = selected.map_or_else(|| runtime.nodes(), |group| runtime.nodes_of(group));
+        for node in nodes {
+            inventory.process_reports.insert(node.id().endpoint().clone(), process);
+            inventory.add(node.report(), selected.map(|_| node.metrics()));
+        }
+        inventory
+    }
+
+    pub fn certificate_warning(&self, process: &Endpoint) -> Option<String> {
+        self.process_reports.get(process)?.certificate_warning()
     }
 
     /// Adds a node, and marks its process as listed.

@@ -6,9 +6,11 @@ mod cli_service;
 mod cluster_health;
 mod discovery;
 mod group_health;
+mod group_problems;
 mod hash_check;
 mod inventory;
 mod leader;
+pub(crate) mod problem;
 mod rebalance;
 mod records;
 mod replace;
@@ -25,14 +27,15 @@ pub use self::route_table::RouteTable;
 pub use crate::command::hash_check::checker::{HashCheck, StateHash};
 pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
 
-/// What `jraft-admin` shares with the status page. Not a stable API.
+/// What the status page, `jraft-cluster` and `jraft-admin` share. Not a stable API.
 #[doc(hidden)]
 pub mod health {
     pub use super::cluster_health::{ClusterHealth, ProcessHealth, SharedProblem};
-    pub use super::group_health::{
-        GroupHealth, Load, MemberHealth, MemberRole, Membership, Problem, format_duration,
-    };
+    pub use super::group_health::{GroupHealth, Load, MemberHealth, MemberRole, Membership};
     pub use super::inventory::{Group, Inventory, Listing, NodeReportExt};
+    pub use super::problem::{DISK_STALL_LIMIT, Problem, format_duration};
     pub use super::records::ClusterRecords;
     pub use super::upgrade_state::UpgradeState;
+    pub use crate::service::admin::reports::ProcessReport;
+    pub use crate::service::{ClusterMonitor, ClusterView};
 }

@@ -118,19 +118,17 @@ impl CliService {
         &self,
         seeds: &[Endpoint],
     ) -> Result<GroupResults, Rejection> {
-        self.rebalance_everywhere_boxed(seeds).await
+        let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
+        let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
+        inventory.check_any_listed().map_err(rejection::from_remote_status)?;
+        Ok(self.rebalance_listed(&inventory).await)
     }
 
+    /// Spreads the leaders that are listed in `inventory` over its processes.
+    #[doc(hidden)]
     #[inline(never)]
-    fn rebalance_everywhere_boxed<'a>(
-        &'a self,
-        seeds: &'a [Endpoint],
-    ) -> BoxFuture<'a, Result<GroupResults, Rejection>> {
+    pub fn rebalance_listed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, GroupResults> {
         Box::pin(async move {
-            let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
-            let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
-            inventory.check_any_listed().map_err(rejection::from_remote_status)?;
-
             let mut placements = Vec::new();
             let mut conflicts = GroupResults::new();
             for (name, group) in &inventory.groups {
@@ -147,9 +145,9 @@ impl CliService {
 
             let mut results = self.run_transfers(&plan_transfers(&placements)).await;
             let moved = results.iter().filter(|(_, result)| result.is_ok()).map(|(group, _)| group);
-            self.wait_until_as_healthy(moved.collect(), &inventory).await;
+            self.wait_until_as_healthy(moved.collect(), inventory).await;
             results.append(&mut conflicts);
-            Ok(results)
+            results
         })
     }
 
@@ -157,13 +155,12 @@ impl CliService {
     /// `before`.
     async fn wait_until_as_healthy(&self, mut groups: Vec<&GroupId>, before: &Inventory) {
         // Skip the processes that did not respond, because each poll would wait for their timeout.
-        let mut skipped = Inventory { processes: before.processes.clone(), ..Inventory::default() };
-        skipped.processes.retain(|_, listing| listing.error().is_some());
-        let seeds: Vec<PeerId> = before.processes.keys().cloned().map(PeerId::from).collect();
+        let listed: Vec<Endpoint> = before.process_reports.keys().cloned().collect();
         let deadline = self.env.clock.now() + HEALTH_TIMEOUT;
         while !groups.is_empty() && self.env.clock.now() < deadline {
             self.env.sleep(HEALTH_POLL_INTERVAL).await;
-            let after = self.discover(skipped.clone(), &seeds, REQUEST_TIMEOUT).await;
+            let mut after = Inventory::default();
+            self.list_processes(&mut after, listed.clone(), REQUEST_TIMEOUT).await;
             groups.retain(|group| {
                 let Some(new) = after.groups.get(*group).map(Group::view) else { return true };
                 !is_as_healthy(new, before.groups[*group].view())

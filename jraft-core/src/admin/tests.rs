@@ -7,6 +7,7 @@ use jraft_spi::{ClusterId, LogIndex, RaftError, Status};
 
 use super::health::{ClusterHealth, Group, GroupHealth, Inventory, Listing, Membership};
 use super::inventory::SOFAJRAFT;
+use super::problem::Verdict;
 
 fn report_of(peer: &str) -> NodeReport {
     new_report(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
@@ -41,7 +42,9 @@ fn node<'a>(inventory: &'a mut Inventory, name: &str, peer: &str) -> &'a mut Nod
 
 /// Returns the view that the leader of `g0` has of `peer`.
 fn progress<'a>(inventory: &'a mut Inventory, peer: &str) -> &'a mut PeerReport {
-    node(inventory, "g0", "a:1").peers.entry(peer.parse().unwrap()).or_default()
+    let progress = node(inventory, "g0", "a:1").peers.entry(peer.parse().unwrap()).or_default();
+    progress.reachable = true;
+    progress
 }
 
 fn set_listing(inventory: &mut Inventory, peer: &str, listing: Listing) {
@@ -115,8 +118,47 @@ fn member_without_report_is_unhealthy_unless_it_runs_sofajraft() {
 #[test]
 fn member_that_is_low_on_space_is_unhealthy() {
     let mut inventory = healthy_inventory();
-    node(&mut inventory, "g0", "c:1").low_on_space = true;
-    assert_eq!(problems(&inventory), ["1 x c:1 is low on disk space"]);
+    node(&mut inventory, "g0", "c:1").failed_checks.insert(Check::Space, "low".into());
+    assert_eq!(problems(&inventory), ["1 x c:1 fails the check `space`"]);
+    assert!(node(&mut inventory, "g0", "c:1").is_ready());
+    assert_eq!(assess(&inventory).verdict, Verdict::AtRisk);
+    node(&mut inventory, "g0", "b:1").failed_checks.insert(Check::Space, "low".into());
+    assert_eq!(assess(&inventory).verdict, Verdict::Unavailable);
+}
+
+#[test]
+fn voter_is_critical_only_if_group_would_stop_without_it() {
+    // The state of `a:1`, `b:1` and `c:1`, and the critical voters.
+    for (states, expected) in [
+        (["ok", "ok", "ok"], ""),
+        (["ok", "ok", "down"], "ab"),
+        (["ok", "ok", "lagging"], "ab"),
+        (["ok", "lagging", "lagging"], "a"),
+        (["ok", "lagging", "down"], "ab"),
+        (["ok", "down", "down"], ""),
+        // A fix must be able to reach one halted member after the other.
+        (["halted", "halted", "halted"], ""),
+        (["ok", "halted", "halted"], "a"),
+        (["ok", "ok", "halted"], ""),
+    ] {
+        let mut inventory = healthy_inventory();
+        for (peer, state) in ["a:1", "b:1", "c:1"].into_iter().zip(states) {
+            let report = node(&mut inventory, "g0", peer);
+            match state {
+                "lagging" => drop(report.failed_checks.insert(Check::Log, "behind".into())),
+                "halted" => {
+                    let reason = Status::new(RaftError::ESTATEMACHINE, "reason");
+                    report.status.halted = Some(Halted::new(LogIndex(1), reason));
+                    report.failed_checks.insert(Check::Member, "reason".into());
+                }
+                "down" => set_listing(&mut inventory, peer, failed(RaftError::EHOSTDOWN)),
+                _ => {}
+            }
+        }
+        let critical = assess_g0(&inventory).critical_voters;
+        let hosts: String = critical.iter().map(|voter| voter.endpoint().host()).collect();
+        assert_eq!(hosts, expected, "{states:?}");
+    }
 }
 
 #[test]

@@ -88,14 +88,9 @@ impl Target {
     pub(super) async fn clear(&self) -> Result<(), BackupError> {
         self.run(|disk, dir| {
             for name in disk.list(dir)?.into_iter().filter(|name| name != LOCK_FILE) {
-                let path = dir.join(name);
-                if disk.is_dir(&path)? {
-                    disk.remove_tree(&path).map_err(io::Error::other)?;
-                } else {
-                    disk.remove(&path)?;
-                }
+                disk.remove_tree(&dir.join(name)).map_err(io::Error::other)?;
             }
-            disk.sync_dir(dir)
+            Ok(())
         })
         .await
     }

@@ -122,8 +122,14 @@ impl PendingCall {
         } else if let CommandResult::Rejected(last) = &result
             && let Some(status) = &self.uncertainty
         {
-            let message = format!("{}; then {}", status.message(), last.message());
-            CommandResult::Unknown(Status::new(status.error(), message))
+            let message = if last.message().contains(status.message()) {
+                last.message().to_owned()
+            } else {
+                format!("{}; then {}", status.message(), last.message())
+            };
+            // After `ESTALE`, no retry can find the result.
+            let code = if last.is(RaftError::ESTALE) { last.error() } else { status.error() };
+            CommandResult::Unknown(Status::new(code, message))
         } else {
             result
         };

@@ -270,6 +270,11 @@ pub(super) fn is_idempotent(envelope: &[u8]) -> bool {
     envelope[1] & (REQUEST_ID | SESSION) != 0
 }
 
+/// Returns whether `envelope` holds a command from the session of a remote client.
+pub(super) fn has_session(envelope: &[u8]) -> bool {
+    envelope[1] & SESSION != 0
+}
+
 /// The number of bytes that [`put_with_leader_fields`] adds to a command.
 pub(super) const LEADER_FIELDS_LEN: usize = 24;
 

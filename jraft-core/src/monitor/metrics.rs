@@ -106,6 +106,12 @@ pub(super) const METRICS: &[Metric] = &[
         Gauge(|node| flag(node.report.state_divergence.is_some())),
     ),
     metric(
+        "app_failed",
+        "1 if a migration, `on_time` or `wake_at` has failed, or the application is too slow",
+        Gauge(|node| flag(!node.report.app_failures.is_empty())),
+    )
+    .scope(Scope::Max),
+    metric(
         "lost_data",
         "1 if this node has lost data and is excluded from the quorum until a leader readmits it",
         Gauge(|node| flag(node.report.lost_data)),

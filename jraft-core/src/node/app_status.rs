@@ -81,12 +81,15 @@ impl AppStatus {
         report.active_app_version = self.active_version();
         report.is_migrating = matches!(running_call, Some((MIGRATION_METHOD, _)));
         report.app_failures.extend(self.failures.lock().values().cloned());
+        report.are_commands_blocked =
+            report.active_app_version == 0 && self.failure(AppPart::Migration).is_some();
 
         // Commands that wait for their round are not in the log, so no member appears to lag.
         if let Some((method @ (EVALUATION_METHOD | MIGRATION_METHOD), elapsed)) = running_call
             && elapsed >= LONG_CALL_THRESHOLD
         {
             let seconds = elapsed.as_secs();
+            report.are_commands_blocked = true;
             report
                 .app_failures
                 .push(format!("commands wait for `{method}`, which has run for {seconds} s"));

@@ -477,11 +477,17 @@ impl NodeDriver {
         match event.level() {
             Level::RecorderOnly => {}
             Level::Info => slog::info!(log, "{}", event; LogFields(event)),
+            Level::Warning if event.is_caused_by_peer() => {
+                slog::warn!(log, #CAUSED_BY_PEER, "{}", event; LogFields(event));
+            }
             Level::Warning => slog::warn!(log, "{}", event; LogFields(event)),
             Level::Error => slog::error!(log, "{}", event; LogFields(event)),
         }
     }
 }
+
+/// The tag of a warning that the failure of one process causes in many groups.
+pub(crate) const CAUSED_BY_PEER: &str = "jraft_core::peer";
 
 /// The key-value fields of a log line.
 pub(super) struct LogFields<'a>(pub(super) &'a LogEvent);

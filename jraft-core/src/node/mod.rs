@@ -41,5 +41,6 @@ pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub use self::view::StatusWatch;
+pub(crate) use driver::CAUSED_BY_PEER;
 #[cfg(feature = "sim")]
 pub use jraft_consensus::inspect::{Inspector, NodeView, PeerProgress};

@@ -24,8 +24,10 @@ pub(crate) use builder::VersionLimit;
 pub use engine::SharedLogEngine;
 pub use error::StartError;
 pub use group_service::RaftGroupService;
+pub use logging::default_logger::default_logger;
 #[cfg(feature = "tracing")]
 pub use logging::tracing::tracing_logger;
+pub use runtime::monitoring::{ClusterMonitor, ClusterView};
 #[cfg(feature = "tls")]
 pub use runtime::tls::{PlaintextPolicy, TlsFiles};
 pub use runtime::{MetricsLevel, Runtime, RuntimeBuilder, UserClient};

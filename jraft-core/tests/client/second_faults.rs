@@ -72,6 +72,34 @@ fn call_to_halted_group_names_the_reason() {
     });
 }
 
+#[test]
+fn command_moves_to_new_session_only_if_no_attempt_can_have_applied_it() {
+    in_virtual_time(async {
+        let mut group = Group::with_members("").await;
+        let host = group.runtime_builder().log_memory_bytes(1 << 20).build().unwrap();
+        group.try_start("a:1", group.builder_with_conf("a:1", "a:1").runtime(&host)).await.unwrap();
+        let idle = RaftGroupService::builder("idle", "a:2").runtime(&host).initial_conf("a:2");
+        let _idle = idle.in_memory().start_app(Counter::default()).await.unwrap();
+        let evict_sessions = async || {
+            for _ in 0..100 {
+                sleep_ms(4).await;
+                let other = group.client("a:1");
+                join_all((0..256).map(|_| add(&other, 0))).await;
+            }
+        };
+
+        let client = group.client("a:1");
+        add(&client, 1).await.unwrap();
+        evict_sessions().await;
+        assert_eq!(add(&client, 1).await.unwrap(), 2);
+
+        group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
+        let (result, ()) = tokio::join!(add(&client, 1), evict_sessions());
+        assert!(!result.unwrap_err().is_rejected());
+        assert_eq!(total(&client).await, 3);
+    });
+}
+
 /// The IDs exceed the budget of the process while the client waits for a lost response.
 #[test]
 fn flood_of_request_ids_does_not_evict_session() {

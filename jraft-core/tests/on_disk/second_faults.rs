@@ -93,14 +93,12 @@ fn snapshot_does_not_replace_database_with_writes_that_reset_peers_lost() {
 }
 
 #[test]
-fn halted_member_without_checkpoint_recovers_as_its_message_says() {
+fn halted_member_without_checkpoint_recovers_after_its_data_is_discarded() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
         [A, C].iter().for_each(|&i| cluster.machine(i).lock().accepts_all_commands = true);
         cluster.handle(A).propose(encode_number(FAIL)).await.unwrap();
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
-        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
-        assert!(reason.contains("without its data for this group, and with an empty"), "{reason}");
         cluster.stop(&[B]).await;
         cluster.wipe(B);
         cluster.start(&[B]).await;

@@ -174,7 +174,7 @@ def find_shard_leader(system, servers):
     if not system.startswith("kv") or servers.shards > 1 or sys.platform != "linux":
         return None
     if not (status := servers.admin("status")):
-        raise Failure("`cluster status` failed")
+        raise Failure("`status` failed")
     _placement, shard = status["groups"]
     return servers.peer_ports.index(int(shard["leader"].split(":")[1]))
 

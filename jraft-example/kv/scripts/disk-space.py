@@ -77,7 +77,7 @@ def main():
             with contextlib.suppress(OSError):
                 path.write_bytes(bytes(600 << 20))
             cluster.start(index)
-        # `cluster status` fails while a disk is full.
+        # `status` fails while a disk is full.
         cluster.within_a_minute(
             "ready", lambda: all(Connection(port).call("DBSIZE") for port in cluster.ports)
         )

@@ -33,6 +33,7 @@ use super::resolver::Resolver;
 use crate::bolt::MAX_PART_LEN;
 use crate::convert::EncodedRequest;
 use crate::io::Net;
+use crate::member_names::MemberNames;
 use crate::observed_addrs::ObservedAddrs;
 use crate::out_queue::OutQueue;
 use crate::stream_io::Outbound;
@@ -43,6 +44,9 @@ pub(super) struct Shared {
     pub(super) net: Arc<dyn Net>,
     pub(super) options: RuntimeOptions,
     pub(super) observed_addrs: ObservedAddrs,
+    pub(super) member_names: MemberNames,
+    /// Whether every endpoint that this client calls is the name of a member.
+    pub(super) calls_only_members: bool,
     /// The next request ID. As in SOFAJRaft, all connections share one sequence.
     pub(super) next_id: AtomicI32,
 }
@@ -58,9 +62,6 @@ pub(super) struct Connection {
     /// Notified when a new call has an earlier deadline than all pending calls.
     pub(super) timer_wakeup: Notify,
     pub(super) close_signal: Notify,
-    /// Notified when the server responds with `ENOENT`, which means that it has no node or handler
-    /// for the request.
-    pub(super) node_not_found: Notify,
     /// The time of the last read, in [`MonoTime`] nanoseconds.
     pub(super) last_read_at: AtomicU64,
     /// Whether a frame has been received in the current session.
@@ -145,7 +146,6 @@ impl Connection {
             writer_wakeup: Notify::new(),
             timer_wakeup: Notify::new(),
             close_signal: Notify::new(),
-            node_not_found: Notify::new(),
             last_read_at: AtomicU64::new(0),
             has_received_frame: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),

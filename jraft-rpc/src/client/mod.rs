@@ -13,6 +13,7 @@ mod pending_calls;
 mod probe;
 mod resolver;
 mod session;
+mod verify;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use tokio::sync::oneshot;
 
 use crate::convert::{Expected, encode_request, encode_user_request};
 use crate::io::Net;
+use crate::member_names::MemberNames;
 use crate::observed_addrs::ObservedAddrs;
 use connection::Shared;
 use peer::{Peer, TrafficClass};
@@ -49,8 +51,12 @@ impl BoltClient {
         net: Arc<dyn Net>,
         options: RuntimeOptions,
         observed_addrs: ObservedAddrs,
+        member_names: MemberNames,
+        calls_only_members: bool,
     ) -> Self {
-        let shared = Shared { env, net, options, observed_addrs, next_id: AtomicI32::new(1) };
+        let next_id = AtomicI32::new(1);
+        let shared =
+            Shared { env, net, options, observed_addrs, member_names, calls_only_members, next_id };
         Self { shared: Arc::new(shared), peers: Mutex::default() }
     }
 

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::RaftResponse;
 use jraft_spi::rpc::{ResponseCallback, RpcError, UserMessage};
-use jraft_spi::{Endpoint, RaftError};
 use rustc_hash::FxHashMap;
 
 use crate::bolt::ResponseFrame;
@@ -34,15 +34,13 @@ impl Waiter {
         }
     }
 
-    /// Decodes and delivers the response. Returns `true` if the response is an `ENOENT` error,
-    /// which means that the server has neither a Raft node nor a request handler for the request.
-    /// `inspect` sees a Raft response before the caller does.
+    /// Decodes and delivers the response. `inspect` sees a Raft response before the caller does.
     pub(super) fn complete(
         self,
         server: &Endpoint,
         frame: &ResponseFrame,
         inspect: impl FnOnce(&RaftResponse),
-    ) -> bool {
+    ) {
         let to_rpc_error = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
             ResponseError::Unexpected(response) => {
@@ -55,21 +53,13 @@ impl Waiter {
                 if let Ok(response) = &result {
                     inspect(response);
                 }
-                deliver(on_response, result.map_err(to_rpc_error))
+                on_response(result.map_err(to_rpc_error));
             }
             Self::User(on_response) => {
-                deliver(on_response, decode_user_response(frame).map_err(to_rpc_error))
+                on_response(decode_user_response(frame).map_err(to_rpc_error));
             }
         }
     }
-}
-
-/// Sends the result to the caller. Returns whether it is a remote `ENOENT`.
-fn deliver<T>(on_response: impl FnOnce(Result<T, RpcError>), result: Result<T, RpcError>) -> bool {
-    let is_not_found =
-        matches!(&result, Err(RpcError::Remote(reason)) if reason.is(RaftError::ENOENT));
-    on_response(result);
-    is_not_found
 }
 
 pub(super) struct Call {

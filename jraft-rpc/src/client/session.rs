@@ -29,6 +29,7 @@ use super::connection::{Connection, Shared};
 use super::failure::Failure;
 use super::peer::TrafficClass;
 use super::pending_calls::Call;
+use super::verify::verify_member;
 use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind};
 use crate::io::{Stream, connect_any};
 use crate::stream_io::{Outbound, read_some, write_loop};
@@ -86,13 +87,18 @@ impl Connection {
     /// Opens a connection and performs the handshake. Returns the stream and the socket addresses
     /// that were tried.
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
-        let Shared { net, observed_addrs, .. } = &*self.shared;
+        let Shared { net, observed_addrs, member_names, calls_only_members, .. } = &*self.shared;
         let (stream, addresses) = match observed_addrs.address_to_try(&self.to, self.now()) {
             Some(observed_addr) => self.connect_to_observed(observed_addr).await?,
             None => self.connect_by_name().await?,
         };
-        let stream =
+        let mut stream =
             self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
+        let has_host_name = !addresses.is_empty();
+        if has_host_name && (*calls_only_members || member_names.is_remote(&self.to)) {
+            let verification = verify_member(&mut stream, &self.to, self.next_id());
+            self.with_timeout(HANDSHAKE_TIMEOUT, verification).await?;
+        }
         Ok((stream, addresses))
     }
 
@@ -189,7 +195,7 @@ impl Connection {
             reason = self.send_heartbeats() => reason.into(),
             reason = self.check_liveness_on_suspicion(addresses) => reason.into(),
             reason = self.close_with_sibling() => reason.into(),
-            reason = self.detect_address_change(addresses) => reason.into(),
+            reason = self.close_if_name_moves(addresses), if !addresses.is_empty() => reason.into(),
         }
     }
 
@@ -253,10 +259,7 @@ impl Connection {
         let Some(waiter) = waiter else { return };
 
         let inspect = |response: &RaftResponse| self.detect_sofajraft_follower(response);
-        let is_not_found = waiter.complete(&self.to, response, inspect);
-        if is_not_found {
-            self.node_not_found.notify_one();
-        }
+        waiter.complete(&self.to, response, inspect);
     }
 
     /// Recognizes SOFAJRaft by its responses to Raft heartbeats, which report no versions.
@@ -391,22 +394,21 @@ impl Connection {
         }
     }
 
-    /// Completes once the server responds that it does not host the requested node, and the host
-    /// name no longer resolves to any of `addresses`.
+    /// Completes once the DNS record has changed, and has none of `addresses`.
     ///
-    /// Containers can swap addresses when they restart, and DNS returns the old addresses for some
-    /// time, so the client may have connected to the wrong container.
-    async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
+    /// A connection to an alias or to SOFAJRaft cannot be verified, and may be based on a stale
+    /// record. Such a record expires soon, so the delay between the lookups doubles.
+    async fn close_if_name_moves(&self, addresses: &[SocketAddr]) -> String {
+        // These differ if the connection uses an observed address.
+        let known = [addresses, &self.resolver.addresses()].concat();
+        let mut delay = FIRST_LOOKUP_DELAY;
         loop {
-            self.node_not_found.notified().await;
-            let resolved_addrs = self.shared.net.addresses(&self.to).await.unwrap_or_default();
-            if !resolved_addrs.is_empty()
-                && resolved_addrs.iter().all(|address| !addresses.contains(address))
-            {
-                return "connected to the wrong process: the host name resolves to a new address"
-                    .to_owned();
+            self.shared.env.sleep(delay).await;
+            let resolved = self.shared.net.addresses(&self.to).await.unwrap_or_default();
+            if !resolved.is_empty() && resolved.iter().all(|address| !known.contains(address)) {
+                return "the host name resolves to a new address".to_owned();
             }
-            self.shared.env.sleep(RESOLVE_INTERVAL).await;
+            delay *= 2;
         }
     }
 
@@ -442,8 +444,8 @@ impl Connection {
     }
 }
 
-/// Minimum interval between DNS lookups that check for an address change.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time from the start of a session until its host name is resolved again.
+const FIRST_LOOKUP_DELAY: Duration = Duration::from_secs(1);
 /// How long the client tries only the source address of a member's vote request, before it also
 /// tries the member's host name.
 const OBSERVED_ADDR_HEAD_START: Duration = Duration::from_millis(200);

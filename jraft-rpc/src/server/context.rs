@@ -10,6 +10,7 @@ use super::limits::PortLimits;
 use super::metrics::PortMetrics;
 use crate::io::Acceptor;
 use crate::log_limit::LogLimit;
+use crate::member_names::MemberNames;
 use crate::observed_addrs::ObservedAddrs;
 
 /// The request handlers, limits and metrics of a port.
@@ -26,6 +27,7 @@ pub(crate) struct Context {
     /// The IP addresses from which members recently sent vote requests. This process tries them
     /// when it connects to such a member, in case the member's DNS record is stale.
     pub(crate) observed_addrs: ObservedAddrs,
+    pub(crate) member_names: MemberNames,
     pub(crate) limits: PortLimits,
     pub(crate) metrics: PortMetrics,
     /// Limits the rate at which warnings about bad requests and connections are logged.

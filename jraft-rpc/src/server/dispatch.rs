@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
-use jraft_spi::message::{AppendKind, RaftRequest};
+use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_spi::rpc::{Replier, Respond, UserProcessor, UserRequest};
 use jraft_spi::{RaftError, Status};
 
@@ -124,6 +124,17 @@ fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &Req
         return;
     }
     let reply_to = ReplyTo::for_request(request);
+    if class == Class::PingRequest
+        && let Ok(expected) = String::from_utf8_lossy(&request.header).parse()
+    {
+        // A tracked request would make this connection count as that of a client.
+        let content = match connection.context.member_names.check_local(&expected) {
+            Ok(()) => Content::Raft(RaftResponse::Ping),
+            Err(status) => Content::Error(status),
+        };
+        respond_now(connection, reply_to, content);
+        return;
+    }
     let reject = |kind, status| reject(connection, reply_to, &request.class, kind, status);
     match decode_request(class, &request.header, &request.content) {
         Ok(message) => match impersonation_reason(connection.client_identity.get(), &message) {

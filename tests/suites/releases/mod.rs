@@ -145,7 +145,7 @@ fn machine(world: &World, data: &Path) -> ClusterBuilder {
 fn restart(world: &World, release: &Path, listen: &str) -> Cluster<Sum> {
     let builder = machine(world, &release.join("memory/machine")).listen(listen);
     let cluster = world.block_on(builder.start::<InMemory>()).unwrap();
-    world.until("the machine is ready", || cluster.readiness_problems().is_empty());
+    world.until("the machine is ready", || cluster.startup_problems().is_empty());
     cluster
 }
 

@@ -18,7 +18,8 @@ spec:
       labels: {{ $labels }}
     spec:
       {{- include "jraft.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: 45 # leaves time to transfer leadership
+      # The 45 seconds leave time to transfer leadership.
+      terminationGracePeriodSeconds: {{ add .Values.maxStopDelaySeconds 45 }}
       containers:
       - name: machine
         {{- include "jraft.container" . | nindent 8 }}
@@ -31,6 +32,7 @@ spec:
         # At most three, so that scaling does not change this template and restart the pods.
         - --seeds={{ include "jraft.addresses" (list . (min 3 .Values.replicas)) }}
         - --zone=$(ZONE)
+        - --log-level={{ .Values.logLevel }}
         {{- if .Values.tlsSecret }}
         {{- include "jraft.tlsArgs" . | nindent 8 }}
         {{- else }}
@@ -44,13 +46,35 @@ spec:
           valueFrom: {fieldRef: {fieldPath: metadata.name}}
         - name: ZONE # empty, which means no zone, if the pod lacks the label
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+        # For jraft-admin, in the preStop hook and with `kubectl exec`.
+        - {name: JRAFT_PEERS, value: "127.0.0.1:8081"}
+        - {name: JRAFT_MACHINE, value: "$(POD).{{ include "jraft.domain" . }}:8081"}
+        {{- if .Values.tlsSecret }}
+        - {name: JRAFT_CERT, value: /tls/tls.crt}
+        - {name: JRAFT_KEY, value: /tls/tls.key}
+        - {name: JRAFT_CA, value: /tls/ca.crt}
+        - {name: JRAFT_SERVER_NAME, value: {{ quote .Release.Name }}}
+        {{- end }}
         ports:
         - {name: raft, containerPort: 8081}
         - {name: status, containerPort: 9090}
+        {{- if and (ge (int .Values.replicas) 3) .Values.maxStopDelaySeconds }}
+        # An update also deletes a pod while another one is down, and a ready pod may be lagging.
+        lifecycle:
+          preStop:
+            exec:
+              command: [jraft-admin, can-restart, --wait={{ .Values.maxStopDelaySeconds }}]
+        {{- end }}
+        # A new pod is not ready, and an update does not continue, until its replicas have caught up.
+        startupProbe:
+          httpGet: {path: /startupz, port: status, scheme: {{ $scheme }}}
+          periodSeconds: 2
+          failureThreshold: 43200 # one day, because a restart would only repeat a long repair
         livenessProbe:
           httpGet: {path: /livez, port: status, scheme: {{ $scheme }}}
           timeoutSeconds: 6
           failureThreshold: 6
+        # From then on, it receives clients as long as it reaches any shard.
         readinessProbe:
           httpGet: {path: /readyz, port: status, scheme: {{ $scheme }}}
           periodSeconds: 2

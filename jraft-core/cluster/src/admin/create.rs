@@ -163,7 +163,7 @@ impl Admin {
         groups: &[Group],
         source: Source,
     ) -> Result<Vec<NewGroup>> {
-        let Availability { down, low_on_space, .. } = self.directory.availability();
+        let Availability { down, bad_disk, .. } = self.directory.availability();
         let availability = Availability { down, ..Availability::default() };
         let mut planner = Planner::new(placement, &availability);
         let needed = placement.count_active_machines().min(placement.settings.replicas);
@@ -180,7 +180,7 @@ impl Admin {
                 return Err(too_few());
             }
             let machine =
-                choose_first_leader(assignment, &low_on_space, &new_groups).ok_or_else(too_few)?;
+                choose_first_leader(assignment, &bad_disk, &new_groups).ok_or_else(too_few)?;
             let directory_id = self.directory.report(&machine)?.directory_id;
             assignment.origin = Some(Origin::Bootstrap { directory_id, source });
             new_groups.push(NewGroup {
@@ -200,16 +200,16 @@ impl Admin {
     }
 }
 
-/// Chooses the replica that bootstraps a group: preferably one with enough space, and then the one
-/// that bootstraps the fewest of the `earlier` groups.
+/// Chooses the replica that bootstraps a group: preferably one with a healthy disk, and then the
+/// one that bootstraps the fewest of the `earlier` groups.
 fn choose_first_leader(
     assignment: &Assignment,
-    low_on_space: &BTreeSet<Endpoint>,
+    bad_disk: &BTreeSet<Endpoint>,
     earlier: &[NewGroup],
 ) -> Option<Endpoint> {
     let best = assignment.replicas.iter().min_by_key(|machine| {
         let groups = earlier.iter().filter(|group| group.machine == **machine).count();
-        (low_on_space.contains(*machine), groups)
+        (bad_disk.contains(*machine), groups)
     });
     best.cloned()
 }

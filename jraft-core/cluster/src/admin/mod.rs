@@ -6,7 +6,7 @@ mod readdress;
 mod recover;
 mod restore;
 mod service;
-mod status;
+pub(crate) mod status;
 mod survey;
 mod upload;
 
@@ -16,4 +16,8 @@ pub(crate) use self::recover::has_data;
 pub use self::recover::{ForcedShard, Recovery};
 pub use self::restore::RestoreOptions;
 pub use self::service::{Admin, Progress};
-pub use self::status::{ClusterStatus, GroupStatus, MachineStatus};
+pub use self::status::{ClusterStatus, GroupStatus, MachineStatus, Problem};
+#[doc(hidden)]
+pub use self::status::{format_bytes, format_uptime};
+pub use crate::protocol::{DiskUsage, Event};
+pub use jraft_core::status::{ProblemKind, Verdict};

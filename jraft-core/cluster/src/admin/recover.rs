@@ -94,7 +94,8 @@ impl Admin {
     /// Machines that run again with empty disks are not lost, so `lost` may be empty.
     ///
     /// # Errors
-    /// Fails unless all other machines and seeds are up, and none of `lost` is.
+    /// Fails unless all other machines and seeds are up, and none of them or this process reaches
+    /// any of `lost`.
     pub async fn plan_recovery(&self, lost: &[Endpoint]) -> Result<Recovery> {
         self.plan_recovery_boxed(lost).await
     }
@@ -142,14 +143,10 @@ impl Admin {
 
     /// Makes a planned placement supersede all earlier ones, and gives it a new placement group.
     pub(super) fn start_generation(&self, placement: &mut Placement) -> Result<()> {
-        // If two sides of a partition are recovered, the later recovery wins.
-        let old_version = placement.version;
-        placement.version.generation = self.directory.env.wall_ms().max(old_version.generation + 1);
+        // The time only keeps two recoveries from having the same number.
+        let generation = self.directory.env.wall_ms().max(placement.version.generation + 1);
+        placement.record_recovery(generation);
         self.place(placement, &[Group::Placement], Source::Empty)?;
-        assert!(
-            placement.version.supersedes(Some(old_version)),
-            "a recovery supersedes its placement"
-        );
         Ok(())
     }
 
@@ -191,6 +188,15 @@ impl Admin {
                 "{} has not started all its replicas",
                 report.address
             );
+            // This host may be the only one that is cut off from them.
+            for machine in lost.iter().filter(|machine| survey.machines.contains_key(machine)) {
+                ensure!(
+                    report.health.unreachable.contains_key(machine),
+                    InvalidInput,
+                    "{} still reaches {machine}, so that is not lost",
+                    report.address
+                );
+            }
         }
         Ok(Ok(survey))
     }

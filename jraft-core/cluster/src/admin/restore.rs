@@ -171,7 +171,7 @@ impl Admin {
                 let report = reports.find(|report| report.directory_id == directory_id);
                 let is_gone = || {
                     format!(
-                        "the machine that loads {group} is down or has lost its data: see `cluster status`"
+                        "the machine that loads {group} is down or has lost its data: see `status`"
                     )
                 };
                 let machine =
@@ -320,7 +320,7 @@ fn check_options(cluster: &Placement, options: RestoreOptions) -> Result<()> {
     ensure!(
         options.override_settings(cluster.settings) == cluster.settings,
         InvalidInput,
-        "the cluster exists with other settings, which `cluster status` shows: omit `--replicas` \
+        "the cluster exists with other settings, which `status` shows: omit `--replicas` \
          and `--replace-after`"
     );
     Ok(())

@@ -12,12 +12,12 @@ use jraft_core::backup::OnBytes;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 
-use super::status::ClusterStatus;
+use super::status::{self, ClusterStatus, Monitor};
 use super::survey::Survey;
 use crate::client::{DEFAULT_TIMEOUT, Router};
 use crate::directory::{Directory, parse_addresses};
 use crate::error::{Error, Result, ensure};
-use crate::placement::{Change, Placement, PlacementApp, Version};
+use crate::placement::{Change, Group, Placement, PlacementApp, Version};
 use crate::protocol::{Install, Report, call};
 use crate::sync::timeout;
 
@@ -92,23 +92,19 @@ impl Admin {
         Self { on_progress: Arc::new(callback), ..self }
     }
 
-    /// Returns whether any seed responds as a machine of a sharded cluster, created or not.
-    pub async fn is_cluster(&self) -> bool {
-        self.directory.refresh().await;
-        self.directory.reports().values().any(Result::is_ok)
-    }
-
-    /// Returns the state of all machines and groups. This needs no quorum.
+    /// Returns the health of the cluster, and the state of all machines and groups. This needs no
+    /// quorum, and also works before [`init`](Self::init).
     ///
     /// # Errors
-    /// Fails if no machine of a cluster responds.
+    /// Fails if no machine responds.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        self.status_boxed().await
+        status::collect(&self.directory).await
     }
 
-    #[inline(never)]
-    fn status_boxed(&self) -> BoxFuture<'_, Result<ClusterStatus>> {
-        Box::pin(async move { Ok(ClusterStatus::new(&Survey::take(&self.directory).await?)) })
+    /// Makes the status port of the runtime show this cluster, until the result is dropped.
+    #[doc(hidden)]
+    pub fn monitor(&self) -> impl Sized + use<> {
+        Monitor::start(&self.directory, Box::new(Vec::new))
     }
 
     /// Moves all replicas off `machines`, and removes them from the cluster.
@@ -118,7 +114,8 @@ impl Admin {
     ///
     /// # Errors
     /// Returns [`Error::InvalidInput`] if a machine is unknown, or if fewer machines than replicas
-    /// would remain. Also fails if the placement group has no quorum.
+    /// would remain. Also fails if the placement group, or a shard of these machines, has no
+    /// quorum.
     pub async fn drain(&self, machines: &[Endpoint]) -> Result<()> {
         self.drain_boxed(machines).await
     }
@@ -126,10 +123,28 @@ impl Admin {
     #[inline(never)]
     fn drain_boxed<'a>(&'a self, machines: &'a [Endpoint]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            self.check_quorums_for_drain(machines).await?;
             let version = self.change(Change::Drain(machines.iter().cloned().collect())).await?;
             let remaining = |survey: &Survey| count_replicas_to_move(&survey.placement, machines);
             self.wait(version, "replicas moved", self.timeout, remaining).await
         })
+    }
+
+    /// A drain cannot be cancelled, so one that could not finish must not start.
+    async fn check_quorums_for_drain(&self, machines: &[Endpoint]) -> Result<()> {
+        let placement = self.directory.fetch().await?;
+        let is_affected = |host: &Endpoint| machines.contains(host) && placement.is_active(host);
+        let mut groups = placement.groups_where(|assignment| assignment.hosts().any(is_affected));
+        let outages = self.directory.outages();
+        groups.retain(|group| outages.contains_key(group));
+        ensure!(
+            groups.is_empty(),
+            Unavailable,
+            "{} cannot move without a working leader: see `status`. If machines are lost for good, \
+             use `cluster recover` instead",
+            Group::abbreviate(&groups)
+        );
+        Ok(())
     }
 
     /// Sets [`Settings::replace_after`](crate::placement::Settings::replace_after).
@@ -167,7 +182,9 @@ impl Admin {
         // One that misses this fetches the placement from another.
         join_all(machines.map(|machine| call(runtime, machine, &request)).collect::<Vec<_>>())
             .await;
-        self.directory.update(placement)
+        // The known placement may contradict a recovery, which the operator has now confirmed.
+        self.directory.placement.set(Some(placement));
+        Ok(())
     }
 
     /// Passes the progress to the callback, unless there is nothing to count.
@@ -252,7 +269,8 @@ impl Admin {
 
             total = total.max(remaining);
             let done = total - remaining;
-            let problems = ClusterStatus::new(&survey).problems.join("; ");
+            let problems = ClusterStatus::new(&survey).problems;
+            let problems = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
             self.report(unit, done, total, &problems);
             if env.clock.now() >= deadline {
                 let message = format!("only {done} of {total} {unit} so far. {problems}");

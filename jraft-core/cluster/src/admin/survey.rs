@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use jraft_core::admin::CliService;
+use jraft_core::admin::health::{self, GroupHealth, Inventory, Listing};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, NodeStatus};
+use jraft_core::{GroupId, RaftError, Status};
 
 use crate::directory::Directory;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, ensure};
 use crate::placement::{DrainedMachine, Group, Machine, Placement};
 use crate::protocol::Report;
+
+/// How long an operation waits for each page of the replicas of a machine.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the machines reported at about one moment.
 pub(super) struct Survey {
@@ -20,18 +25,14 @@ pub(super) struct Survey {
     pub(super) placement: Arc<Placement>,
     /// For each machine of the placement, its report or why it is down.
     pub(super) machines: BTreeMap<Endpoint, Result<Arc<Report>>>,
-    replicas: BTreeMap<Group, BTreeMap<Endpoint, NodeReport>>,
-}
-
-/// The result of asking one machine for its replicas.
-enum Listing {
-    Up { report: Arc<Report>, nodes: Vec<NodeReport> },
-    Down(Error),
+    /// The replicas on the machines that are up.
+    pub(super) inventory: Inventory,
+    names: BTreeMap<Group, GroupId>,
 }
 
 impl Survey {
     pub(super) async fn take(directory: &Directory) -> Result<Self> {
-        Self::of(directory, directory.fetch().await?).await
+        Self::of(directory, directory.fetch().await?, LIST_TIMEOUT).await
     }
 
     /// Like [`Self::take`], but a drained machine that still has replicas counts as draining.
@@ -52,42 +53,61 @@ impl Survey {
                 placement.drained.remove(position);
             }
         }
-        Self::of(directory, placement.into()).await
+        Self::of(directory, placement.into(), LIST_TIMEOUT).await
     }
 
-    async fn of(directory: &Directory, placement: Arc<Placement>) -> Result<Self> {
-        let cli = CliService::new(&directory.runtime);
-        let requests =
-            placement.machines.keys().map(|machine| list_replicas(directory, &cli, machine));
-        let listings = try_join_all(requests.collect::<Vec<_>>()).await?;
-
-        let groups = placement.groups_by_name();
+    /// Lists the replicas of the machines that have responded to their last probe. Fails only if
+    /// one denies the request, because it is not down in that case.
+    pub(super) async fn of(
+        directory: &Directory,
+        placement: Arc<Placement>,
+        timeout: Duration,
+    ) -> Result<Self> {
         let mut machines = BTreeMap::new();
-        let mut replicas = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for (machine, listing) in placement.machines.keys().zip(listings) {
-            let report = match listing {
-                Listing::Down(error) => Err(error),
-                Listing::Up { report, nodes } => {
-                    for node in nodes {
-                        if let Some(group) = groups.get(&node.status.group) {
-                            replicas.entry(*group).or_default().insert(machine.clone(), node);
-                        }
-                    }
-                    Ok(report)
-                }
-            };
-            machines.insert(machine.clone(), report);
+        let mut remote = Vec::new();
+        for address in placement.machines.keys() {
+            let report = directory.report(address);
+            if report.is_ok() && Some(address) != directory.me() {
+                remote.push(address.clone());
+            }
+            machines.insert(address.clone(), report);
         }
-        assert_eq!(machines.len(), placement.machines.len(), "a survey covers every machine");
-        Ok(Self { placement, machines, replicas })
+
+        // Behind NAT, a machine may not reach its own address.
+        let mut inventory = Inventory::default();
+        if let Some(me) = directory.me() {
+            inventory = Inventory::of_runtime(&directory.runtime, /* selected */ None);
+            inventory.process_reports.insert(me.clone(), directory.runtime.process_report());
+        }
+        CliService::new(&directory.runtime).list_processes(&mut inventory, remote, timeout).await;
+        for (address, report) in &mut machines {
+            if let Some(error) = inventory.processes.get(address).and_then(Listing::error) {
+                ensure!(!error.is(RaftError::EACCES), AccessDenied, "{}", error.message());
+                *report = Err(Error::Unavailable(error.message().into()));
+            }
+            add_report(&mut inventory, address, report);
+        }
+
+        let names =
+            placement.groups().map(|(group, _)| (group, placement.group_name(group))).collect();
+        Ok(Self { placement, machines, inventory, names })
+    }
+
+    fn nodes(&self, group: Group) -> Option<&health::Group> {
+        self.inventory.groups.get(self.names.get(&group)?)
+    }
+
+    /// Assesses a group, unless none of its replicas runs.
+    pub(super) fn health(&self, group: Group) -> Option<GroupHealth> {
+        Some(GroupHealth::new(&self.inventory, self.nodes(group)?))
     }
 
     pub(super) fn replicas(&self, group: Group) -> impl Iterator<Item = &NodeReport> {
-        self.replicas.get(&group).into_iter().flat_map(BTreeMap::values)
+        self.nodes(group).into_iter().flat_map(|group| group.nodes.values())
     }
 
     pub(super) fn replica(&self, group: Group, machine: &Endpoint) -> Option<&NodeReport> {
-        self.replicas.get(&group)?.get(machine)
+        self.nodes(group)?.nodes.get(&machine.clone().into())
     }
 
     /// Returns the leader of a group, if a quorum of the machines that responded follows it.
@@ -108,20 +128,17 @@ impl Survey {
     }
 }
 
-/// Fails only if the machine denies the request, because it is not down in that case.
-async fn list_replicas(
-    directory: &Directory,
-    cli: &CliService,
-    machine: &Endpoint,
-) -> Result<Listing> {
-    let report = match directory.report(machine) {
-        Ok(report) => report,
-        Err(error) => return Ok(Listing::Down(error)),
-    };
-    match cli.list_groups(machine).await.map_err(Error::from) {
-        Ok(nodes) => Ok(Listing::Up { report, nodes }),
-        Err(error @ Error::AccessDenied(_)) => Err(error),
-        Err(error) => Ok(Listing::Down(error)),
+/// Adds what the probe of a machine has shown to `inventory`.
+fn add_report(inventory: &mut Inventory, address: &Endpoint, report: &Result<Arc<Report>>) {
+    match report {
+        Ok(report) => {
+            let process = inventory.process_reports.entry(address.clone()).or_default();
+            process.disk_stall = report.health.disk_stall;
+        }
+        Err(error) => {
+            let status = Status::new(RaftError::EHOSTDOWN, error.to_string());
+            inventory.processes.insert(address.clone(), Listing::Failed(status));
+        }
     }
 }
 

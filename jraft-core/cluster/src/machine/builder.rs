@@ -11,19 +11,19 @@ use jraft_core::members::Endpoint;
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::Application;
 use jraft_core::{GroupId, NodeOptions, Runtime};
-use parking_lot::Mutex;
 
 use super::data_dir::{DataDir, Membership};
 use super::host::Host;
-use super::{handlers, lifecycle, monitor, services};
+use super::{handlers, lifecycle, probes, services};
+use crate::admin::status::Monitor;
 use crate::admin::{Admin, InitOptions};
 use crate::app::{ShardState, Sharded};
-use crate::client::{ClusterClient, DEFAULT_TIMEOUT, Router};
+use crate::client::ClusterClient;
 use crate::directory::{Directory, OwnMachine, parse_addresses};
 use crate::error::{Error, Result, ensure};
 use crate::files::DiskPath;
-use crate::placement::{Machine, SLOTS, check_machine_address};
-use crate::protocol::Report;
+use crate::placement::{Machine, Placement, SLOTS, check_machine_address};
+use crate::protocol::{Health, Process, Report};
 use crate::sync::{TaskGuard, Watch, random_id, until};
 
 /// How long the machines of an existing cluster get to contact a new one, before it creates a
@@ -37,6 +37,7 @@ const CONTACT_TIME: Duration = Duration::from_secs(1);
 pub struct Cluster<P = ()> {
     client: ClusterClient<P>,
     host: Arc<Host>,
+    _monitor: Arc<Monitor>,
     running: TaskGuard,
     /// Set once the machine has stopped.
     outcome: Arc<Watch<Option<Result<()>>>>,
@@ -69,10 +70,16 @@ impl<P> Cluster<P> {
         &self.host.runtime
     }
 
-    /// Returns why `/readyz` fails, or nothing if this machine serves, and counts toward the quorum
-    /// of each of its groups.
-    pub fn readiness_problems(&self) -> Vec<String> {
-        monitor::readiness_problems(&self.host)
+    /// Returns why `/readyz` fails, or `None` if this machine can serve clients. It can as long as
+    /// it reaches any shard that has a quorum.
+    pub fn readiness_problem(&self) -> Option<String> {
+        probes::readiness_problem(&self.host)
+    }
+
+    /// Returns why `/startupz` fails, or nothing if this machine counts toward the quorum of each
+    /// of its groups. Groups that have been unavailable for 10 s are ignored.
+    pub fn startup_problems(&self) -> Vec<String> {
+        probes::startup_problems(&self.host)
     }
 
     /// Waits until the machine has stopped by itself: it was [drained](Error::Drained) or
@@ -174,6 +181,7 @@ impl ClusterBuilder {
     }
 
     /// Creates a cluster on this machine alone, unless it finds one. Others can join it later.
+    /// The start fails if it finds one with another number of shards.
     ///
     /// **Not for production:** after the loss of its disk, the machine may create an empty cluster.
     pub const fn create_for_development(mut self, shards: usize) -> Self {
@@ -198,14 +206,23 @@ impl ClusterBuilder {
         let app_version = <<S::State as ShardState<S>>::App as Application>::version();
         let can_prune = S::prune(0..=SLOTS - 1, /* previous */ None).is_some();
         let (host, membership) = self.open(app_version, can_prune).await?;
+        if let Some(membership) = &membership {
+            check_development_shards(&membership.placement, development_shards)?;
+        }
         handlers::register::<S>(&host)?;
-        monitor::register(&host);
+        let monitor = start_monitor(&host);
 
         let client = ClusterClient::new(&host.directory);
         let (running, stop) = tokio::sync::oneshot::channel();
         let start_shard = services::shards::<S>(&host, &client);
         let task = lifecycle::run(Arc::clone(&host), membership, start_shard, stop);
-        let cluster = Cluster { client, host: Arc::clone(&host), running, outcome: Arc::default() };
+        let cluster = Cluster {
+            client,
+            host: Arc::clone(&host),
+            _monitor: monitor,
+            running,
+            outcome: Arc::default(),
+        };
         let outcome = Arc::clone(&cluster.outcome);
         host.env.spawn_on_loop("machine", async move { outcome.set(Some(task.await)) });
 
@@ -241,7 +258,9 @@ impl ClusterBuilder {
                 Some(runtime) => runtime,
                 None => default_runtime(&options)?,
             };
-            let own = OwnMachine { cluster_name: name.clone(), address: me.clone() };
+            let process_id = random_id(&runtime.env(), "process");
+            let process = Process { address: me.clone(), id: process_id };
+            let own = OwnMachine { cluster_name: name.clone(), process };
             let directory = Directory::new(&runtime, parse_addresses(&self.seeds)?, Some(own));
             let root = DiskPath { runtime: runtime.clone(), path: self.data_dir };
             let (data, membership) = DataDir::open(root, &me).await?;
@@ -252,7 +271,7 @@ impl ClusterBuilder {
             let report = Report {
                 name,
                 address: me.clone(),
-                process_id: random_id(&runtime.env(), "process"),
+                process_id,
                 directory_id: data.id,
                 machine: Machine { id: data.id, ..machine },
                 app_version,
@@ -264,25 +283,10 @@ impl ClusterBuilder {
                 mapping_checksum: None,
                 peers: directory.addresses(),
                 replicas: [].into(),
-                is_low_on_space: false,
-                problems: [].into(),
+                library_version: env!("CARGO_PKG_VERSION").into(),
+                health: Health::default(),
             };
-            let host = Host {
-                env: runtime.env(),
-                runtime,
-                me,
-                listen,
-                options,
-                data,
-                placement_group: Router::new(&directory, DEFAULT_TIMEOUT / 2),
-                directory,
-                placement: Watch::default(),
-                replicas: Mutex::default(),
-                imports: Mutex::default(),
-                problems: Mutex::default(),
-                unprobed_for: Mutex::default(),
-                report: Mutex::new(report.into()),
-            };
+            let host = Host::new(directory, listen, options, data, report);
             Ok((host.into(), membership))
         })
     }
@@ -290,6 +294,19 @@ impl ClusterBuilder {
 
 fn default_runtime(options: &NodeOptions) -> Result<Runtime> {
     Ok(Runtime::builder().options(options.runtime.clone()).metrics(MetricsLevel::Totals).build()?)
+}
+
+/// Connects a machine to the status port and the metrics of its runtime.
+fn start_monitor(host: &Arc<Host>) -> Arc<Monitor> {
+    let check = |find_problems: fn(&Host) -> Vec<String>| {
+        let host = Arc::downgrade(host);
+        move || match host.upgrade() {
+            Some(host) => find_problems(&host),
+            None => vec!["this machine has stopped".into()],
+        }
+    };
+    host.runtime.set_readiness_check(check(|host| Vec::from_iter(probes::readiness_problem(host))));
+    Monitor::start(&host.directory, Box::new(check(probes::startup_problems)))
 }
 
 fn admin_of(host: &Host) -> Admin {
@@ -309,6 +326,17 @@ async fn wait_until_joined(host: &Host, development_shards: Option<usize>) -> Re
             Err(error) => return Err(error),
         }
     }
-    joined().await;
+    check_development_shards(&*joined().await, development_shards)
+}
+
+fn check_development_shards(placement: &Placement, requested: Option<usize>) -> Result<()> {
+    let existing = placement.shards.len();
+    let requested = requested.unwrap_or(existing);
+    ensure!(
+        requested == existing,
+        InvalidInput,
+        "the cluster has {existing} shards, not {requested}: ask for {existing}, or start with an \
+         empty data directory"
+    );
     Ok(())
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use jraft_core::AppHandle;
 use jraft_core::admin::CliService;
+use jraft_core::admin::health::Inventory;
 use jraft_core::members::Endpoint;
 
 use super::host::{Host, INTERVAL};
 use super::upgrade::raise_versions;
-use crate::error::{Result, list};
-use crate::placement::{Change, Group, PlacementApp, Planner};
+use crate::error::Result;
+use crate::placement::{Availability, Change, Group, PlacementApp, Planner};
 
 const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -44,7 +45,7 @@ async fn move_replicas(host: &Host, handle: &AppHandle<PlacementApp>) {
     // The last input for which there was nothing to do. Planning is costly, so it is not repeated.
     let mut idle_input = None;
     loop {
-        let input = Some((host.directory.version(), host.directory.availability()));
+        let input = Some((host.directory.version(), host.availability()));
         // If a change fails, the next round plans again.
         if input != idle_input
             && let Ok(change) = next_change(host, handle).await
@@ -64,24 +65,28 @@ async fn next_change(host: &Host, handle: &AppHandle<PlacementApp>) -> Result<Op
         let is_own = first.group_name(Group::Placement) == *handle.node().group();
         return Ok(is_own.then_some(Change::Start(first)));
     };
-    let change = Planner::new(&placement, &host.directory.availability()).next_change();
-    if let Some(Change::Drain(machines)) = &change {
-        slog::warn!(host.env.log, "replacing {}, which has been down for too long", list(machines));
-    }
+    let change = Planner::new(&placement, &host.availability()).next_change();
     Ok(change.map(|change| Change::OnlyAt(placement.version, change.into())))
 }
 
+/// Spreads the leaders over the machines that have had no fault for a while.
 async fn move_leaders(host: &Host) {
     let cli = CliService::new(&host.runtime);
     loop {
         host.env.sleep(LEADER_BALANCE_INTERVAL).await;
         let Ok(placement) = host.placement() else { continue };
-        let machines_up =
-            placement.machines.keys().filter(|machine| host.directory.report(machine).is_ok());
-        let machines_up: Vec<_> = machines_up.cloned().collect();
-        if !are_leaders_balanced(&host.directory.leaders(), &machines_up) {
+        let Availability { down, unstable, .. } = host.availability();
+        let mut stable: Vec<_> = placement.machines.keys().cloned().collect();
+        stable.retain(|machine| {
+            !down.contains(machine)
+                && !unstable.contains(machine)
+                && placement.stores_shard(machine)
+        });
+        if !are_leaders_balanced(&host.directory.leaders(), &stable) {
+            let mut inventory = Inventory::default();
+            cli.list_processes(&mut inventory, stable, LEADER_BALANCE_INTERVAL).await;
             // Groups whose members are changing reject a transfer, until a later round.
-            drop(cli.rebalance_everywhere(&machines_up).await);
+            cli.rebalance_listed(&inventory).await;
         }
     }
 }

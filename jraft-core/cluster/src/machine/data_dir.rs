@@ -3,6 +3,7 @@
 //! ```text
 //! machine.json   its identity, and its copy of the placement
 //! LOST           exists once it was declared lost
+//! disk-check     rewritten every few seconds, to detect a failed disk
 //! raft/          the logs, snapshots and databases of its replicas
 //! restore/       the backups of shards that it is to bootstrap, without their databases
 //! ```
@@ -44,7 +45,7 @@ pub(super) struct Membership {
 }
 
 pub(super) struct DataDir {
-    root: DiskPath,
+    pub(super) root: DiskPath,
     address: Endpoint,
     /// A random number that is lost with the directory.
     pub(super) id: u64,

@@ -12,7 +12,10 @@ use super::membership::confirm_removal;
 use crate::app::Sharded;
 use crate::error::{Error, ErrorDetails, Result, ensure};
 use crate::placement::{Assignment, Placement, Version};
-use crate::protocol::{Install, Probe, ProbeResponse, Rpc, Upload, encode, is_trusted};
+use crate::protocol::{
+    Install, Probe, ProbeResponse, Process, RecentEvents, Report, Rpc, Upload, call, encode,
+    is_trusted,
+};
 use crate::sync::timeout;
 
 type Sender = Option<Arc<Identity>>;
@@ -29,6 +32,7 @@ type AllowsClient = fn(Option<&Identity>) -> bool;
 fn register_handlers(host: &Arc<Host>, allows_client: AllowsClient) -> Result<()> {
     serve(host, move |host, request, sender| probe(host, request, sender, allows_client))?;
     serve(host, |host, request, _| async move { confirm_removal(&host, request).await })?;
+    serve(host, |host, RecentEvents, _| async move { Ok(host.events.lock().clone().into()) })?;
     serve(host, install)?;
     serve(host, |host, chunk, _| async move { import::receive(&host, chunk).await })?;
     serve(host, upload)
@@ -65,16 +69,42 @@ async fn probe(
 
     let own = host.directory.version();
     let may_know_more = own.is_none() || request.known.is_some_and(|known| known.supersedes(own));
-    if is_trusted && let Some(address) = request.sender {
+    let mut is_sender_duplicate = false;
+    if is_trusted && let Some(process) = request.sender {
+        is_sender_duplicate = is_duplicate(&host, &process).await;
         *host.unprobed_for.lock() = Duration::ZERO;
         if may_know_more {
-            host.directory.add_hint(address);
+            host.directory.add_hint(process.address);
         }
     }
 
-    let placement = host.directory.placement.get();
-    let placement = placement.filter(|placement| placement.version.supersedes(request.known));
-    Ok(ProbeResponse { report: host.report(), placement })
+    // The placement of an earlier generation may prove that a recovery was outdated.
+    let is_news = |own: Version| {
+        own.supersedes(request.known)
+            || request.known.is_some_and(|known| {
+                known.cluster_id == own.cluster_id && known.generation != own.generation
+            })
+    };
+    let placement = host.directory.placement.get().filter(|placement| is_news(placement.version));
+    Ok(ProbeResponse { report: host.report(), placement, is_sender_duplicate })
+}
+
+/// Returns whether this machine reaches another process at the address of `sender`.
+async fn is_duplicate(host: &Host, sender: &Process) -> bool {
+    let is_other =
+        |report: &Report| report.address == sender.address && report.process_id != sender.id;
+    if sender.address == host.me {
+        return is_other(&host.report());
+    }
+    if !host.directory.report(&sender.address).is_ok_and(|report| is_other(&report)) {
+        return false;
+    }
+    // The last report may be from before a restart.
+    let request = Probe { sender: None, known: host.directory.version() };
+    let response =
+        timeout(&host.env, Probe::TIMEOUT / 2, call(&host.runtime, &sender.address, &request))
+            .await;
+    matches!(response, Some(Ok(response)) if is_other(&response.report))
 }
 
 async fn install(host: Arc<Host>, Install(placement): Install, _: Sender) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The state that the tasks of a machine share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,19 +12,21 @@ use jraft_core::{GroupId, Node, NodeOptions, Runtime};
 use parking_lot::Mutex;
 
 use super::data_dir::DataDir;
-use crate::client::Router;
+use super::disk_check::DiskCheck;
+use super::faults::FaultHistory;
+use crate::client::{DEFAULT_TIMEOUT, Router};
 use crate::directory::Directory;
 use crate::error::{Error, Result};
-use crate::placement::{AddressMapping, Group, Placement, PlacementApp};
-use crate::protocol::{ReplicaState, Report};
+use crate::placement::{Availability, Group, Origin, Placement, PlacementApp};
+use crate::protocol::{Event, Report};
 use crate::sync::Watch;
 
 /// How often a machine probes the others, and repeats a step that has failed.
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// How long a step must fail until that is reported. The first attempts of a move usually do.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
-/// The number of problems in a report.
-const MAX_PROBLEMS: usize = 3;
+/// The number of problems that are logged and reported at a time.
+pub(super) const MAX_PROBLEMS: usize = 3;
 
 pub(super) struct Host {
     pub(super) runtime: Runtime,
@@ -46,6 +48,11 @@ pub(super) struct Host {
     /// The time since another machine has last probed this one.
     pub(super) unprobed_for: Mutex<Duration>,
     pub(super) report: Mutex<Arc<Report>>,
+    pub(super) started_at: MonoTime,
+    pub(super) disk_check: DiskCheck,
+    pub(super) faults: Mutex<FaultHistory>,
+    /// The latest events, oldest first.
+    pub(super) events: Mutex<VecDeque<Event>>,
 }
 
 /// The import of one start of a replica. Dropping it fails that start.
@@ -73,6 +80,35 @@ pub(super) struct Problem {
 }
 
 impl Host {
+    pub(super) fn new(
+        directory: Arc<Directory>,
+        listen: Endpoint,
+        options: NodeOptions,
+        data: DataDir,
+        report: Report,
+    ) -> Self {
+        Self {
+            runtime: directory.runtime.clone(),
+            env: directory.env.clone(),
+            me: report.address.clone(),
+            listen,
+            options,
+            data,
+            placement_group: Router::new(&directory, DEFAULT_TIMEOUT / 2),
+            placement: Watch::default(),
+            replicas: Mutex::default(),
+            imports: Mutex::default(),
+            problems: Mutex::default(),
+            unprobed_for: Mutex::default(),
+            report: Mutex::new(report.into()),
+            started_at: directory.env.clock.now(),
+            disk_check: DiskCheck::default(),
+            faults: Mutex::default(),
+            events: Mutex::default(),
+            directory,
+        }
+    }
+
     pub(super) fn placement(&self) -> Result<Arc<Placement>> {
         self.placement
             .get()
@@ -96,6 +132,18 @@ impl Host {
             .ok_or_else(|| Error::Unavailable(format!("it has no replica of {name}").into()))
     }
 
+    /// Returns the origin of a group, if it requires anything of this machine.
+    pub(super) fn own_origin<'a>(
+        &self,
+        placement: &'a Placement,
+        group: Group,
+    ) -> Option<&'a Origin> {
+        placement.assignment(group)?.origin.as_ref().filter(|origin| match origin {
+            Origin::Bootstrap { directory_id, .. } => *directory_id == self.data.id,
+            Origin::Forced { voters, .. } => voters.contains(&self.me),
+        })
+    }
+
     pub(super) fn report(&self) -> Arc<Report> {
         Arc::clone(&self.report.lock())
     }
@@ -115,11 +163,16 @@ impl Host {
             return true;
         };
 
+        // One cause usually blocks many groups.
+        let may_log =
+            problems.values().filter(|problem| problem.is_reported).count() < MAX_PROBLEMS;
         let new = Problem { since: now, last_error: String::new(), is_reported: false };
         let problem = problems.entry(group).or_insert(new);
         problem.last_error = format!("cannot {action}: {error}");
         if now.since(problem.since) >= REPORT_AFTER && !problem.is_reported {
-            slog::warn!(self.env.log, "{group}: {}", problem.last_error);
+            if may_log {
+                slog::warn!(self.env.log, "{group}: {}", problem.last_error);
+            }
             problem.is_reported = true;
         }
         false
@@ -140,60 +193,7 @@ impl Host {
             .collect()
     }
 
-    pub(super) fn update_report(&self) {
-        // The version is read first, so that the report has all replicas which that version starts.
-        let placement = self.placement.get();
-        let version = placement.as_ref().map(|placement| placement.version);
-        let mapping = placement.as_ref().and_then(|placement| placement.pending_mapping.as_ref());
-        let mapping_checksum = mapping.map(AddressMapping::checksum);
-        let nodes = self.replicas.lock().clone();
-        let problems = self.reported_problems();
-
-        let peers = if version.is_none() { self.directory.addresses() } else { BTreeSet::new() };
-        let mut replicas = BTreeMap::new();
-        for (group, node) in &nodes {
-            let state = match node {
-                Some(node) => state_of(node),
-                None if problems.contains_key(group) => ReplicaState::Failed,
-                None => ReplicaState::Starting,
-            };
-            replicas.insert(*group, state);
-        }
-        let active = placement.map_or(0, |placement| placement.app_versions.active);
-        let may_be_ahead = self.report().app_version > active;
-        let report = Arc::new(Report {
-            shard_app_version: if may_be_ahead { shard_app_version(&nodes) } else { 0 },
-            version,
-            peers,
-            mapping_checksum,
-            replicas,
-            // All shards have the same disk.
-            is_low_on_space: nodes.values().flatten().next_back().is_some_and(is_low_on_space),
-            problems: problems.into_iter().take(MAX_PROBLEMS).collect(),
-            ..Report::clone(&self.report())
-        });
-
-        self.directory.record(self.me.clone(), Ok(Arc::clone(&report)));
-        *self.report.lock() = report;
+    pub(super) fn availability(&self) -> Availability {
+        self.faults.lock().availability(&self.directory)
     }
-}
-
-fn state_of(node: &Node) -> ReplicaState {
-    if node.is_leader() {
-        ReplicaState::Leader
-    } else if node.leader().is_some() {
-        ReplicaState::Follower
-    } else {
-        ReplicaState::Leaderless
-    }
-}
-
-/// Returns the highest application version that the shards among `nodes` have reached.
-fn shard_app_version(nodes: &BTreeMap<Group, Option<Node>>) -> u32 {
-    let shards = nodes.range(Group::Shard(0)..).filter_map(|(_, node)| node.as_ref());
-    shards.map(|node| node.report().active_app_version).max().unwrap_or(0)
-}
-
-fn is_low_on_space(node: &Node) -> bool {
-    node.status().disk_full.is_some() || node.metrics().log.is_low_on_space
 }

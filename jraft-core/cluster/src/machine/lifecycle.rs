@@ -12,16 +12,14 @@ use tokio::sync::oneshot;
 
 use super::data_dir::Membership;
 use super::host::{Host, INTERVAL};
-use super::replica;
 use super::services::StartShard;
 use super::upgrade::check_binary;
+use super::{events, replica, report};
 use crate::admin::Admin;
 use crate::error::{Error, Result, ensure};
 use crate::placement::{Assignment, Change, Machine, Placement};
-use crate::protocol::{Probe, call};
 use crate::sync::until;
 
-const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often a machine logs why it is still waiting, in attempts.
 const ATTEMPTS_PER_LOG_LINE: u32 = 120;
@@ -42,6 +40,10 @@ pub(super) fn run(
             .clone()
             .err()
             .unwrap_or_else(|| Error::Unavailable("this machine has shut down".into()));
+        match &result {
+            Ok(()) => info!(host.env.log, "machine {} is shutting down", host.me),
+            Err(error) => warn!(host.env.log, "machine {} is stopping: {error}", host.me),
+        }
         host.directory.closed.set(Some(reason.clone()));
         host.replicas.lock().clear();
 
@@ -67,9 +69,11 @@ async fn serve(
     start_shard: &StartShard,
 ) -> Result<()> {
     host.runtime.listen(host.listen.to_string()).await?;
+    let own = host.report();
+    info!(host.env.log, "machine {} is starting", host.me;
+        "jraft" => &own.library_version, "app_version" => own.app_version);
     // A machine that is lost or a duplicate should find that out before it starts a replica.
-    let (address_check, ()) = tokio::join!(biased; check_address(host), host.directory.refresh());
-    address_check?;
+    host.directory.introduce().await?;
 
     let as_member = async {
         let membership = match membership {
@@ -89,42 +93,11 @@ async fn serve(
     tokio::select! {
         biased;
         result = as_member => result,
-        error = watch_address(host) => Err(error),
+        error = host.directory.refusal.wait_for(|refusal| refusal) => Err(error),
         never = host.directory.follow(INTERVAL) => never,
-        never = update_reports(host) => never,
-    }
-}
-
-/// Fails if the other machines reach another process at this one's address.
-async fn check_address(host: &Host) -> Result<()> {
-    let request = Probe { sender: None, known: host.directory.version() };
-    // Behind NAT, or until DNS is updated, a machine may not reach its own address.
-    let Ok(response) = call(&host.runtime, &host.me, &request).await else { return Ok(()) };
-    let is_duplicate = response.report.address == host.me
-        && response.report.process_id != host.report().process_id;
-    ensure!(
-        !is_duplicate,
-        InvalidInput,
-        "another process runs as {}: each machine needs its own address",
-        host.me
-    );
-    Ok(())
-}
-
-async fn watch_address(host: &Host) -> Error {
-    loop {
-        host.env.sleep(ADDRESS_CHECK_INTERVAL).await;
-        if let Err(error) = check_address(host).await {
-            return error;
-        }
-    }
-}
-
-async fn update_reports(host: &Host) -> ! {
-    loop {
-        host.update_report();
-        *host.unprobed_for.lock() += INTERVAL;
-        host.env.sleep(INTERVAL).await;
+        never = report::keep_updated(host) => never,
+        never = host.disk_check.run(&host.data.root) => never,
+        never = events::log_changes(host) => never,
     }
 }
 
@@ -268,7 +241,6 @@ async fn run_replicas(
     let id = saved.id;
     let placement = adopt_newest(host, &mut saved).await;
     find_stored_replicas(host, &placement).await?;
-    info!(host.env.log, "this machine is part of the cluster {}", placement.name);
     host.placement.set(Some(placement));
     tokio::select! {
         biased;
@@ -292,7 +264,6 @@ async fn supervise(host: &Arc<Host>, id: u64, start_shard: &StartShard) -> Resul
                 "this machine was drained, and another has joined with its address"
             );
             if groups.is_empty() {
-                warn!(host.env.log, "{}", Error::Drained);
                 return Err(Error::Drained);
             }
         }
@@ -365,7 +336,7 @@ async fn delete_unused_uploads(host: &Host, old: &Placement, newest: &Placement)
     // After an interruption, a restore may have chosen another machine for a shard.
     for (group, assignment) in newest.groups() {
         let was_missing = old.assignment(group).is_some_and(Assignment::is_missing);
-        if was_missing && replica::own_origin(host, newest, group).is_none() {
+        if was_missing && host.own_origin(newest, group).is_none() {
             replica::delete_upload(host, group, assignment.origin.as_ref()).await;
         }
     }
@@ -373,5 +344,5 @@ async fn delete_unused_uploads(host: &Host, old: &Placement, newest: &Placement)
 
 fn bootstraps_any_group(host: &Host, placement: &Placement) -> bool {
     let new_groups = placement.groups_where(Assignment::is_new);
-    new_groups.into_iter().any(|group| replica::own_origin(host, placement, group).is_some())
+    new_groups.into_iter().any(|group| host.own_origin(placement, group).is_some())
 }

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::host::Host;
-use super::replica::own_origin;
 use crate::app::{Replica, Sharded};
 use crate::error::{Error, Result, ensure};
 use crate::placement::{Change, Group};
@@ -60,7 +59,7 @@ async fn prune<S: Sharded>(host: &Host, shard: usize, replica: &Replica<S>) -> R
 async fn report(host: &Host, group: Group) -> Result<()> {
     let placement = host.placement()?;
     ensure!(
-        own_origin(host, &placement, group).is_some(),
+        host.own_origin(&placement, group).is_some(),
         Failed,
         "the shard does not continue from the copy on this machine"
     );

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_core::status::NodeReport;
 use jraft_core::{
     Configuration, GroupId, LogId, Node, PeerId, RaftError, RaftGroupService, Status,
 };
-use slog::info;
+use slog::debug;
 
 use super::host::{Host, INTERVAL};
 use super::import::start_with_import;
@@ -37,7 +38,7 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
     loop {
         let placement = host.placement()?;
         let name = placement.group_name(group);
-        let origin = own_origin(host, &placement, group);
+        let origin = host.own_origin(&placement, group);
         let mode = Mode::of(&placement, group);
         let is_gone = match start(host, group, &name, origin, mode, start_shard).await {
             Ok(service) => run_once(host, group, service, origin, mode).await?,
@@ -49,7 +50,7 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
             }
         };
         if is_gone {
-            info!(host.env.log, "deleted a replica that is no longer needed"; "group" => %name);
+            debug!(host.env.log, "deleted a replica that is no longer needed"; "group" => %name);
             return Ok(());
         }
         host.env.sleep(INTERVAL).await;
@@ -140,18 +141,6 @@ fn is_drained(host: &Host) -> bool {
     host.placement().is_ok_and(|placement| !placement.machines.contains_key(&host.me))
 }
 
-/// Returns the origin of a group, if it requires anything of this machine.
-pub(super) fn own_origin<'a>(
-    host: &Host,
-    placement: &'a Placement,
-    group: Group,
-) -> Option<&'a Origin> {
-    placement.assignment(group)?.origin.as_ref().filter(|origin| match origin {
-        Origin::Bootstrap { directory_id, .. } => *directory_id == host.data.id,
-        Origin::Forced { voters, .. } => voters.contains(&host.me),
-    })
-}
-
 async fn start(
     host: &Arc<Host>,
     group: Group,
@@ -200,7 +189,7 @@ async fn serve(
 
     let is_superseded = |placement: &Placement| placement.group_name(group) != *node.group();
     let has_new_origin = |placement: &Placement| {
-        own_origin(host, placement, group).is_some_and(|newest| Some(newest) != origin)
+        host.own_origin(placement, group).is_some_and(|newest| Some(newest) != origin)
     };
     tokio::select! {
         biased;
@@ -217,7 +206,7 @@ async fn wait_for_failure(node: &Node) -> Error {
     let status = node.watch_leader().until(|status| status.error.is_some()).await;
     let error = status.ok().and_then(|status| status.error);
     let message = format!(
-        "{} has stopped: {}. If a restart does not help, and `cluster status` shows a quorum of \
+        "{} has stopped: {}. If a restart does not help, and `status` shows a quorum of \
          every group without this machine, start it with an empty data directory",
         node.group(),
         error.as_ref().map_or("it was shut down", Status::message)
@@ -263,11 +252,10 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         if placement.needs_pruning(group) || placement.pending_mapping.is_some() {
             continue;
         }
-        // A leader that can connect to others, but not they to it, would otherwise stay one.
-        let is_unreachable =
-            placement.machines.len() > 1 && *host.unprobed_for.lock() >= UNREACHABLE_AFTER;
-        if node.is_leader() && is_unreachable {
-            drop(node.transfer_leadership(/* target */ None, UNREACHABLE_AFTER).await);
+        if node.is_leader()
+            && let Some(successor) = fitter_member(host, node)
+        {
+            drop(node.transfer_leadership(Some(successor), UNREACHABLE_AFTER).await);
         } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
@@ -281,6 +269,30 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
             }
         }
     }
+}
+
+/// Returns a voter that should lead instead of `leader`, if this machine has a fault that does not
+/// cause an election: it is slow, its idle disk has stalled, or no other machine can connect to it.
+fn fitter_member(host: &Host, leader: &Node) -> Option<PeerId> {
+    let own = &host.report().health;
+    let is_unreachable = *host.unprobed_for.lock() >= UNREACHABLE_AFTER;
+    if !own.is_slow() && !own.is_disk_stalled() && !is_unreachable {
+        return None;
+    }
+    let NodeReport { status, peers, .. } = leader.report();
+    let is_fit = |voter: &&PeerId| {
+        let Ok(report) = host.directory.report(voter.endpoint()) else { return false };
+        let health = &report.health;
+        let can_win = status.is_quorum(|other| {
+            let can_persist_vote = *other != status.id || !own.is_disk_stalled();
+            can_persist_vote && !health.down.contains(other.endpoint())
+        });
+        can_win
+            && !health.is_slow()
+            && !health.has_bad_disk()
+            && peers.get(voter).is_some_and(|progress| progress.ready)
+    };
+    status.conf.peers().iter().find(is_fit).cloned()
 }
 
 /// Asks the group itself, because after a recovery the placement may predate its last moves.

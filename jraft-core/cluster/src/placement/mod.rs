@@ -11,8 +11,8 @@
 //! 4. The old machine asks that leader to confirm its removal, and deletes its replica.
 //!
 //! Only the creation of a cluster, its recovery and a change of its addresses bypass the placement
-//! group. Each starts a *generation*, with a new placement group, and its placement supersedes all
-//! earlier ones.
+//! group. Each starts a *generation*, with a new placement group. Its placement supersedes the
+//! earlier ones, unless they prove that it was based on outdated machines.
 
 // The tests of `jraft-sim` check these rules: `member_keeps_replica_while_its_move_is_blocked` the
 // steps of a move, and `lost_machines_that_have_quorum_stop_when_partition_heals` the generations.
@@ -22,6 +22,7 @@
 mod addresses;
 mod change;
 mod planner;
+mod recoveries;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ mod tests;
 pub(crate) use self::addresses::{AddressMapping, check_machine_address};
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
+pub(crate) use self::recoveries::Relation;
 pub use self::state::{
     AppVersions, Assignment, Group, Machine, Placement, SLOTS, Settings, Version, slot_of,
 };

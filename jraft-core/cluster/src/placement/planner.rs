@@ -1,7 +1,6 @@
-//! Decides which machines are replaced, and which replicas move next.
+//! Decides which replicas move next. It never removes a machine.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use jraft_core::members::Endpoint;
 
@@ -11,24 +10,32 @@ use super::state::{Assignment, Group, Placement};
 /// The maximum number of replicas that move to one machine at a time. The limit is per machine, so
 /// that one that has failed delays no other.
 const MAX_INCOMING: usize = 4;
-/// How long a machine must be down until the moves to it are redirected.
-const REDIRECT_AFTER: Duration = Duration::from_secs(10);
 
 type Replicas = BTreeSet<Endpoint>;
 
 /// What does not work at the moment. The default is a healthy cluster.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Availability {
-    /// The machines that do not respond, and for how long they have not.
-    pub(crate) down: BTreeMap<Endpoint, Duration>,
-    pub(crate) low_on_space: BTreeSet<Endpoint>,
+    /// The machines that do not respond.
+    pub(crate) down: BTreeSet<Endpoint>,
+    /// The machines whose disk is almost full, has stalled, or rejects writes.
+    pub(crate) bad_disk: BTreeSet<Endpoint>,
+    /// The machines that have had a fault recently. They receive only replicas that must move.
+    pub(crate) unstable: BTreeSet<Endpoint>,
+    /// The groups without a leader that can commit.
     pub(crate) leaderless: BTreeSet<Group>,
+    /// The replicas that have been unhealthy for so long that a move to them is redirected.
+    pub(crate) stuck: BTreeSet<(Endpoint, Group)>,
+    /// The replicas that have been unhealthy for longer than `Settings::replace_after`.
+    pub(crate) overdue: BTreeSet<(Endpoint, Group)>,
 }
 
 pub(crate) struct Planner<'a> {
     /// The placement after the moves that are planned so far.
     pub(crate) placement: Placement,
     availability: &'a Availability,
+    /// The machine whose overdue replicas are rebuilt.
+    replaced: Option<&'a Endpoint>,
     loads: BTreeMap<Endpoint, Load>,
     moves: Vec<(Group, Replicas)>,
 }
@@ -45,13 +52,16 @@ struct Load {
 /// The drawbacks of giving a machine the next replica of a group, most important first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    is_draining: bool,
+    /// Whether it is draining, or its replica is to be rebuilt.
+    must_leave: bool,
+    /// Whether it is no replica yet, and has had a fault recently.
+    is_risky_target: bool,
     /// The number of the replicas chosen so far that are in its zone.
     replicas_in_zone: usize,
     is_new_replica: bool,
     /// Whether it must download the group. One that is leaving still has its copy.
     needs_copy: bool,
-    is_down: bool,
+    is_unstable: bool,
     load: Load,
 }
 
@@ -68,6 +78,7 @@ impl<'a> Planner<'a> {
         let mut planner = Self {
             placement: placement.clone(),
             availability,
+            replaced: None,
             loads: BTreeMap::new(),
             moves: Vec::new(),
         };
@@ -77,10 +88,7 @@ impl<'a> Planner<'a> {
 
     /// Returns what the leader of the placement group should propose now.
     pub(crate) fn next_change(mut self) -> Option<Change> {
-        if let Some(machine) = self.machine_to_replace() {
-            return Some(Change::Drain([machine.clone()].into()));
-        }
-
+        self.replaced = self.machine_to_replace();
         let groups: Vec<_> =
             self.movable_groups().map(|(group, assignment)| (group, assignment.clone())).collect();
         for (group, assignment) in &groups {
@@ -94,32 +102,35 @@ impl<'a> Planner<'a> {
 
     /// Gives a group the best replicas that are available, and returns its assignment.
     pub(crate) fn fill(&mut self, group: Group) -> Option<&mut Assignment> {
-        self.assign(group, self.best_replicas(self.placement.assignment(group)?));
+        self.assign(group, self.best_replicas(group, self.placement.assignment(group)?));
         self.placement.assignment_mut(group)
     }
 
-    /// Returns a machine that has been down for too long, if its drain can complete.
-    fn machine_to_replace(&self) -> Option<&Endpoint> {
-        let placement = &self.placement;
-        let limit = placement.settings.replace_after?;
-        if placement.is_any_machine_draining()
-            || self.targets().count() < placement.settings.replicas
-        {
-            return None;
+    /// Returns the one machine whose overdue replicas may be rebuilt now. One whose replicas are
+    /// already moving comes first.
+    fn machine_to_replace(&self) -> Option<&'a Endpoint> {
+        let mut next = None;
+        for (machine, group) in &self.availability.overdue {
+            let Some(current) = self.placement.assignment(*group) else { continue };
+            if self.availability.leaderless.contains(group) {
+                continue;
+            }
+            if current.leaving.contains(machine) {
+                return Some(machine);
+            }
+            if current.relies_on(machine)
+                && self.targets().any(|target| !current.is_hosted_on(target))
+            {
+                next = next.or(Some(machine));
+            }
         }
-        placement.machines.keys().find(|machine| {
-            self.is_down_for(machine, limit) && self.has_leader_in_all_groups(machine)
-        })
+        next
     }
 
-    fn has_leader_in_all_groups(&self, machine: &Endpoint) -> bool {
-        let groups = self.placement.groups_where(|assignment| assignment.is_hosted_on(machine));
-        groups.iter().all(|group| !self.availability.leaderless.contains(group))
-    }
-
-    /// Moves a group off draining machines, spreads it over zones, and corrects its size.
+    /// Moves a group off draining and failed machines, spreads it over zones, and corrects its
+    /// size.
     fn repair(&mut self, group: Group, current: &Assignment) {
-        let best = self.best_replicas(current);
+        let best = self.best_replicas(group, current);
 
         // A move in progress may be unable to finish before this change.
         let may_start = !current.is_settled()
@@ -131,13 +142,13 @@ impl<'a> Planner<'a> {
     }
 
     /// Chooses the replicas of a group one by one. Returns fewer if there are too few candidates.
-    fn best_replicas(&self, current: &Assignment) -> Replicas {
+    fn best_replicas(&self, group: Group, current: &Assignment) -> Replicas {
+        let candidates = self.candidates(group, current);
         let mut best = Replicas::new();
         for _ in 0..self.placement.settings.replicas {
-            let staying = current.hosts().filter(|machine| self.can_stay(machine, current));
-            let candidates =
-                staying.chain(self.targets()).filter(|machine| !best.contains(*machine));
-            let Some(next) = candidates.min_by_key(|machine| self.rank(machine, current, &best))
+            let remaining = candidates.iter().copied().filter(|machine| !best.contains(*machine));
+            let Some(next) =
+                remaining.min_by_key(|machine| self.rank(machine, group, current, &best))
             else {
                 break;
             };
@@ -146,34 +157,66 @@ impl<'a> Planner<'a> {
         best
     }
 
+    /// Returns the members of a group, and the machines that can become one.
+    fn candidates<'b>(&'b self, group: Group, current: &'b Assignment) -> Vec<&'b Endpoint> {
+        let can_stay = |machine: &&Endpoint| self.can_stay(machine, group, current);
+        let staying = current.replicas.iter().filter(can_stay);
+        let staying = staying.filter(|machine| !self.must_leave(machine, group));
+        let needs_replica = staying.count() < self.placement.settings.replicas;
+
+        let mut candidates: Vec<_> = current.hosts().filter(can_stay).collect();
+        candidates.extend(self.targets().filter(|machine| !current.is_hosted_on(machine)));
+        candidates.retain(|machine| {
+            needs_replica || current.replicas.contains(*machine) || self.is_stable(machine)
+        });
+        candidates
+    }
+
     /// Returns whether a host of a group is a member, or can still become one.
-    fn can_stay(&self, machine: &Endpoint, current: &Assignment) -> bool {
-        let is_stuck = self.is_down_for(machine, REDIRECT_AFTER)
-            || self.availability.low_on_space.contains(machine);
+    fn can_stay(&self, machine: &Endpoint, group: Group, current: &Assignment) -> bool {
+        let is_stuck = self.availability.stuck.contains(&(machine.clone(), group))
+            || self.availability.bad_disk.contains(machine);
         current.relies_on(machine) || !is_stuck
     }
 
-    fn rank(&self, machine: &Endpoint, current: &Assignment, chosen: &Replicas) -> Rank {
+    fn must_leave(&self, machine: &Endpoint, group: Group) -> bool {
+        let is_replaced = self.replaced == Some(machine)
+            && self.availability.overdue.contains(&(machine.clone(), group));
+        is_replaced || !self.placement.is_active(machine)
+    }
+
+    fn rank(
+        &self,
+        machine: &Endpoint,
+        group: Group,
+        current: &Assignment,
+        chosen: &Replicas,
+    ) -> Rank {
         Rank {
-            is_draining: !self.placement.is_active(machine),
+            must_leave: self.must_leave(machine, group),
+            is_risky_target: !current.replicas.contains(machine) && !self.is_stable(machine),
             replicas_in_zone: self.placement.count_in_zone_of(machine, chosen),
             is_new_replica: !current.replicas.contains(machine),
             needs_copy: !current.is_hosted_on(machine),
-            is_down: self.availability.down.contains_key(machine),
+            is_unstable: !self.is_stable(machine),
             load: self.load(machine),
         }
     }
 
     /// Moves a shard to a machine with at least two shards fewer, unless that is worse for zones.
     fn balance(&self) -> Option<(Group, Replicas)> {
-        // While a machine is down or draining, moves would add to the risk, and might be undone.
-        if self.placement.is_any_machine_draining() || !self.availability.down.is_empty() {
+        // While replicas are down or draining, moves would add to the risk, and might be undone.
+        let are_replicas_down =
+            self.availability.down.iter().any(|machine| self.placement.stores_shard(machine));
+        if self.placement.is_any_machine_draining() || are_replicas_down {
             return None;
         }
 
         let mut machines: Vec<_> = self.placement.machines.keys().collect();
         machines.sort_by_key(|machine| self.load(machine));
-        for to in machines.iter().filter(|machine| self.is_target(machine)) {
+        for to in
+            machines.iter().filter(|machine| self.is_target(machine) && self.is_stable(machine))
+        {
             let min_shards = self.load(to).shards + 2;
             let mut sources =
                 machines.iter().rev().take_while(|from| self.load(from).shards >= min_shards);
@@ -263,11 +306,11 @@ impl<'a> Planner<'a> {
     /// Returns whether a machine can receive replicas.
     fn is_target(&self, machine: &Endpoint) -> bool {
         self.placement.is_active(machine)
-            && !self.availability.down.contains_key(machine)
-            && !self.availability.low_on_space.contains(machine)
+            && !self.availability.down.contains(machine)
+            && !self.availability.bad_disk.contains(machine)
     }
 
-    fn is_down_for(&self, machine: &Endpoint, time: Duration) -> bool {
-        self.availability.down.get(machine).is_some_and(|down_for| *down_for >= time)
+    fn is_stable(&self, machine: &Endpoint) -> bool {
+        !self.availability.down.contains(machine) && !self.availability.unstable.contains(machine)
     }
 }

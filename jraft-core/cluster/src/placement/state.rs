@@ -11,7 +11,7 @@ use jraft_core::members::Endpoint;
 use serde::{Deserialize, Serialize};
 
 use super::addresses::AddressMapping;
-use crate::error::{Result, ensure};
+use crate::error::{Result, ensure, list};
 
 /// The number of hash slots, as in Redis Cluster. Each shard has a range of them.
 pub const SLOTS: usize = 16_384;
@@ -36,6 +36,40 @@ pub enum Group {
     Shard(usize),
 }
 
+impl Group {
+    /// Formats sorted groups, as in `placement, shards 0-3, 7`.
+    pub fn describe(groups: &[Self]) -> String {
+        let numbers: Vec<_> = groups
+            .iter()
+            .filter_map(|group| match group {
+                Self::Placement => None,
+                Self::Shard(number) => Some(*number),
+            })
+            .collect();
+        if numbers.len() <= 1 {
+            return list(groups);
+        }
+        let ranges =
+            numbers.chunk_by(|number, next| number + 1 == *next).map(|range| match range {
+                [first, .., last] => format!("{first}-{last}"),
+                single => list(single),
+            });
+        let prefix = if numbers.len() < groups.len() { "placement, " } else { "" };
+        format!("{prefix}shards {}", list(ranges))
+    }
+
+    /// Like [`describe`](Self::describe), but replaces the end of a long list with a count.
+    pub fn abbreviate(groups: &[Self]) -> String {
+        const MAX_BYTES: usize = 60;
+        const LISTED: usize = 8;
+        let text = Self::describe(groups);
+        if text.len() <= MAX_BYTES || groups.len() <= LISTED {
+            return text;
+        }
+        format!("{} and {} more", Self::describe(&groups[..LISTED]), groups.len() - LISTED)
+    }
+}
+
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -52,8 +86,8 @@ pub struct Settings {
     /// The number of replicas of each group: 3 (the default) or 5. A cluster with fewer machines
     /// has one on each.
     pub replicas: usize,
-    /// How long a machine must be down until it is drained automatically: at least 10 s. Default:
-    /// never.
+    /// How long the leader of a group must report a replica as unhealthy, until that is rebuilt on
+    /// another machine: at least 10 s. Default: never. The machine stays a member of the cluster.
     pub replace_after: Option<Duration>,
 }
 
@@ -120,6 +154,8 @@ pub struct Placement {
     pub shards: Vec<Assignment>,
     /// The machines that were drained most recently, oldest first.
     pub(crate) drained: Vec<DrainedMachine>,
+    /// The recoveries from which this placement descends, oldest first.
+    pub(crate) recoveries: Vec<RecoveryRecord>,
     /// The ID of the backup that is being restored into a new cluster.
     pub(crate) restoring: Option<u64>,
     /// The ID of the cluster in which the data was created. A restore keeps it.
@@ -127,6 +163,18 @@ pub struct Placement {
     /// Set while the machines have their new addresses here, but not yet in the logs of the shards.
     /// There is no placement group during that time.
     pub(crate) pending_mapping: Option<AddressMapping>,
+}
+
+/// What a recovery or an address change was based on. Machines are named by their IDs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecoveryRecord {
+    /// The generation that it has started.
+    pub(super) generation: u64,
+    /// The number of changes in the newest placement that the survivors had.
+    pub(super) changes: u64,
+    pub(super) survivors: BTreeSet<u64>,
+    /// The survivors that stored a shard.
+    pub(super) survivors_with_shards: BTreeSet<u64>,
 }
 
 /// One process of the cluster.
@@ -371,7 +419,7 @@ impl Placement {
         ensure!(
             !is_too_short,
             InvalidInput,
-            "a machine must be down for at least 10 s before it is replaced"
+            "a replica must be unhealthy for at least 10 s before it is replaced"
         );
         ensure!(
             self.version.generation.max(self.version.changes) < VERSION_LIMIT,

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_core::members::Endpoint;
 use jraft_core::{App, Status};
 
 use super::*;
-
-const HOUR: Duration = Duration::from_secs(3600);
 
 fn address(number: usize) -> Endpoint {
     Endpoint::new(format!("m{number:02}"), 1)
@@ -54,6 +51,13 @@ impl Model {
         self.app.apply(Change::Drain([address(number)].into()))
     }
 
+    /// Makes a machine down, for so long that moves to it are redirected.
+    fn fail(&mut self, number: usize) {
+        self.availability.down.insert(address(number));
+        let groups = self.placement().all_groups().into_iter();
+        self.availability.stuck.extend(groups.map(|group| (address(number), group)));
+    }
+
     fn plan(&mut self) -> bool {
         let change = Planner::new(&self.placement(), &self.availability).next_change();
         change.map(|change| self.app.apply(change).unwrap()).is_some()
@@ -69,7 +73,7 @@ impl Model {
                     && placement.machines.values().filter(|it| it.is_draining).count() <= 1
             );
             for (group, it) in placement.groups().filter(|(_, it)| !it.is_settled()) {
-                assert!(it.joining.iter().all(|it| !self.availability.down.contains_key(it)));
+                assert!(it.joining.iter().all(|it| !self.availability.down.contains(it)));
                 moves += it.joining.len();
                 self.app.apply(Change::Settle(group, it.epoch)).unwrap();
             }
@@ -112,22 +116,33 @@ fn zone_holds_quorum_only_if_there_are_too_few() {
 }
 
 #[test]
-fn dead_machines_are_replaced_one_at_a_time_and_only_with_quorums() {
+fn replicas_are_rebuilt_for_one_machine_at_a_time_and_only_with_quorums() {
     let mut model = Model::new("------", 8, 3);
-    model.availability.down = [0, 1].map(|it| (address(it), HOUR)).into();
-    for time in [None, Some(2 * HOUR)] {
-        model.app.apply(Change::ReplaceAfter(time)).unwrap();
-        assert!(!model.plan());
-    }
-    model.app.apply(Change::ReplaceAfter(Some(HOUR))).unwrap();
-    model.availability.leaderless = (0..8).map(Group::Shard).collect();
+    model.fail(0);
+    model.fail(1);
+    assert!(!model.plan(), "no replica is overdue");
+    model.availability.overdue = model.availability.stuck.clone();
+    model.availability.leaderless = model.placement().all_groups().into_iter().collect();
     assert!(!model.plan());
+
     model.availability.leaderless.clear();
+    while model.plan() {}
+    let placement = model.placement();
+    let leaving: BTreeSet<_> =
+        placement.groups().flat_map(|(_, assignment)| &assignment.leaving).collect();
+    assert_eq!(leaving, [&address(0)].into());
+    for (group, assignment) in placement.groups() {
+        model.app.apply(Change::Settle(group, assignment.epoch)).unwrap();
+    }
     model.converge();
-    assert_eq!(
-        model.placement().drained,
-        [0, 1].map(|number| DrainedMachine { address: address(number), id: 0 })
-    );
+    assert_eq!(model.loads(), [0, 0, 6, 6, 6, 6]);
+
+    model.availability = Availability { unstable: [address(0)].into(), ..Availability::default() };
+    model.converge();
+    assert_eq!(model.loads()[..2], [0, 4]);
+    model.availability.unstable.clear();
+    model.converge();
+    assert_eq!(model.loads(), [4; 6]);
 }
 
 #[test]
@@ -136,8 +151,11 @@ fn move_to_dead_or_full_machine_is_undone() {
         let mut model = Model::new("---", 8, 3);
         model.join(3, '-');
         assert!(model.plan());
-        model.availability.down.extend(is_dead.then_some((address(3), HOUR)));
-        model.availability.low_on_space.extend((!is_dead).then_some(address(3)));
+        if is_dead {
+            model.fail(3);
+        } else {
+            model.availability.bad_disk.insert(address(3));
+        }
         model.converge();
         assert_eq!(model.loads(), [8, 8, 8, 0]);
     }

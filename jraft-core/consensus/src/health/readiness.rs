@@ -17,8 +17,7 @@
 //! previous leader's result stays valid for one election timeout.
 //!
 //! A new condition belongs in one of these two functions. `/readyz`, the failure tolerance and
-//! `jraft-admin status` then all reflect it. Low disk space is the one exception: such a member is
-//! unhealthy, but stays ready so that clients can reach it to delete data.
+//! `jraft-admin status` then all reflect it.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::AppendEntriesRequest;
@@ -26,7 +25,7 @@ use jraft_spi::{LogIndex, PeerId};
 
 use super::ReportedHealth;
 use super::progress::Target;
-use super::report::{READINESS_CHECKS, spare_voters};
+use super::report::{CHECKS, spare_voters};
 use crate::membership::is_member;
 use crate::node_state::NodeState;
 use crate::report::Check;
@@ -46,15 +45,14 @@ impl NodeState {
             Check::Log => self.log_problem(now, applied),
             Check::Votes => self.vote_problem(now),
             Check::Time => self.group_time_problem(),
+            Check::Space => self.low_space_warning().map(|reason| reason.message().to_owned()),
             Check::Unknown => None,
         }
     }
 
-    /// Returns whether all readiness checks pass.
+    /// Returns whether all checks pass.
     pub fn is_ready(&self, now: MonoTime) -> bool {
-        READINESS_CHECKS
-            .iter()
-            .all(|check| self.run_check(*check, now, self.health.applied).is_none())
+        CHECKS.iter().all(|check| self.run_check(*check, now, self.health.applied).is_none())
     }
 
     /// Returns how many healthy voters can fail without losing the quorum, or `None` unless this
@@ -62,7 +60,6 @@ impl NodeState {
     pub(super) fn failure_tolerance(&self, is_leader_ready: bool, now: MonoTime) -> Option<u64> {
         let leadership = self.leadership.as_ref()?;
         let is_healthy = |peer: &PeerId| match leadership.replicators.get(peer) {
-            _ if self.is_low_on_space(peer) => false,
             Some(peer) => peer.is_ready && peer.problem(self.timing(), now).is_none(),
             None => peer == self.me() && is_leader_ready,
         };

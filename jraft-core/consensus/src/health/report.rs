@@ -12,9 +12,16 @@ use crate::replication::replicator::Replicator;
 use crate::report::{Check, NodeMetrics, NodeReport, PeerReport};
 use crate::setup::Timing;
 
-/// The readiness checks that a node runs.
-pub const READINESS_CHECKS: [Check; 6] =
-    [Check::Member, Check::Leader, Check::Disk, Check::Log, Check::Votes, Check::Time];
+/// The checks that a node runs.
+pub const CHECKS: [Check; 7] = [
+    Check::Member,
+    Check::Leader,
+    Check::Disk,
+    Check::Log,
+    Check::Votes,
+    Check::Time,
+    Check::Space,
+];
 
 /// Creates a report without problems.
 pub fn new_report(status: NodeStatus) -> NodeReport {
@@ -24,6 +31,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         app_version: 0,
         active_app_version: 0,
         is_migrating: false,
+        are_commands_blocked: false,
         app_failures: Vec::new(),
         wall_ms: 0,
         group_time_ms: None,
@@ -35,7 +43,6 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         state_divergence: None,
         lost_data: false,
         lost_database: false,
-        low_on_space: false,
         removed: false,
         failed_checks: BTreeMap::new(),
         peers: BTreeMap::new(),
@@ -77,7 +84,6 @@ impl NodeState {
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();
-        report.low_on_space = self.health.disk.is_low_on_space;
         report.removed = self.is_removed(now);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
@@ -90,12 +96,12 @@ impl NodeState {
             report.state_divergence = leadership.log_hash_check.describe_mismatches();
         }
 
-        for check in READINESS_CHECKS {
+        for check in CHECKS {
             if let Some(reason) = self.run_check(check, now, applied) {
                 report.failed_checks.insert(check, reason);
             }
         }
-        report.failure_tolerance = self.failure_tolerance(report.is_ready(), now);
+        report.failure_tolerance = self.failure_tolerance(report.failed_checks.is_empty(), now);
     }
 
     /// Returns whether the log has entries that are not durable yet.

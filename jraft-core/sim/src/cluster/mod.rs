@@ -1,12 +1,15 @@
 //! Runs a sharded application on a whole cluster.
 //!
-//! `world` has the processes, and `operator`, `restore` and `disaster` the episodes of a run. The
-//! checks that apply at all times are in `histories`, for Raft, and in `observer`, for the cluster.
+//! `world` has the processes, and `operator`, `lasting_faults`, `restore` and `disaster` the
+//! episodes of a run. The checks that apply at all times are in `histories`, for Raft, and in
+//! `observer` and `outages`, for the cluster.
 
 mod disaster;
 mod histories;
+mod lasting_faults;
 mod observer;
 mod operator;
+mod outages;
 mod restore;
 mod simulation;
 #[cfg(test)]

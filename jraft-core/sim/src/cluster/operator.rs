@@ -1,9 +1,10 @@
 //! The episodes in which no write may be lost, and the checks after each episode.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_cluster::admin::{Admin, ClusterStatus, InitOptions};
+use jraft_cluster::admin::{Admin, ClusterStatus, GroupStatus, InitOptions, ProblemKind};
 use jraft_cluster::{ClusterClient, Error, Sharded};
 
 use super::world::{Check, Invariant, MACHINES, World, address, seeds};
@@ -23,13 +24,14 @@ impl<S: Sharded> World<S> {
             // The first episodes need no recovery, so that each run checks the user's invariants.
             match self.rng.below(if episode < 3 { 5 } else { 9 }) {
                 _ if episode == 1 => self.restore_random_backup()?,
+                _ if episode == 2 => self.lasting_faults()?,
                 0 if self.members.len() < 7 => {
                     self.inject_faults();
                     self.join();
                 }
                 0 | 1 => self.drain_random()?,
                 2 => self.wipe_random(),
-                3 => self.replace_automatically()?,
+                3 => self.lasting_faults()?,
                 4 => self.outage()?,
                 _ => self.disaster()?,
             }
@@ -49,9 +51,17 @@ impl<S: Sharded> World<S> {
     }
 
     pub(super) fn status(&mut self) -> Check<ClusterStatus> {
-        self.eventually("progress: status", 60, |world| {
-            world.admin(async |admin| admin.status().await)
-        })
+        self.eventually("progress: status", 60, Self::try_status)
+    }
+
+    /// Requests the status once, and checks that it reports each lasting outage.
+    pub(super) fn try_status(&mut self) -> Check<Result<ClusterStatus, Error>> {
+        let requested_at = self.now();
+        let result = self.admin(async |admin| admin.status().await)?;
+        if let Ok(status) = &result {
+            self.outages.check(status, requested_at)?;
+        }
+        Ok(result)
     }
 
     pub(super) fn client(&self) -> ClusterClient<S::Api> {
@@ -170,17 +180,6 @@ impl<S: Sharded> World<S> {
         self.inject_faults();
     }
 
-    /// Stops a machine until the cluster has replaced it without the operator.
-    fn replace_automatically(&mut self) -> Check {
-        self.set_replace_after(Some(Duration::from_secs(25)))?;
-        let node = self.dismiss_random();
-        self.crash(node);
-        self.inject_faults();
-        self.converge()?;
-        self.set_replace_after(None)?;
-        self.expect_drained(node)
-    }
-
     pub(super) fn set_replace_after(&mut self, time: Option<Duration>) -> Check {
         self.eventually("progress: set", 60, |world| {
             world.admin(async move |admin| admin.set_replace_after(time).await)
@@ -258,11 +257,21 @@ impl<S: Sharded> World<S> {
     fn check_converged(&self, status: &ClusterStatus) -> Result<(), String> {
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
         let replicas: usize = runtimes.map(|runtime| runtime.nodes().len()).sum();
-        let has_converged = status.is_healthy()
-            && status.is_balanced
-            && status.machines.len() == self.members.len()
-            && replicas == status.groups.len() * self.settings.replicas
-            && self.now() > self.faults_until + Duration::from_secs(3);
+        // With too few zones, that problem is permanent.
+        let has_converged =
+            status.problems.iter().all(|problem| problem.kind == ProblemKind::QuorumInZone)
+                && status.groups.iter().all(|group| self.is_spread_over_zones(group))
+                && status.is_balanced
+                && status.machines.len() == self.members.len()
+                && replicas == status.groups.len() * self.settings.replicas
+                && self.now() > self.faults_until + Duration::from_secs(3);
         if has_converged { Ok(()) } else { Err(format!("{replicas} replicas run; {status:?}")) }
+    }
+
+    fn is_spread_over_zones(&self, group: &GroupStatus) -> bool {
+        let zone_of = |node: &usize| node.checked_rem(self.zones);
+        let all: BTreeSet<_> = self.members.iter().map(zone_of).collect();
+        let hosts = self.members.iter().filter(|node| group.replicas.contains(&address(**node)));
+        hosts.map(zone_of).collect::<BTreeSet<_>>().len() == all.len().min(self.settings.replicas)
     }
 }

@@ -12,13 +12,17 @@ use crate::failure::{report_dir, test_name};
 
 /// Tests a [`Sharded`] application on a simulated cluster.
 ///
-/// A run has several *episodes*. Machines join, are drained, wiped, replaced and lost, while others
-/// crash or are cut off. An operator takes backups and recovers the cluster, and lost machines
-/// return. After each episode, the cluster must become healthy, and the invariants must hold.
+/// A run has several *episodes*. Machines join, are drained, wiped and lost, while others
+/// crash or are cut off. Links fail in one direction, machines slow down, disks hang and zones
+/// fail, while the cluster rebuilds replicas by itself. An operator takes backups and recovers the
+/// cluster, and lost machines return. After each episode, the cluster must become healthy, and the
+/// invariants must hold.
 ///
 /// Throughout the run, each shard and the placement group must also satisfy two invariants of Raft:
 /// a term has at most one leader (`election_safety`), and logs that share an entry are identical up
 /// to that entry (`log_matching`). A recovery starts a new history, to which they apply separately.
+///
+/// If a shard stays unavailable, the status must say so (`truthful_status`).
 ///
 /// With an even seed, the machines and clients use the real bolt transport on simulated TCP
 /// connections. With an odd seed, they exchange messages without encoding them, which is faster.

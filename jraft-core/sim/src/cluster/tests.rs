@@ -1,6 +1,7 @@
 //! Runs clusters whose shards record each write.
 
 mod addresses;
+mod automation;
 mod backups;
 mod more_shards;
 
@@ -254,8 +255,7 @@ fn wiped_machines_create_no_second_cluster() {
         world.set_partition(&added, /* is_cut */ true);
         (0..3).for_each(|node| world.start(node));
         world.sleep_ms(10_000, 10_000)?;
-        let error = world.admin(async |it| it.status().await)?.unwrap_err();
-        assert!(error.to_string().contains("waits for `cluster init`"));
+        assert!(world.status()?.groups.is_empty());
         world.set_partition(&added, /* is_cut */ false);
         world.sleep_ms(10_000, 10_000)?;
         let status = world.status()?;

@@ -20,6 +20,7 @@ use tokio::sync::RwLock;
 
 use super::histories::Histories;
 use super::observer::Observer;
+use super::outages::Outages;
 use crate::checks::time_rate::START_WALL_NANOS;
 use crate::executor::scheduler::Policy;
 use crate::executor::{Executor, ProcessId, panics};
@@ -116,6 +117,9 @@ pub(super) struct World<S: Sharded> {
     pub(super) clients: Arc<RwLock<()>>,
     pub(super) remote_client: Option<ClusterClient<S::Api>>,
     pub(super) observer: Observer,
+    pub(super) outages: Outages,
+    /// The machines that run for only one tick per second.
+    pub(super) slow: Vec<usize>,
     histories: Arc<Histories>,
     pub(super) losses: Vec<Loss>,
     /// What the operator has done, for the report of a violation.
@@ -172,6 +176,8 @@ impl<S: Sharded> World<S> {
             clients: Arc::default(),
             remote_client: None,
             observer: Observer::default(),
+            outages: Outages::default(),
+            slow: Vec::new(),
             losses: Vec::new(),
             steps: Vec::new(),
             faults_until: Duration::ZERO,
@@ -342,6 +348,13 @@ impl<S: Sharded> World<S> {
 
     /// Runs for one [`TICK`], and then checks the invariants that apply at all times.
     fn tick(&mut self) -> Check {
+        for node in &self.slow {
+            if self.now().subsec_millis() < TICK.subsec_millis() {
+                self.executor.resume(*node);
+            } else {
+                self.executor.pause(*node);
+            }
+        }
         let end = (self.now() + TICK).as_nanos() as u64;
         while self.executor.now() < end {
             self.executor.step(end);
@@ -359,6 +372,7 @@ impl<S: Sharded> World<S> {
                 statuses.push(status);
             }
         }
+        self.outages.observe(&statuses, Duration::from_nanos(end));
         self.observer.check(statuses.into_iter(), Duration::from_nanos(end))?;
         // This includes the panics that the library catches, such as those of a leader's task.
         self.executor.report_panic();

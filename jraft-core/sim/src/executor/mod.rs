@@ -122,7 +122,7 @@ const CALLBACK_TASKS: [&str; 2] = ["fsm", "snapshots"];
 
 /// The names of the tasks that a disk stall blocks. In production, each of these tasks runs on a
 /// thread that performs blocking I/O.
-const DISK_TASKS: [&str; 5] = ["log", "log disk", "log files", "log reader", "snapshots"];
+const DISK_TASKS: [&str; 6] = ["file", "log", "log disk", "log files", "log reader", "snapshots"];
 
 impl NodeRunState {
     /// Returns whether the task with the given ID and name cannot run.

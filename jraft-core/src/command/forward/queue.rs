@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
-use jraft_spi::ApplyTaskMode;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
+use jraft_spi::{ApplyTaskMode, RaftError, Status};
 use tokio::sync::oneshot;
 
+use crate::command::envelope;
 use crate::command::requirements::Requirements;
-use crate::command::result::AppliedReply;
+use crate::command::result::{AppliedReply, CommandResult};
 use crate::error::Error;
 use crate::node::{Charge, NodeImpl};
 use crate::sync::Mutex;
@@ -77,6 +78,25 @@ impl Command {
     /// Returns whether this member has loaded a snapshot that may include the command.
     pub(crate) fn may_be_applied(&self) -> bool {
         self.delivery == Delivery::MayBeApplied
+    }
+
+    /// Converts the result of this command's log entry to the result of the attempt that sent it.
+    ///
+    /// The group skips a command whose session it has evicted, and cannot say whether it applied an
+    /// earlier copy. This member knows whether it has sent one, and so does the client. If neither
+    /// has, the client repeats the command in a new session.
+    pub(crate) fn result_of_attempt(&self, result: CommandResult) -> CommandResult {
+        match result {
+            CommandResult::Unknown(status)
+                if status.is(RaftError::ESTALE)
+                    && envelope::has_session(&self.envelope)
+                    && !self.may_be_applied() =>
+            {
+                let message = "the group no longer stores the session of this call";
+                CommandResult::Rejected(Status::new(RaftError::ESTALE, message))
+            }
+            result => result,
+        }
     }
 
     pub(crate) fn mark_sent(&mut self) {

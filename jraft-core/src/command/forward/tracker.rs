@@ -90,6 +90,7 @@ impl Tracker {
             for AppliedCommand { number, result } in applied.commands.drain(..) {
                 // A command is missing if its caller has timed out.
                 if let Some(command) = state.remove(number) {
+                    let result = command.result_of_attempt(result);
                     results.push((command, result.into_result(|status| node.rejection(status))));
                 }
             }

@@ -102,6 +102,14 @@ impl Groups {
         self.seeds.lock().extend(seeds);
     }
 
+    fn seeds(&self) -> Vec<Endpoint> {
+        let mut seeds = self.seeds.lock().clone();
+        if let Some(cluster) = self.runtime.cluster_monitor() {
+            seeds.extend(cluster.machines());
+        }
+        seeds
+    }
+
     /// Returns the IDs of all groups that have a local node or are watched.
     fn group_ids(&self) -> BTreeSet<GroupId> {
         let nodes = self.runtime.nodes();
@@ -113,7 +121,7 @@ impl Groups {
     /// Decides what to show for a request that names `group`, or no group.
     pub(super) async fn select(&self, group: Option<&str>) -> Selection {
         let mut ids = self.group_ids();
-        let has_cluster = ids.len() > 1 || !self.seeds.lock().is_empty();
+        let has_cluster = ids.len() > 1 || !self.seeds().is_empty();
         let group = match group.map(str::parse::<GroupId>) {
             None if has_cluster => return Selection::Cluster,
             None => ids.pop_first(),
@@ -175,32 +183,28 @@ impl Groups {
         health
     }
 
+    /// Does not use the cache, which may be from before the last process was stopped.
+    pub(super) async fn restart_problems(&self) -> Vec<String> {
+        let _one_at_a_time = self.health.lock().await;
+        let inventory = self.inventory(/* group */ None).await;
+        let now = self.runtime.env().clock.now();
+        ClusterHealth::new(&inventory, now, /* previous */ None)
+            .restart_problems(/* process */ None)
+    }
+
     async fn inventory(&self, group: Option<&GroupId>) -> Inventory {
-        let local = self.local_inventory(group);
+        let local = Inventory::of_runtime(&self.runtime, group);
         let mut seeds: Vec<PeerId> = Vec::new();
         match group {
             Some(group) => {
                 seeds.extend_from_slice(self.remote_members(group).unwrap_or_default().peers())
             }
             None => {
-                seeds.extend(self.seeds.lock().iter().cloned().map(PeerId::from));
+                seeds.extend(self.seeds().into_iter().map(PeerId::from));
                 seeds.extend(self.watched.lock().values().flat_map(Configuration::peers).cloned());
             }
         }
         self.cli.discover(local, &seeds, LIST_TIMEOUT).await
-    }
-
-    /// Reads the local nodes directly, so that they are shown even if they have `disable_cli`.
-    fn local_inventory(&self, group: Option<&GroupId>) -> Inventory {
-        let mut inventory = Inventory::new(group.cloned());
-        let nodes = match group {
-            Some(group) => self.runtime.nodes_of(group),
-            None => self.runtime.nodes(),
-        };
-        for node in nodes {
-            inventory.add(node.report(), group.map(|_| node.metrics()));
-        }
-        inventory
     }
 
     /// Returns the cached diagnoses, newest first. A stale cache is refreshed in the background, so
@@ -269,7 +273,7 @@ impl Groups {
             .retain(|group, _| group.as_ref().is_none_or(|id| ids.contains(id)));
 
         for group in ids {
-            let mut inventory = self.local_inventory(Some(&group));
+            let mut inventory = Inventory::of_runtime(&self.runtime, Some(&group));
             if inventory.groups.is_empty() {
                 inventory = self.inventory(Some(&group)).await;
             }

@@ -1,9 +1,9 @@
 //! Kubernetes probes. `/livez` fails if a restart could help. `/readyz` fails if the process should
-//! not receive traffic.
+//! not receive traffic. `/startupz` fails until it has caught up after its start.
 
 use std::time::Duration;
 
-use jraft_consensus::health::report::READINESS_CHECKS;
+use jraft_consensus::health::report::CHECKS;
 use jraft_consensus::{NodeReport, Role};
 use jraft_spi::GroupId;
 use tokio::sync::oneshot;
@@ -71,18 +71,28 @@ pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Healt
     summarize(check_nodes(nodes.iter().map(Node::report).collect()))
 }
 
-/// Checks whether the process is ready in all of its groups. A rolling restart waits for this
-/// before it moves on to the next process.
+/// Checks whether the process has caught up in its groups. Outside a sharded cluster, that is also
+/// the condition for serving clients.
+pub(super) fn check_startup(runtime: &Runtime) -> Health {
+    match runtime.cluster_monitor() {
+        Some(cluster) => check_that_none("process", cluster.startup_problems()),
+        None => check_readiness(runtime),
+    }
+}
+
+/// Returns the result of a check that passes if there are no `problems`.
+pub(super) fn check_that_none(name: &str, problems: Vec<String>) -> Health {
+    if problems.is_empty() {
+        return summarize(vec![CheckResult::new(name, None)]);
+    }
+    let listed = problems.into_iter().take(MAX_LISTED_FAILURES);
+    summarize(listed.map(|problem| CheckResult::new(name, Some(problem))).collect())
+}
+
+/// Checks whether the process can serve clients. By default, it must be ready in all its groups.
 pub(super) fn check_readiness(runtime: &Runtime) -> Health {
     if let Some(problems) = runtime.custom_monitoring().readiness {
-        let problems = problems();
-        if problems.is_empty() {
-            return summarize(vec![CheckResult::new("process", None)]);
-        }
-        let listed = problems.into_iter().take(MAX_LISTED_FAILURES);
-        return summarize(
-            listed.map(|problem| CheckResult::new("process", Some(problem))).collect(),
-        );
+        return check_that_none("process", problems());
     }
 
     let nodes = runtime.nodes();
@@ -134,7 +144,7 @@ fn check_nodes(reports: Vec<NodeReport>) -> Vec<CheckResult> {
     let is_one_group = reports.iter().all(|report| report.status.group == first.status.group);
     let mut checks = Vec::new();
     for NodeReport { status, failed_checks, .. } in &reports {
-        for check in READINESS_CHECKS {
+        for check in CHECKS.into_iter().filter(|check| check.affects_readiness()) {
             let problem = failed_checks.get(&check);
             if is_one_group || (problem.is_some() && checks.len() < MAX_LISTED_FAILURES) {
                 let name = format!("{} {} {check}", status.group, status.id);

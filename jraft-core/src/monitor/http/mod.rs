@@ -1,7 +1,7 @@
 //! The status port: a read-only HTTP server for the status page, metrics and health probes.
 
-mod cluster_page;
 mod group;
+mod groups_page;
 mod health;
 mod page;
 mod port;

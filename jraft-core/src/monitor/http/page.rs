@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::admin::health::{
-    GroupHealth, Load, MemberHealth, MemberRole, UpgradeState, format_duration,
+    ClusterView, GroupHealth, Load, MemberHealth, MemberRole, UpgradeState, format_duration,
 };
+use crate::admin::problem::Verdict;
 use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");
@@ -34,7 +35,7 @@ pub(super) fn render(
     let options = group.metrics.as_ref().map(|(_, metrics)| &metrics.options);
     let body = html! {
         h1 { (group.group) }
-        p #summary aria-live="polite" .bad[!group.problems.is_empty()] { (group.summary) }
+        (summary(group.verdict, &group.summary))
         (app_versions(group.app_versions))
         (member_table(&group.members))
         (load_cards(&group.load, history))
@@ -48,6 +49,15 @@ pub(super) fn render(
         }
     };
     document(&format!("{}: {}", group.group, group.summary), html! {}, body, auto_refresh)
+}
+
+/// Renders the page of a sharded cluster.
+pub(super) fn of_cluster(cluster: &dyn ClusterView, auto_refresh: bool) -> String {
+    document(&cluster.title(), html! {}, PreEscaped(cluster.html()), auto_refresh)
+}
+
+pub(super) fn summary(verdict: Verdict, text: &str) -> Markup {
+    html! { p #summary aria-live="polite" class=(verdict.name()) { strong { (verdict) "." } " " (text) } }
 }
 
 pub(super) fn app_versions(versions: Option<UpgradeState>) -> Markup {
@@ -67,7 +77,7 @@ fn member_table(members: &[MemberHealth]) -> Markup {
                 th.number.wide scope="col" { "Round trip" }
                 th.number.wide scope="col" { "Fsync p99" }
                 th.wide scope="col" { "Version" }
-                th.number scope="col" { "App version" }
+                th.number.wide scope="col" { "App version" }
             } }
             tbody { @for member in members { (member_rows(member)) } }
         }
@@ -96,7 +106,7 @@ fn member_rows(member: &MemberHealth) -> Markup {
             td.number.wide { (micros(round_trip)) }
             td.number.wide { (micros(member.fsync_p99_us)) }
             td.wide { (member.version.as_deref().unwrap_or_default()) }
-            td.number { @if let Some(version) = member.app_version { (version) } }
+            td.number.wide { @if let Some(version) = member.app_version { (version) } }
         }
         @for warning in &member.warnings { tr { td.warning colspan="8" { (warning) } } }
     }
@@ -157,11 +167,11 @@ pub(super) fn document(title: &str, header: Markup, body: Markup, auto_refresh: 
             }
             body {
                 (header)
-                main #live { (body) }
                 p #age role="status" hidden {}
+                main #live { (body) }
                 footer {
                     "jraft " (env!("CARGO_PKG_VERSION"))
-                    " · " a href="./" { "all groups" }
+                    " · " a href="./" { "overview" }
                     " · " a href="metrics" { "metrics" }
                     " · " a href="status.json" { "JSON" }
                     " · " a href="readyz" { "checks" }

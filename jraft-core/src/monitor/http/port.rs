@@ -58,14 +58,15 @@ impl Runtime {
     /// | - | - |
     /// | `/` | Status page for browsers |
     /// | `/metrics` | Prometheus metrics |
-    /// | `/livez`, `/readyz` | Kubernetes liveness and readiness probes |
+    /// | `/livez`, `/readyz`, `/startupz` | Kubernetes liveness, readiness and startup probes |
+    /// | `/restartz` | 200 if any one process can be stopped without the loss of a quorum |
     /// | `/status.json` | The status as JSON |
     ///
-    /// With several groups, the page and the JSON summarize all of them. Add `?group=NAME` to any
-    /// path except `/livez` to select one. The response is 404 if there is no such group. A process
-    /// without groups is not ready, because it may still be recovering them. Neither is one whose
-    /// data directory stores a group that is not running. Nodes that were removed from their groups
-    /// do not count.
+    /// With several groups, the page and the JSON summarize all of them. Add `?group=NAME` to
+    /// these, to `/metrics` or to `/readyz` to select one. The response is 404 if there is no such
+    /// group. A process without groups is not ready, because it may still be recovering them.
+    /// Neither is one whose data directory stores a group that is not running. Nodes that were
+    /// removed from their groups do not count.
     ///
     /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
     /// The server does not authenticate clients. Start it before the groups, so that the probes
@@ -104,7 +105,7 @@ impl Runtime {
     ///
     /// Serves the same paths as [`Self::serve_status`]. Clients, including browsers and Prometheus,
     /// must present a member or admin certificate. Kubernetes probes cannot present one, so
-    /// `/livez` and `/readyz` also answer clients without a certificate, but omit the details.
+    /// those three paths also answer clients without a certificate, but omit the details.
     ///
     /// # Errors
     ///

@@ -14,11 +14,13 @@ use jraft_spi::env::MonoTime;
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use super::cluster_page;
 use super::group::{Groups, Selection};
-use super::health::{Health, check_group_readiness, check_liveness, check_readiness};
+use super::groups_page;
+use super::health::{
+    Health, check_group_readiness, check_liveness, check_readiness, check_startup, check_that_none,
+};
 use super::page;
-use crate::admin::health::ClusterHealth;
+use crate::admin::health::{ClusterHealth, ClusterView};
 use crate::sync::Mutex;
 
 /// The state that all requests share.
@@ -62,6 +64,7 @@ impl Reply {
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
+const JSON: &str = "application/json";
 const PROMETHEUS: &str = "text/plain; version=0.0.4";
 
 impl Routes {
@@ -132,11 +135,15 @@ impl Routes {
             "/" => self.on_worker(|routes| async move { routes.page(&query).await }).await,
             "/page.css" => Reply::ok("text/css; charset=utf-8", page::STYLE),
             "/page.js" => Reply::ok("text/javascript; charset=utf-8", page::SCRIPT),
-            "/metrics" => self.on_worker(|routes| async move { routes.metrics(&query) }).await,
+            "/metrics" => {
+                self.on_worker(|routes| async move { routes.metrics(&query).await }).await
+            }
             "/status.json" => {
                 self.on_worker(|routes| async move { routes.json(&query).await }).await
             }
             "/livez" => Reply::for_probe(check_liveness(runtime).await),
+            "/startupz" => Reply::for_probe(check_startup(runtime)),
+            "/restartz" => self.on_worker(|routes| async move { routes.restart().await }).await,
             "/readyz" | "/health" => match self.local_group(&query) {
                 Ok(Some(group)) => Reply::for_probe(check_group_readiness(runtime, &group)),
                 Ok(None) => Reply::for_probe(check_readiness(runtime)),
@@ -144,7 +151,8 @@ impl Routes {
             },
             _ => Reply::error(
                 StatusCode::NOT_FOUND,
-                "not found: the paths are /, /metrics, /status.json, /livez and /readyz",
+                "not found: the paths are /, /metrics, /status.json, /livez, /readyz, /startupz and \
+                 /restartz",
             ),
         }
     }
@@ -196,7 +204,22 @@ impl Routes {
         }
     }
 
-    fn metrics(&self, query: &Query) -> Reply {
+    /// Returns the state of the sharded cluster, unless there is none or the query selects a group.
+    async fn cluster_view(&self, query: &Query) -> Option<Arc<dyn ClusterView>> {
+        let cluster = self.groups.runtime.cluster_monitor().filter(|_| query.group().is_none())?;
+        Some(cluster.view().await)
+    }
+
+    /// Checks whether any one process can be stopped without the loss of a quorum.
+    async fn restart(&self) -> Reply {
+        let problems = match self.groups.runtime.cluster_monitor() {
+            Some(cluster) => cluster.restart_problems().await,
+            None => self.groups.restart_problems().await,
+        };
+        Reply::for_probe(check_that_none("restart", problems))
+    }
+
+    async fn metrics(&self, query: &Query) -> Reply {
         let runtime = &self.groups.runtime;
         match self.local_group(query) {
             Ok(Some(group)) => return Reply::ok(PROMETHEUS, runtime.prometheus_text_of(&group)),
@@ -204,6 +227,8 @@ impl Routes {
             Err(reply) => return reply,
         }
 
+        // The metrics of a cluster are read from its latest view.
+        self.cluster_view(query).await;
         let now = runtime.env().clock.now();
         let mut cache = self.cached_metrics.lock();
         if let Some(cached) = &*cache
@@ -218,6 +243,9 @@ impl Routes {
 
     async fn page(&self, query: &Query) -> Reply {
         let auto_refresh = query.auto_refresh();
+        if let Some(cluster) = self.cluster_view(query).await {
+            return Reply::ok(HTML, page::of_cluster(&*cluster, auto_refresh));
+        }
         let html = match self.groups.select(query.group()).await {
             Selection::Nothing if query.group().is_some() => {
                 let body = page::no_nodes(query.group(), auto_refresh);
@@ -230,19 +258,23 @@ impl Routes {
                 let history = self.groups.history(&group);
                 match health.groups.first() {
                     Some(group) => page::render(group, &diagnoses, &history, auto_refresh),
-                    None => cluster_page::render(&health, /* search */ "", auto_refresh),
+                    None => groups_page::render(&health, /* search */ "", auto_refresh),
                 }
             }
             Selection::Cluster => {
                 let health = self.groups.health(/* group */ None).await;
-                cluster_page::render(&health, query.search(), auto_refresh)
+                groups_page::render(&health, query.search(), auto_refresh)
             }
         };
         Reply::ok(HTML, html)
     }
 
-    /// Returns what `jraft-admin status --json` prints, for at most 50 groups.
+    /// Returns what `jraft-admin status --json` prints. Outside a sharded cluster, it lists at most
+    /// 50 groups.
     async fn json(&self, query: &Query) -> Reply {
+        if let Some(cluster) = self.cluster_view(query).await {
+            return Reply::ok(JSON, cluster.json());
+        }
         let group = match self.groups.select(query.group()).await {
             Selection::Nothing if query.group().is_some() => return no_such_group(),
             Selection::Nothing | Selection::Cluster => None,
@@ -250,12 +282,12 @@ impl Routes {
         };
         let mut health = ClusterHealth::clone(&*self.groups.health(group.as_ref()).await);
         health.groups.retain(|listed| listed.group.as_str().contains(query.search()));
-        health.groups.truncate(cluster_page::MAX_LISTED_GROUPS);
+        health.groups.truncate(groups_page::MAX_LISTED_GROUPS);
         let mut body = json!(health);
         if let Some(group) = group {
             body["leader_changes"] = json!(self.groups.diagnoses(&group));
         }
-        Reply::ok("application/json", format!("{body}\n"))
+        Reply::ok(JSON, format!("{body}\n"))
     }
 }
 
@@ -265,7 +297,7 @@ fn no_such_group() -> Reply {
 
 /// Returns whether the request is a health probe, which needs no certificate.
 pub(super) fn is_probe(request: &Request<Incoming>) -> bool {
-    matches!(request.uri().path(), "/livez" | "/readyz" | "/health")
+    matches!(request.uri().path(), "/livez" | "/readyz" | "/startupz" | "/health")
 }
 
 /// Security headers. They make the browser block scripts and resources from other origins, even if

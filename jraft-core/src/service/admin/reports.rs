@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_consensus::{NodeMetrics, NodeReport};
 use jraft_spi::identity::Access;
@@ -30,6 +31,8 @@ pub(crate) struct PageRequest {
     pub(crate) group: Option<GroupId>,
     /// The last node of the previous page.
     pub(crate) after: Option<NodeKey>,
+    /// Requests only [`Page::process`].
+    pub(crate) omits_nodes: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -40,20 +43,40 @@ pub(crate) struct Page {
     pub(crate) has_more: bool,
     /// The number of selected nodes that no page lists, because they have `disable_cli`.
     pub(crate) hidden: usize,
+    pub(crate) process: ProcessReport,
 }
 
+/// What the nodes of a process have in common.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct ProcessReport {
+    /// Whether the process is a machine of a sharded cluster.
+    pub is_machine: bool,
+    /// The time until its TLS certificate expires, if it has one.
+    pub certificate_valid_for: Option<Duration>,
+    /// The age of its oldest incomplete disk write.
+    pub disk_stall: Duration,
+}
+
+pub(in crate::service) type ReadProcess = Arc<dyn Fn() -> ProcessReport + Send + Sync>;
+
 /// The nodes that use one listener.
-#[derive(Default)]
-pub(in crate::service) struct PortNodes(Mutex<BTreeMap<NodeKey, Node>>);
+pub(in crate::service) struct PortNodes {
+    nodes: Mutex<BTreeMap<NodeKey, Node>>,
+    read_process: ReadProcess,
+}
 
 impl PortNodes {
+    pub(in crate::service) fn new(read_process: ReadProcess) -> Self {
+        Self { nodes: Mutex::default(), read_process }
+    }
+
     pub(in crate::service) fn add(&self, node: &Node) {
-        self.0.lock().insert(key(node), node.clone());
+        self.nodes.lock().insert(key(node), node.clone());
     }
 
     /// Removes `node`, but not a newer node with the same ID that started while `node` stopped.
     pub(in crate::service) fn remove(&self, node: &Node) {
-        let mut nodes = self.0.lock();
+        let mut nodes = self.nodes.lock();
         let key = key(node);
         if nodes.get(&key).is_some_and(|added| Arc::ptr_eq(added.inner(), node.inner())) {
             nodes.remove(&key);
@@ -61,10 +84,15 @@ impl PortNodes {
     }
 
     fn respond(&self, body: &[u8]) -> Result<UserMessage, Status> {
-        let PageRequest { group, after } = decode(body)?;
+        let PageRequest { group, after, omits_nodes } = decode(body)?;
+        let process = (self.read_process)();
+        if omits_nodes {
+            return encode(REPORTS_RPC, &Page { process, ..Page::default() });
+        }
+
         let is_selected = |node: &&Node| group.as_ref().is_none_or(|group| node.group() == group);
         let is_listed = |node: &&Node| !node.options().disable_cli;
-        let all = self.0.lock();
+        let all = self.nodes.lock();
         let selected = || all.values().filter(is_selected);
         let hidden = selected().filter(|node| !is_listed(node)).count();
         // An empty list would mean that the process runs none of the groups.
@@ -85,6 +113,7 @@ impl PortNodes {
             nodes: nodes.iter().take(MAX_PAGE_NODES).map(read).collect(),
             has_more: nodes.len() > MAX_PAGE_NODES,
             hidden,
+            process,
         };
         // Halve the page until it fits into a response.
         loop {

@@ -5,16 +5,23 @@
 
 use std::fmt::{Arguments, Write as _};
 use std::io::Write as _;
+use std::time::SystemTime;
 
 use log::LevelFilter;
 use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
 use slog_stdlog::StdLog;
 
-pub(in crate::service) fn default_logger() -> Logger {
-    Logger::root(DefaultLogger, o!())
+/// Returns the logger that a [`Runtime`](crate::Runtime) has unless it is given another.
+///
+/// It forwards to the `log` crate. If that has no logger, it writes the lines at `level` and above
+/// to standard error, each with its time in UTC.
+pub fn default_logger(level: Level) -> Logger {
+    Logger::root(DefaultLogger { level }, o!())
 }
 
-struct DefaultLogger;
+struct DefaultLogger {
+    level: Level,
+}
 
 impl Drain for DefaultLogger {
     type Ok = ();
@@ -25,8 +32,9 @@ impl Drain for DefaultLogger {
         // library, an application must therefore install a logger that discards everything.
         if log::max_level() != LevelFilter::Off {
             drop(StdLog.log(record, values));
-        } else if record.level().is_at_least(Level::Warning) {
-            write_to_stderr(&format_line(record, values));
+        } else if record.level().is_at_least(self.level) {
+            #[expect(clippy::disallowed_methods, reason = "a simulator has its own logger")]
+            write_to_stderr(&format_line(SystemTime::now(), record, values));
         }
         Ok(())
     }
@@ -42,10 +50,11 @@ fn write_to_stderr(line: &str) {
     }
 }
 
-/// Formats a record like `StdLog`.
-fn format_line(record: &Record<'_>, values: &OwnedKVList) -> String {
-    let mut text =
-        LineSerializer(format!("jraft {}: {}", record.level().as_short_str(), record.msg()));
+/// Formats the fields of a record like `StdLog`.
+fn format_line(time: SystemTime, record: &Record<'_>, values: &OwnedKVList) -> String {
+    let time = humantime::format_rfc3339_millis(time.max(SystemTime::UNIX_EPOCH));
+    let level = record.level().as_short_str();
+    let mut text = LineSerializer(format!("{time} jraft {level}: {}", record.msg()));
     // Writing to a string never fails.
     drop(record.kv().serialize(record, &mut text));
     drop(values.serialize(record, &mut text));
@@ -74,16 +83,20 @@ mod tests {
         type Err = Never;
 
         fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-            self.0.send(format_line(record, values)).expect("the receiver must be alive");
+            let line = format_line(SystemTime::UNIX_EPOCH, record, values);
+            self.0.send(line).expect("the receiver must be alive");
             Ok(())
         }
     }
 
     #[test]
-    fn line_includes_level_and_fields() {
+    fn line_includes_time_level_and_fields() {
         let (sender, receiver) = channel();
         let log = Logger::root(ChannelDrain(sender), o!("node" => "a:1"));
         slog::warn!(log, "no leader"; "term" => 5);
-        assert_eq!(receiver.recv().unwrap(), "jraft WARN: no leader, term: 5, node: a:1\n");
+        assert_eq!(
+            receiver.recv().unwrap(),
+            "1970-01-01T00:00:00.000Z jraft WARN: no leader, term: 5, node: a:1\n"
+        );
     }
 }

@@ -13,6 +13,7 @@ use jraft_spi::GroupId;
 use jraft_spi::env::{Env, MonoTime};
 use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
 
+use super::details::Details;
 use crate::sync::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(10);
@@ -48,6 +49,7 @@ impl Serializer for PeerField {
 /// The warnings and errors that the groups of a runtime have logged recently.
 pub(in crate::service) struct Repeats {
     env: Env,
+    pub(in crate::service) details: Details,
     windows: Mutex<BTreeMap<LineKey, Window>>,
 }
 
@@ -65,8 +67,8 @@ struct Example {
 }
 
 impl Repeats {
-    pub(in crate::service) fn new(env: &Env) -> Arc<Self> {
-        Arc::new(Self { env: env.clone(), windows: Mutex::default() })
+    pub(in crate::service) fn new(env: &Env, details: Details) -> Arc<Self> {
+        Arc::new(Self { env: env.clone(), details, windows: Mutex::default() })
     }
 
     /// Returns the logger for a node of `group`, which writes to the runtime's logger.
@@ -107,7 +109,8 @@ impl Repeats {
             suppressed_groups: BTreeSet::new(),
             example: None,
         });
-        if window.logging_groups.len() < MAX_LOGGING_GROUPS {
+        let max_groups = if self.details.are_hidden() { 1 } else { MAX_LOGGING_GROUPS };
+        if window.logging_groups.len() < max_groups {
             window.logging_groups.insert(group.clone());
         }
         if window.logging_groups.contains(group) {
@@ -170,7 +173,9 @@ impl Drain for GroupDrain {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        if record.level().is_at_least(Level::Warning) && !self.repeats.admit(&self.group, record) {
+        let is_warning =
+            record.level().is_at_least(Level::Warning) && !self.repeats.details.hides(record);
+        if is_warning && !self.repeats.admit(&self.group, record) {
             return Ok(());
         }
         Drain::log(&self.repeats.env.log, record, values)
@@ -189,7 +194,7 @@ mod tests {
             let lines = Arc::new(Mutex::new(Vec::new()));
             let sink = Arc::clone(&lines);
             let runtime = runtime_with_log(callback_logger(move |line| sink.lock().push(line)));
-            let repeats = Repeats::new(&runtime.env());
+            let repeats = Repeats::new(&runtime.env(), Details::default());
             let warn = |number: usize, peer: &str| {
                 let log = repeats.group_logger(&format!("g{number}").parse().unwrap());
                 slog::warn!(log, "g{}: no response for {} ms", number, number; "peer" => peer);

@@ -81,6 +81,22 @@ impl Runtime {
         receiver
     }
 
+    /// Declares the addresses that identify the machines of a sharded cluster, and which of them is
+    /// this process. A connection to one of them is closed if it reaches another machine.
+    #[cfg(feature = "bolt")]
+    #[doc(hidden)]
+    pub fn set_machine_names(
+        &self,
+        own: Option<&Endpoint>,
+        all: std::collections::BTreeSet<Endpoint>,
+    ) {
+        let names = &self.inner.net.member_names;
+        if let Some(own) = own {
+            names.add_local(own);
+        }
+        names.set_remote(all);
+    }
+
     /// Registers an async handler for the application request `name` on all ports of this runtime.
     ///
     /// Unlike a handler of [`RaftGroupService::on_request`](crate::RaftGroupService::on_request),

@@ -14,7 +14,7 @@ use tokio::sync::Mutex;
 use crate::node::{Node, NodeManager};
 use crate::service::admin::backup::BackupProcessor;
 use crate::service::admin::records::RecordsProcessor;
-use crate::service::admin::reports::PortNodes;
+use crate::service::admin::reports::{PortNodes, ReadProcess};
 use crate::service::error::StartError;
 use crate::service::processors::Registry;
 
@@ -22,6 +22,7 @@ use crate::service::processors::Registry;
 pub(in crate::service) struct Listeners {
     ports: Mutex<BTreeMap<Endpoint, Port>>,
     manager: Arc<NodeManager>,
+    read_process: ReadProcess,
     /// The processors of `Runtime::on_request`, which every port serves.
     shared: Arc<Registry>,
     /// The registry of each port, for callers that cannot wait for `ports`.
@@ -76,10 +77,11 @@ fn listener_address(ports: &BTreeMap<Endpoint, Port>, endpoint: &Endpoint) -> En
 }
 
 impl Listeners {
-    pub(in crate::service) fn new(manager: Arc<NodeManager>) -> Self {
+    pub(in crate::service) fn new(manager: Arc<NodeManager>, read_process: ReadProcess) -> Self {
         Self {
             ports: Mutex::default(),
             manager,
+            read_process,
             shared: Arc::default(),
             registries: Default::default(),
         }
@@ -135,7 +137,7 @@ impl Listeners {
         };
 
         let registry = Arc::new(Registry::with_shared(&self.shared));
-        let nodes = Arc::<PortNodes>::default();
+        let nodes = Arc::new(PortNodes::new(Arc::clone(&self.read_process)));
         let records = RecordsProcessor(Arc::clone(&self.manager));
         let backups = BackupProcessor::new(Arc::clone(&self.manager));
         let admin: [Arc<dyn UserProcessor>; 3] =

@@ -16,6 +16,7 @@ use jraft_spi::{Endpoint, GroupId, RuntimeOptions};
 use super::admin::balance::spawn_rebalancer;
 use super::error::StartError;
 use super::logging::default_logger::default_logger;
+use super::logging::details::Details;
 use super::logging::logger::{LogThread, catch_logger_panics};
 use super::logging::repeats::Repeats;
 use super::runtime::listeners::Listeners;
@@ -101,6 +102,7 @@ pub enum MetricsLevel {
 pub struct RuntimeBuilder {
     loops: usize,
     logger: Option<slog::Logger>,
+    log_level: Option<slog::Level>,
     env: Option<Env>,
     pub(super) net: NetSettings,
     options: RuntimeOptions,
@@ -180,6 +182,13 @@ impl RuntimeBuilder {
         self
     }
 
+    /// Sets the lowest level that the [default logger](crate::default_logger) writes to standard
+    /// error. Default: `Warning`. It has no effect on any other logger.
+    pub const fn log_level(mut self, level: slog::Level) -> Self {
+        self.log_level = Some(level);
+        self
+    }
+
     /// Runs everything as tasks of `env` instead of spawning threads. Intended for simulators.
     pub fn env(mut self, env: Env) -> Self {
         self.env = Some(env);
@@ -235,11 +244,14 @@ impl RuntimeBuilder {
     pub fn build(self) -> Result<Runtime, StartError> {
         self.options.validate()?;
         let limits = ProcessLimits::new(self.limits);
+        let details = Details::default();
         let (loops, log) = match self.env {
             Some(env) => (vec![Loop::new(env, &limits)], None),
             None => {
                 let log_thread = LogThread::start()?;
-                let log = log_thread.wrap_logger(self.logger.unwrap_or_else(default_logger));
+                let level = self.log_level.unwrap_or(slog::Level::Warning);
+                let logger = self.logger.unwrap_or_else(|| default_logger(level));
+                let log = details.filter(log_thread.wrap_logger(logger));
                 let loops = (0..self.loops.max(1)).map(|number| Loop::start(number, &log, &limits));
                 (loops.collect::<Result<_, _>>()?, Some(log_thread))
             }
@@ -250,13 +262,14 @@ impl RuntimeBuilder {
             spawn_rebalancer(&loops[0].env, &manager, interval);
         }
         let loop_envs = loops.iter().map(|event_loop| event_loop.env.clone()).collect();
-        let inner = Inner {
-            repeats: Repeats::new(&loops[0].env),
-            net: self.net.build(loop_envs, &self.options)?,
+        let net = self.net.build(loop_envs, &self.options)?;
+        let inner = Arc::new_cyclic(|inner| Inner {
+            repeats: Repeats::new(&loops[0].env, details),
+            net,
             options: self.options,
             loops,
             next_loop_index: AtomicUsize::new(0),
-            listeners: Listeners::new(Arc::clone(&manager)),
+            listeners: Listeners::new(Arc::clone(&manager), monitoring::process_reader(inner)),
             manager,
             #[cfg(feature = "wal")]
             directories: self.directories,
@@ -267,8 +280,8 @@ impl RuntimeBuilder {
             metrics: self.metrics,
             monitoring: Mutex::default(),
             log,
-        };
-        Ok(Runtime { inner: Arc::new(inner) })
+        });
+        Ok(Runtime { inner })
     }
 }
 
@@ -470,7 +483,7 @@ mod hosting;
 pub(crate) mod listeners;
 pub(crate) mod loop_watchdog;
 pub(super) mod members;
-mod monitoring;
+pub(super) mod monitoring;
 pub(crate) mod net;
 pub(crate) mod os_env;
 mod pool;

@@ -1,11 +1,15 @@
-//! What a layer above the groups adds to the metrics and the readiness of its process.
+//! What a layer above the groups adds to the metrics, the probes and the page of its process.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use jraft_spi::Endpoint;
+use jraft_spi::env::BoxFuture;
 use jraft_spi::metrics::Samples;
 
-use super::Runtime;
+use super::{Inner, Runtime};
+use crate::service::admin::reports::{ProcessReport, ReadProcess};
 
 type Callback<T> = Arc<dyn Fn() -> T + Send + Sync>;
 
@@ -14,6 +18,35 @@ pub(crate) struct CustomMonitoring {
     /// The metrics by name.
     pub(crate) metrics: BTreeMap<&'static str, CustomMetric>,
     pub(crate) readiness: Option<Callback<Vec<String>>>,
+    /// The monitor holds the runtime, so a strong reference would keep both alive forever.
+    pub(crate) cluster: Option<Weak<dyn ClusterMonitor>>,
+}
+
+/// Lets the status port show a sharded cluster instead of a list of groups.
+pub trait ClusterMonitor: Send + Sync {
+    /// Assesses the cluster, unless that was done recently. This also updates its metrics.
+    fn view(&self) -> BoxFuture<'_, Arc<dyn ClusterView>>;
+
+    /// Returns the addresses of its machines.
+    fn machines(&self) -> Vec<Endpoint>;
+
+    /// Returns why `/startupz` fails, or nothing.
+    fn startup_problems(&self) -> Vec<String>;
+
+    /// Returns why `/restartz` fails, or nothing. The assessment starts after this call.
+    fn restart_problems(&self) -> BoxFuture<'_, Vec<String>>;
+}
+
+/// The state of a sharded cluster at one moment.
+pub trait ClusterView: Send + Sync {
+    /// Returns the title of the page, as plain text.
+    fn title(&self) -> String;
+
+    /// Returns the HTML of the page's main element.
+    fn html(&self) -> String;
+
+    /// Returns the response to `/status.json`.
+    fn json(&self) -> String;
 }
 
 #[derive(Clone)]
@@ -41,7 +74,44 @@ impl Runtime {
         self.inner.monitoring.lock().readiness = Some(Arc::new(problems));
     }
 
+    /// Makes the status port and the log describe a sharded cluster, and not its single groups.
+    #[doc(hidden)]
+    pub fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>) {
+        self.inner.repeats.details.hide();
+        self.inner.monitoring.lock().cluster = Some(monitor);
+    }
+
+    /// Returns what the nodes of this process have in common.
+    #[doc(hidden)]
+    pub fn process_report(&self) -> ProcessReport {
+        let env = self.env();
+        let now = env.clock.now();
+        let nodes = self.nodes();
+        let stalls = nodes.iter().map(|node| node.inner().storage.log.metrics.stall_time(now));
+        let valid_for =
+            |expiry: u64| Duration::from_secs(expiry.saturating_sub(env.wall_ms() / 1000));
+        let is_machine = self.inner.monitoring.lock().cluster.is_some();
+        ProcessReport {
+            is_machine,
+            certificate_valid_for: self.inner.net.certificate_expiry().map(valid_for),
+            disk_stall: stalls.max().unwrap_or_default(),
+        }
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn cluster_monitor(&self) -> Option<Arc<dyn ClusterMonitor>> {
+        self.inner.monitoring.lock().cluster.as_ref()?.upgrade()
+    }
+
     pub(crate) fn custom_monitoring(&self) -> CustomMonitoring {
         self.inner.monitoring.lock().clone()
     }
+}
+
+/// Returns the function with which the ports of a runtime read its report.
+pub(super) fn process_reader(inner: &Weak<Inner>) -> ReadProcess {
+    let inner = Weak::clone(inner);
+    Arc::new(move || {
+        inner.upgrade().map(|inner| Runtime { inner }.process_report()).unwrap_or_default()
+    })
 }

@@ -72,6 +72,8 @@ impl NetSettings {
             member_hosts: Mutex::default(),
             #[cfg(feature = "bolt")]
             observed_addrs: jraft_rpc::internal::ObservedAddrs::default(),
+            #[cfg(feature = "bolt")]
+            member_names: jraft_rpc::internal::MemberNames::default(),
             member_clients: Mutex::default(),
         })
     }
@@ -93,6 +95,8 @@ pub(in crate::service) struct SharedNet {
     /// stale.
     #[cfg(feature = "bolt")]
     observed_addrs: jraft_rpc::internal::ObservedAddrs,
+    #[cfg(feature = "bolt")]
+    pub(super) member_names: jraft_rpc::internal::MemberNames,
     /// The clients of the nodes. Each closes its connections when its last node is dropped.
     member_clients: Mutex<Vec<(ClientKey, Weak<dyn RaftClientService>)>>,
 }
@@ -120,7 +124,8 @@ impl SharedNet {
                     net,
                     self.options.clone(),
                 );
-                Arc::new(bolt.with_observed_addrs(&self.observed_addrs).with_loops(&self.loops))
+                let bolt = bolt.with_observed_addrs(&self.observed_addrs);
+                Arc::new(bolt.with_member_names(&self.member_names).with_loops(&self.loops))
             }
             Transport::Memory(network) => network.factory(env),
             Transport::Factory(factory) => Arc::clone(factory),
@@ -130,6 +135,14 @@ impl SharedNet {
     pub(super) fn own_identity(&self) -> Option<Arc<Identity>> {
         #[cfg(feature = "tls")]
         return self.tls.as_ref().map(|tls| tls.own_identity());
+        #[cfg(not(feature = "tls"))]
+        None
+    }
+
+    /// Returns when the certificate of this process expires, in Unix seconds.
+    pub(super) fn certificate_expiry(&self) -> Option<u64> {
+        #[cfg(feature = "tls")]
+        return self.tls.as_ref().map(|tls| tls.expiry());
         #[cfg(not(feature = "tls"))]
         None
     }
@@ -154,7 +167,7 @@ impl SharedNet {
         if let Some(client) = matching.find_map(|(_, client)| client.upgrade()) {
             return client;
         }
-        let client = self.factory(&event_loop.env).client();
+        let client = self.factory(&event_loop.env).member_client(endpoint);
         clients.push((key, Arc::downgrade(&client)));
         client
     }

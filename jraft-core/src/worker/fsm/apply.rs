@@ -214,7 +214,7 @@ impl FsmWorker {
             let rolled_back = entries.rolled_back(&error) as u64;
             let cause = entries.describe(&error);
             applied = LogIndex(yielded.0.saturating_sub(rolled_back)).max(published);
-            halted = Some(self.halted_at_entry(applied.next(), &cause));
+            halted = Some(Self::halted_at_entry(applied.next(), &cause));
         }
         self.publish_applied(applied);
 

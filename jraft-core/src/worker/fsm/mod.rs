@@ -295,19 +295,9 @@ impl FsmWorker {
         self.error = Some(status);
     }
 
-    /// Describes a halt at `index`, with the ways to recover from it.
-    pub(super) fn halted_at_entry(&self, index: LogIndex, cause: &str) -> Halted {
-        let reset = if self.positions.is_on_disk {
-            // With its log, the member could replay the entry and halt again.
-            "without its data for this group, and with an empty database"
-        } else {
-            "without its data for this group"
-        };
-        let text = format!(
-            "the state machine has halted at entry {index}: {cause}. Restart this member with a \
-             fixed binary. If the leader runs the same binary as this member, has applied the \
-             entry and has not halted, you can instead restart this member {reset}"
-        );
+    /// Describes a halt at `index`. Callers receive this text, so it has no advice for operators.
+    pub(super) fn halted_at_entry(index: LogIndex, cause: &str) -> Halted {
+        let text = format!("the state machine has halted at entry {index}: {cause}");
         Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))
     }
 

@@ -58,7 +58,7 @@ impl FsmWorker {
             "the database holds {expected}, but the group's log has {actual}, so they are from \
              different histories"
         );
-        let halted = self.halted_at_entry(id.index, &cause);
+        let halted = Self::halted_at_entry(id.index, &cause);
         let reason = halted.reason.clone();
         self.halt(halted);
         Err(reason)

@@ -152,7 +152,7 @@ impl FsmWorker {
         } else {
             // The snapshot came from the leader and is already stored. The state machine halts, but
             // the node keeps replicating the entries that follow the snapshot.
-            self.halt(self.halted_at_entry(last.index, &cause));
+            self.halt(Self::halted_at_entry(last.index, &cause));
             self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
         }
         self.resolve_orphans_and_applied_callbacks();

@@ -59,7 +59,7 @@ impl FsmWorker {
                 return Err(import_error(&error));
             }
             let cause = format!("cannot load the snapshot up to {}: {error}", last.id);
-            self.halt(self.halted_at_entry(last.id.index, &cause));
+            self.halt(Self::halted_at_entry(last.id.index, &cause));
             self.resolve_orphans_and_applied_callbacks();
         }
         io::copy(input, &mut io::sink()).map(drop).map_err(|error| import_error(&error))

@@ -84,12 +84,16 @@ impl LogCounters {
         is_due
     }
 
-    pub(crate) fn add_to(&self, now: MonoTime, metrics: &mut LogMetrics) {
+    /// Returns the age of the oldest incomplete write.
+    pub(crate) fn stall_time(&self, now: MonoTime) -> Duration {
         let start_times = [self.unsynced_since.get(), self.syncing_since.get()];
         let oldest_nanos = start_times.into_iter().filter(|nanos| *nanos > 0).min();
         let oldest = oldest_nanos.map(MonoTime::from_nanos);
-        let stall_time = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
-        metrics.disk_stall_ms = in_millis(stall_time);
+        oldest.map_or(Duration::ZERO, |oldest| now.since(oldest))
+    }
+
+    pub(crate) fn add_to(&self, now: MonoTime, metrics: &mut LogMetrics) {
+        metrics.disk_stall_ms = in_millis(self.stall_time(now));
         metrics.fsync = self.sync.snapshot();
         metrics.meta_fsync = self.meta_fsync.snapshot();
         metrics.written_entries = self.entries.get();

@@ -188,7 +188,7 @@ Run a load, and kill a process meanwhile. The client sees no error:
 Add a machine, and remove it again. With `demo --shards 16`, you can watch shards move
 (`cargo install --locked --path jraft-core/admin` provides jraft-admin):
   {program} serve --data {dir}/4 --listen {new_clients} --raft {new_raft} --seeds {raft}
-  jraft-admin {raft} cluster status
+  jraft-admin {raft} status
   jraft-admin {raft} cluster drain {new_raft}
 
 Ctrl-C stops the cluster and deletes its data."

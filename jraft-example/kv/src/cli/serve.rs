@@ -1,12 +1,11 @@
 //! Runs one machine: opens its ports and storage, serves until it must stop, and shuts down.
 
-use std::io::{self, IsTerminal};
-use std::sync::{Arc, Mutex};
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_cluster::cli::shutdown_signal;
-use jraft_core::Runtime;
-use slog::{Drain, Level, Logger, o};
+use jraft_core::{Runtime, default_logger};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -24,18 +23,13 @@ const CLIENT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let config = args.frontend_config()?;
     let signal = shutdown_signal()?;
-    // Each group logs its elections, which would flood a terminal.
-    let level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
-    let runtime = Runtime::builder().logger(logger(level)).log_memory_bytes(LOG_MEMORY_BYTES);
-    let (builder, status) = args.machine.builder("kv", runtime, args.node_options()).await?;
-    if let Some(port) = &status {
-        say(format_args!("status page at {}", port.url()));
-    }
+    let runtime = Runtime::builder().log_memory_bytes(LOG_MEMORY_BYTES);
+    let (builder, _status) = args.machine.builder("kv", runtime, args.node_options()).await?;
     let listener = TcpListener::bind(args.listen.to_string()).await;
     let listener =
         listener.map_err(|error| format!("cannot listen on {}: {error}", args.listen))?;
 
-    let server = Arc::new(Server::new(config, logger(Level::Info)));
+    let server = Arc::new(Server::new(config, default_logger(args.machine.log_level)));
     let (stop_clients, stopped) = oneshot::channel::<()>();
     let stopped = async { drop(stopped.await) };
     let clients = tokio::spawn(frontend::serve(Arc::clone(&server), listener, stopped));
@@ -57,12 +51,6 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     drop(timeout(CLIENT_SHUTDOWN_TIMEOUT, clients).await);
     let Some(cluster) = cluster else { return Ok(()) };
     Ok(cluster.shutdown().await?)
-}
-
-fn logger(level: Level) -> Logger {
-    let lines =
-        slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(io::stderr())).build();
-    Logger::root(slog::LevelFilter::new(Mutex::new(lines), level).ignore_res(), o!())
 }
 
 async fn stdin_closed() {

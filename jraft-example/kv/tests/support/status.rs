@@ -1,4 +1,4 @@
-//! The state of a cluster, according to `cluster status` and according to the Raft groups.
+//! The state of a cluster, according to `status` and according to the Raft groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 

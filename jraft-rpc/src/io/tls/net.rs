@@ -82,6 +82,11 @@ impl TlsNet {
         Arc::clone(&self.shared.active_config().own_identity)
     }
 
+    /// Returns when the certificate chain of this process expires, in Unix seconds.
+    pub fn expiry(&self) -> u64 {
+        self.shared.active_config().configs.cert_expires
+    }
+
     /// Declares that this process serves a member at `host`. From then on, a new certificate is
     /// rejected if peers would accept the current one for `host`, but not the new one.
     ///

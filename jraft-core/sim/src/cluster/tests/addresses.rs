@@ -35,7 +35,7 @@ fn readdress(world: &mut World<Ledger>, node: usize, hosts: &[usize]) -> Check {
 
 fn assert_incomplete(world: &mut World<Ledger>, reason: &str) -> Check {
     world.sleep_ms(4000, 4000)?;
-    let problems = world.status()?.problems.join("; ");
+    let problems = format!("{:?}", world.status()?.problems);
     assert!(problems.contains("the address change is incomplete"), "{problems}");
     assert!(problems.contains(reason), "{problems}");
     Ok(())

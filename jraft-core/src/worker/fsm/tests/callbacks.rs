@@ -252,10 +252,7 @@ fn rollback_fails_tasks_of_rolled_back_entries() {
     });
     fixture.commit(1..=10);
     fixture.assert_halted_after(5);
-    let error = "the state machine has halted at entry 6: test. Restart this member with a fixed \
-                 binary. If the leader runs the same binary as this member, has \
-                 applied the entry and has not halted, you can instead restart this member \
-                 without its data for this group (ESTATEMACHINE)";
+    let error = "the state machine has halted at entry 6: test (ESTATEMACHINE)";
     assert_eq!(fixture.calls.with_prefix("error "), [error]);
 }
 

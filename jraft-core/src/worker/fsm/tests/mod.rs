@@ -188,10 +188,7 @@ fn halted_state_machine_only_receives_shutdown() {
     let calls = recorder.0.lock().clone();
     assert_eq!(calls, ["start", "entry", "entry", "stop", "error", "shutdown"]);
     assert_eq!(fsm_worker.applied, LogIndex(2));
-    let text = "the state machine has halted at entry 3: bad command. Restart this member with a fixed \
-                binary. If the leader runs the same binary as this member, has \
-                applied the entry and has not halted, you can instead restart this member \
-                without its data for this group";
+    let text = "the state machine has halted at entry 3: bad command";
     let reason = Status::new(RaftError::ESTATEMACHINE, text);
     assert_eq!(*reads.lock(), [(3, Err(reason.clone())), (1, Err(reason))]);
 }

@@ -4,15 +4,11 @@
 use jraft_spi::GroupId;
 use maud::{Markup, html};
 
-use super::page::{app_versions, document, format_count};
-use crate::admin::health::{
-    ClusterHealth, GroupHealth, MemberHealth, MemberRole, Membership, ProcessHealth, SharedProblem,
-};
+use super::page::{app_versions, document, format_count, summary};
+use crate::admin::health::{ClusterHealth, ProcessHealth, SharedProblem};
 
 /// The maximum number of groups in the page and in the JSON.
 pub(super) const MAX_LISTED_GROUPS: usize = 50;
-/// The maximum number of replicas and gaps in the grid.
-const MAX_GRID_CELLS: usize = 1024;
 /// The maximum number of problems in the page.
 const MAX_LISTED_PROBLEMS: usize = 20;
 
@@ -26,12 +22,12 @@ pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) 
     };
     let body = html! {
         h1 { "All groups" }
-        p #summary aria-live="polite" .bad[!cluster.is_healthy()] { (cluster.summary) }
+        (summary(cluster.verdict, &cluster.summary))
         (app_versions(cluster.app_versions))
         dl.numbers {
             div { dt { "Groups" } dd { (count(cluster.total_groups)) } }
             div { dt { "Unhealthy" } dd { (count(cluster.unhealthy_groups)) } }
-            div { dt { "Without a leader" } dd { (count(cluster.leaderless_groups)) } }
+            div { dt { "Unavailable" } dd { (count(cluster.unavailable_groups)) } }
             div { dt { "Commits per second" } dd { (rate(cluster.commits_per_s)) } }
         }
         @if !cluster.problems.is_empty() {
@@ -41,11 +37,7 @@ pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) 
             } }
         }
         (process_table(&cluster.processes))
-        @if search.is_empty() && cluster.groups.len() * cluster.processes.len() <= MAX_GRID_CELLS {
-            (grid(cluster))
-        } @else {
-            (group_table(cluster, search))
-        }
+        (group_table(cluster, search))
     };
     document(&cluster.summary, form, body, auto_refresh)
 }
@@ -82,41 +74,6 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
             } }
         }
     }
-}
-
-/// Renders a row for each process, with a column for each group.
-fn grid(cluster: &ClusterHealth) -> Markup {
-    let mut groups: Vec<_> = cluster.groups.iter().collect();
-    groups.sort_by_key(|health| &health.group);
-    html! {
-        h2 { "Replicas" }
-        div.grid { table aria-label="Replicas" {
-            tr { td {} @for group in &groups { th scope="col" { (group.group) } } }
-            @for process in &cluster.processes { tr {
-                th scope="row" { (process.address) }
-                @for group in &groups { td {
-                    @for member in &group.members {
-                        @if *member.peer.endpoint() == process.address { (cell(group, member)) }
-                    }
-                } }
-            } }
-        } }
-        p { "● leader · ○ follower · ◐ lagging · ▼ moving in · △ moved out · ✕ unavailable" }
-    }
-}
-
-fn cell(group: &GroupHealth, member: &MemberHealth) -> Markup {
-    let (symbol, class) = match (member.kind, member.role) {
-        (Membership::NonMember, _) => ("▼", "moving"),
-        (Membership::Removed, _) => ("△", "moving"),
-        (_, MemberRole::Leader) if !member.unhealthy => ("●", ""),
-        _ if !member.unhealthy => ("○", ""),
-        (_, MemberRole::Follower) => ("◐", "bad"),
-        _ => ("✕", "bad"),
-    };
-    let lag = member.describe_lag(format_count).map(|lag| format!(", lag {lag}"));
-    let title = format!("{}: {}{}", group.group, member.label(), lag.unwrap_or_default());
-    html! { a class=(class) href={ "?group=" (group.group) } title=(title) { (symbol) } }
 }
 
 fn group_table(cluster: &ClusterHealth, search: &str) -> Markup {

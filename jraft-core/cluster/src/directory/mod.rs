@@ -5,22 +5,25 @@
 //!
 //! The test `shard_without_quorum_fails_at_once_while_others_serve` of `jraft-sim` checks that.
 
+mod probing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::join_all;
-use futures_util::stream::FuturesUnordered;
 use jraft_core::Runtime;
 use jraft_core::env::Env;
 use jraft_core::members::Endpoint;
 use parking_lot::Mutex;
 
-use crate::error::{Error, Result, ensure, list};
-use crate::placement::{Availability, Group, MAX_MACHINES, Placement, Version};
-use crate::protocol::{Probe, ProbeResponse, ReplicaState, Report, call};
+use crate::error::{Error, Result, ensure};
+use crate::placement::{Availability, Group, MAX_MACHINES, Placement, Relation, Version};
+use crate::protocol::{Process, ReplicaState, Report};
 use crate::sync::Watch;
+
+/// How long a machine must be unreachable, or a group without a leader, until that is reported. It
+/// spans several probes and an election.
+pub(crate) const FAULT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct Directory {
     pub(crate) runtime: Runtime,
@@ -31,13 +34,15 @@ pub(crate) struct Directory {
     pub(crate) placement: Watch<Option<Arc<Placement>>>,
     /// Why the machine has stopped. It routes no calls from then on.
     pub(crate) closed: Watch<Option<Error>>,
+    /// Why the other machines do not accept this one, which must then stop.
+    pub(crate) refusal: Watch<Option<Error>>,
     observed: Mutex<Observed>,
 }
 
 /// The machine that runs in this process.
 pub(crate) struct OwnMachine {
     pub(crate) cluster_name: String,
-    pub(crate) address: Endpoint,
+    pub(crate) process: Process,
 }
 
 /// The durations count rounds of probes, so a pause of this process does not add to them.
@@ -47,6 +52,8 @@ struct Observed {
     reports: BTreeMap<Endpoint, Result<Arc<Report>>>,
     /// Further addresses to probe.
     hints: BTreeSet<Endpoint>,
+    /// The machines that reach another process at the address of this one.
+    refused_by: BTreeSet<Endpoint>,
     down_for: BTreeMap<Endpoint, Duration>,
     leaderless_for: BTreeMap<Group, Duration>,
 }
@@ -63,6 +70,9 @@ impl Directory {
         seeds: BTreeSet<Endpoint>,
         own: Option<OwnMachine>,
     ) -> Arc<Self> {
+        if let Some(own) = &own {
+            runtime.set_machine_names(Some(&own.process.address), BTreeSet::new());
+        }
         Arc::new(Self {
             runtime: runtime.clone(),
             env: runtime.env(),
@@ -70,12 +80,13 @@ impl Directory {
             seeds,
             placement: Watch::default(),
             closed: Watch::default(),
+            refusal: Watch::default(),
             observed: Mutex::default(),
         })
     }
 
     pub(crate) fn me(&self) -> Option<&Endpoint> {
-        self.own.as_ref().map(|own| &own.address)
+        self.own.as_ref().map(|own| &own.process.address)
     }
 
     pub(crate) fn version(&self) -> Option<Version> {
@@ -113,11 +124,24 @@ impl Directory {
             );
         }
 
-        let version = new.version;
-        self.placement.set_if(Some(new), |known| {
-            version.supersedes(known.as_ref().map(|known| known.version))
+        self.placement.set_if(Some(Arc::clone(&new)), |known| {
+            known.as_ref().is_none_or(|known| self.relation(&new, known) == Relation::Newer)
         });
+        if self.version() == Some(new.version) {
+            self.runtime.set_machine_names(self.me(), new.machines.keys().cloned().collect());
+        }
         Ok(())
+    }
+
+    fn relation(&self, new: &Placement, known: &Placement) -> Relation {
+        // A machine follows a recovery in which it takes part, even an outdated one.
+        let takes_part = self.me().is_some_and(|me| new.machines.contains_key(me));
+        match new.relation_to(known) {
+            Relation::Conflicting if takes_part && new.version.supersedes(Some(known.version)) => {
+                Relation::Newer
+            }
+            relation => relation,
+        }
     }
 
     /// Includes `address` in the next probes.
@@ -138,123 +162,6 @@ impl Directory {
         addresses
     }
 
-    /// Probes each address once, including those that the responses reveal.
-    pub(crate) async fn refresh(&self) {
-        let mut probed = BTreeSet::new();
-        loop {
-            let next = &self.addresses() - &probed;
-            if next.is_empty() {
-                self.observed.lock().reports.retain(|address, _| probed.contains(address));
-                return;
-            }
-            probed.extend(join_all(next.into_iter().map(|address| self.probe(address))).await);
-        }
-    }
-
-    /// Refreshes the placement for an administrator, whose seeds must agree on the cluster.
-    pub(crate) async fn fetch(&self) -> Result<Arc<Placement>> {
-        self.refresh().await;
-        let is_foreign = |seed| matches!(self.report(seed), Err(Error::OtherCluster(_)));
-        ensure!(
-            !self.seeds.iter().any(is_foreign),
-            OtherCluster,
-            "{} belong to different clusters",
-            list(&self.seeds)
-        );
-        self.current()
-    }
-
-    /// Probes all addresses once per `interval`. One that hangs delays no other.
-    pub(crate) async fn follow(&self, interval: Duration) -> ! {
-        let mut probes = FuturesUnordered::new();
-        let mut in_flight = BTreeSet::new();
-        loop {
-            for address in &self.addresses() - &in_flight {
-                in_flight.insert(address.clone());
-                probes.push(self.probe(address));
-            }
-
-            let mut next_round = self.env.sleep(interval);
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(address) = probes.next() => {
-                        let was_in_flight = in_flight.remove(&address);
-                        assert!(was_in_flight, "each address has at most one probe in flight");
-                    }
-                    () = &mut next_round => break,
-                }
-            }
-            self.finish_round(interval);
-        }
-    }
-
-    async fn probe(&self, address: Endpoint) -> Endpoint {
-        let request = Probe { sender: self.me().cloned(), known: self.version() };
-        let response = call(&self.runtime, &address, &request).await;
-        let report = response.and_then(|response| self.accept(&address, response));
-        self.record(address.clone(), report);
-        address
-    }
-
-    /// Returns whether a machine without data may join a cluster that has contacted it. Another
-    /// cluster may still list a dead machine at its address.
-    fn may_join(&self, placement: &Placement) -> bool {
-        let mut seeds = self.seeds.iter().filter(|seed| Some(*seed) != self.me()).peekable();
-        seeds.peek().is_none()
-            || seeds
-                .any(|seed| placement.machines.contains_key(seed) || placement.has_drained(seed))
-    }
-
-    /// Returns `false` for an address change that the operator has not made on this machine too.
-    /// Such a machine would otherwise stop as lost, discard its placement although that may be the
-    /// newest, or count as present without its data.
-    fn may_adopt(&self, new: &Placement) -> bool {
-        let Some(me) = self.me() else { return true };
-        if new.pending_mapping.is_none() {
-            return true;
-        }
-        let own_id = |placement: &Placement| placement.machines.get(me).map(|machine| machine.id);
-        let Some(known) = self.placement.get() else { return false };
-        known.pending_mapping.is_some() && own_id(&known) == own_id(new)
-    }
-
-    /// Adopts the placement in a response. Returns its report, unless that is of another cluster.
-    fn accept(&self, from: &Endpoint, response: ProbeResponse) -> Result<Arc<Report>> {
-        let ProbeResponse { report, placement } = response;
-        if let Some(placement) = placement.filter(|placement| self.may_adopt(placement)) {
-            let is_expected =
-                self.own.is_none() || self.version().is_some() || self.seeds.contains(from);
-            ensure!(
-                is_expected || self.may_join(&placement),
-                OtherCluster,
-                "the cluster of {from} has none of the seeds"
-            );
-            self.update(placement)?;
-        }
-        if let Some(reported) = report.version
-            && let Some(known) = self.version()
-        {
-            ensure!(
-                reported.cluster_id == known.cluster_id,
-                OtherCluster,
-                "{} belongs to another cluster",
-                report.address
-            );
-        }
-
-        // Machines that wait for their cluster are known only to each other.
-        if self.own.is_none() {
-            for peer in &report.peers {
-                self.add_hint(peer.clone());
-            }
-            if report.version.is_none() {
-                self.add_hint(report.address.clone());
-            }
-        }
-        Ok(report)
-    }
-
     /// Stores the result of a probe, or the report of this machine.
     pub(crate) fn record(&self, address: Endpoint, report: Result<Arc<Report>>) {
         let is_hint_needed = report.is_ok() && self.version().is_none();
@@ -268,16 +175,40 @@ impl Directory {
             }
         }
         observed.reports.insert(address, report);
+        drop(observed);
+        if self.own.is_none() {
+            self.adopt_outages();
+        }
+    }
+
+    /// Lets a client learn how long groups have had no leader before it started.
+    fn adopt_outages(&self) {
+        let Some(placement) = self.placement.get() else { return };
+        let mut observed = self.observed.lock();
+        let Observed { reports, leaderless_for, .. } = &mut *observed;
+        let up: Vec<_> = reports.values().flatten().collect();
+        let Some(longest_running) = up.iter().max_by_key(|report| report.health.uptime) else {
+            return;
+        };
+        // A machine that reaches few others may be the one that is cut off.
+        let reaches_most = 2 * longest_running.health.unreachable.len() < placement.machines.len();
+        if !reaches_most && !placement.machines.keys().all(|machine| reports.contains_key(machine))
+        {
+            return;
+        }
+        for (group, time) in &longest_running.health.outages {
+            if up.iter().all(|report| report.replicas.get(group) < Some(&ReplicaState::Follower)) {
+                let own = leaderless_for.entry(*group).or_default();
+                *own = (*own).max(*time);
+            }
+        }
     }
 
     /// Adds `interval` to the time of each machine that is down, and of each group. A sign of a
     /// leader resets the latter.
     fn finish_round(&self, interval: Duration) {
         let addresses = self.addresses();
-        let mut down_for = self.availability().down;
-        for time in down_for.values_mut() {
-            *time += interval;
-        }
+        let down = self.down();
         let groups =
             self.placement.get().map(|placement| placement.all_groups()).unwrap_or_default();
 
@@ -285,7 +216,10 @@ impl Directory {
         observed
             .reports
             .retain(|address, _| addresses.contains(address) || Some(address) == self.me());
-        observed.down_for = down_for;
+        observed.down_for.retain(|machine, _| down.contains(machine));
+        for machine in down {
+            *observed.down_for.entry(machine).or_default() += interval;
+        }
         for group in groups {
             *observed.leaderless_for.entry(group).or_default() += interval;
         }
@@ -328,6 +262,17 @@ impl Directory {
         leaders
     }
 
+    /// Like [`leaders`](Self::leaders), without those that cannot commit.
+    pub(crate) fn committing_leaders(&self) -> BTreeMap<Group, Endpoint> {
+        let mut leaders = self.leaders();
+        for report in self.reports().values().flatten() {
+            for group in &report.health.blocked_groups {
+                leaders.remove(group);
+            }
+        }
+        leaders
+    }
+
     /// Returns for how long there has been no sign that a group has a leader.
     pub(crate) fn leaderless_for(&self, group: Group) -> Duration {
         self.observed.lock().leaderless_for.get(&group).copied().unwrap_or_default()
@@ -338,23 +283,49 @@ impl Directory {
         self.observed.lock().leaderless_for.remove(&group);
     }
 
+    /// Returns the groups that have had no leader for [`FAULT_TIME`], each with its time.
+    pub(crate) fn outages(&self) -> BTreeMap<Group, Duration> {
+        let mut outages = self.observed.lock().leaderless_for.clone();
+        outages.retain(|_, time| *time >= FAULT_TIME);
+        outages
+    }
+
+    /// Returns the machines that have been down for [`FAULT_TIME`], each with its last error.
+    pub(crate) fn unreachable(&self) -> BTreeMap<Endpoint, String> {
+        let down_for = self.observed.lock().down_for.clone();
+        let mut errors = BTreeMap::new();
+        for (machine, time) in down_for {
+            if time >= FAULT_TIME
+                && let Err(error) = self.report(&machine)
+            {
+                errors.insert(machine, error.to_string());
+            }
+        }
+        errors
+    }
+
+    /// Returns the machines of the placement that have not responded to their last probe.
+    pub(crate) fn down(&self) -> BTreeSet<Endpoint> {
+        let Some(placement) = self.placement.get() else { return BTreeSet::new() };
+        placement.machines.keys().filter(|machine| self.report(machine).is_err()).cloned().collect()
+    }
+
+    /// Returns the reports of the machines of `placement` that are up.
+    pub(crate) fn reports_of(&self, placement: &Placement) -> Vec<Arc<Report>> {
+        placement.machines.keys().flat_map(|machine| self.report(machine)).collect()
+    }
+
+    /// Returns what the last probes show. `FaultHistory` adds what takes longer to observe.
     pub(crate) fn availability(&self) -> Availability {
-        let leaders = self.leaders();
-        let mut availability = Availability::default();
+        let mut availability = Availability { down: self.down(), ..Availability::default() };
         let Some(placement) = self.placement.get() else { return availability };
-        for machine in placement.machines.keys().cloned() {
-            let down_for = self.observed.lock().down_for.get(&machine).copied();
-            match self.report(&machine) {
-                Ok(report) if report.is_low_on_space => {
-                    availability.low_on_space.insert(machine);
-                }
-                Ok(_) => {}
-                Err(_) => {
-                    availability.down.insert(machine, down_for.unwrap_or_default());
-                }
+        for report in self.reports_of(&placement) {
+            if report.health.has_bad_disk() {
+                availability.bad_disk.insert(report.address.clone());
             }
         }
 
+        let leaders = self.committing_leaders();
         let groups = placement.groups().map(|(group, _)| group);
         availability.leaderless = groups.filter(|group| !leaders.contains_key(group)).collect();
         availability

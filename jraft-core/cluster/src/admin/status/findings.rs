@@ -1,0 +1,291 @@
+//! Finds what is wrong with each machine and each group.
+//!
+//! The problems of a group and of its members come from [`GroupHealth`], as for a group outside a
+//! cluster. This module adds those that need the placement or the reports of the machines. It then
+//! drops the findings that another one explains: a machine that is down is not also "not ready".
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jraft_core::PeerId;
+use jraft_core::admin::health::{self, GroupHealth};
+use jraft_core::members::Endpoint;
+use jraft_core::status::{NodeReport, ProblemKind, Verdict};
+
+use super::problem::{Finding, format_bytes};
+use crate::admin::readdress::plan_completion;
+use crate::admin::survey::Survey;
+use crate::error::list;
+use crate::links::BrokenLinks;
+use crate::placement::{Assignment, Group, Origin, Placement};
+use crate::protocol::{ReplicaState, Report};
+
+impl From<health::Problem> for Finding {
+    fn from(problem: health::Problem) -> Self {
+        let health::Problem { kind, severity, process, cause, detail } = problem;
+        // Only the cause says what the leader has observed of a member.
+        let detail =
+            if detail.is_empty() && kind == ProblemKind::NotReady { cause } else { detail };
+        Self { machine: process, ..Self::new(kind, severity, detail) }
+    }
+}
+
+pub(super) fn of_machine(survey: &Survey, address: &Endpoint) -> Vec<Finding> {
+    let report = match &survey.machines[address] {
+        Ok(report) => report,
+        Err(error) => return vec![of_unreachable(survey, address, &error.to_string())],
+    };
+    let process = survey.inventory.process_reports.get(address).copied().unwrap_or_default();
+    let stall = process.disk_problem(address).map(Finding::from);
+    let fault = stall.or_else(|| own_fault(report));
+
+    let mut findings = Vec::from_iter(fault);
+    findings.extend(process.certificate_problem(address).map(Finding::from));
+    for (group, state) in &report.replicas {
+        let error = report.health.problems.get(group);
+        // A move cannot finish while one of its machines is unreachable, which is reported already.
+        let mut hosts = survey.placement.assignment(*group).into_iter().flat_map(Assignment::hosts);
+        if *state == ReplicaState::Failed
+            || (error.is_some() && hosts.all(|host| !report.health.down.contains(host)))
+        {
+            let finding = Finding::of_machine(
+                ProblemKind::Blocked,
+                address,
+                error.cloned().unwrap_or_default(),
+            );
+            findings.push(Finding { group: Some(*group), ..finding });
+        }
+    }
+    findings
+}
+
+/// Distinguishes a machine that is down from one that only this host does not reach.
+fn of_unreachable(survey: &Survey, address: &Endpoint, error: &str) -> Finding {
+    let reports = survey.machines.values().flatten();
+    let witnesses =
+        reports.filter(|report| report.version.is_some() && !report.health.down.contains(address));
+    let witnesses = list(witnesses.map(|report| &report.address));
+    if witnesses.is_empty() {
+        return Finding::of_machine(ProblemKind::Down, address, error);
+    }
+    let detail = format!("it responds to {witnesses}, but not to this host: {error}");
+    Finding::of_machine(ProblemKind::BrokenLink, address, detail)
+}
+
+fn own_fault(Report { address, version, health, .. }: &Report) -> Option<Finding> {
+    let (kind, detail) = if health.is_low_on_space {
+        let free = health.disk_usage.map(|usage| format_bytes(usage.free_bytes));
+        (
+            ProblemKind::LowOnSpace,
+            free.map(|free| format!("{address} has {free} free")).unwrap_or_default(),
+        )
+    } else if let Some(error) = &health.disk_error {
+        (ProblemKind::DiskUnwritable, error.clone())
+    } else if health.is_slow() {
+        let percent = health.paused_percent;
+        (
+            ProblemKind::Slow,
+            format!("{address} was paused or short of CPU for {percent} % of the last seconds"),
+        )
+    } else if version.is_none() {
+        (ProblemKind::NotRunning, String::new())
+    } else {
+        return None;
+    };
+    Some(Finding::of_machine(kind, address, detail))
+}
+
+/// Returns one finding for each broken link of the machines that probably cause them.
+pub(super) fn of_links(links: &BrokenLinks<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for machine in links.suspects() {
+        for detail in links.describe(machine) {
+            findings.push(Finding::of_machine(ProblemKind::BrokenLink, machine, detail));
+        }
+    }
+    findings
+}
+
+/// Returns the machines without which a group could not elect a leader, because the other voters
+/// are slow or cannot reach each other. Its leader sees neither.
+pub(super) fn needed_for_election<'a>(
+    survey: &Survey,
+    links: &BrokenLinks<'_>,
+    health: &'a GroupHealth,
+) -> Vec<&'a Endpoint> {
+    let mut voters: Vec<_> = health.conf.peers().iter().map(PeerId::endpoint).collect();
+    voters.retain(
+        |voter| matches!(survey.machines.get(voter), Some(Ok(report)) if !report.health.is_slow()),
+    );
+    let can_elect_without = |stopped: Option<&Endpoint>| {
+        let remaining = || voters.iter().filter(|voter| Some(**voter) != stopped);
+        remaining().any(|candidate| {
+            remaining().filter(|voter| links.are_connected(candidate, voter)).count()
+                >= health.conf.quorum()
+        })
+    };
+    if !can_elect_without(None) {
+        return Vec::new();
+    }
+    voters.iter().copied().filter(|voter| !can_elect_without(Some(voter))).collect()
+}
+
+/// `health` is `None` if no replica of the group runs.
+pub(super) fn of_group(
+    survey: &Survey,
+    group: Group,
+    assignment: &Assignment,
+    health: Option<&GroupHealth>,
+) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(creation_finding(survey, group, assignment));
+    if findings.is_empty() {
+        match health {
+            Some(health) => {
+                let problems = health
+                    .problems
+                    .iter()
+                    .filter(|problem| !is_expected(survey, group, assignment, problem));
+                findings.extend(problems.cloned().map(Finding::from));
+            }
+            None => findings.push(Finding::new(
+                ProblemKind::NoLeader,
+                Verdict::Unavailable,
+                "no replica runs",
+            )),
+        }
+        findings.extend(
+            survey.leader(group).and_then(|leader| spread_finding(&survey.placement, leader)),
+        );
+    }
+
+    // If nothing commits, every member is behind.
+    if findings.iter().any(|finding| finding.kind == ProblemKind::NoProgress) {
+        findings.retain(|finding| finding.kind != ProblemKind::NotReady);
+    }
+    for finding in &mut findings {
+        finding.group = Some(group);
+        // Calls do not depend on the placement group, but repairs do.
+        if group == Group::Placement && finding.severity == Verdict::Unavailable {
+            finding.severity = Verdict::AtRisk;
+        }
+    }
+    findings
+}
+
+/// Returns whether a problem is a normal part of a move or a recovery.
+fn is_expected(
+    survey: &Survey,
+    group: Group,
+    assignment: &Assignment,
+    problem: &health::Problem,
+) -> bool {
+    match (problem.kind, &problem.process) {
+        // A replica from before a recovery keeps the old cluster ID until it is deleted.
+        (ProblemKind::SplitBrain, _) => {
+            survey.replicas(group).filter(|replica| replica.status.is_leader()).count() < 2
+        }
+        (ProblemKind::NotReady, Some(machine)) => {
+            let is_removed = survey.replica(group, machine).is_some_and(|replica| replica.removed);
+            assignment.joining.contains(machine)
+                || (is_removed && assignment.leaving.contains(machine))
+        }
+        _ => false,
+    }
+}
+
+/// Returns why a group is not expected to serve.
+fn creation_finding(survey: &Survey, group: Group, assignment: &Assignment) -> Option<Finding> {
+    let finding = |kind, detail: &str| Some(Finding::new(kind, Verdict::Unavailable, detail));
+    let has_leader = survey.leader(group).is_some();
+    if survey.placement.pending_mapping.is_some() && !has_leader {
+        let reason = (group == Group::Placement).then(|| plan_completion(survey).err()).flatten();
+        return finding(ProblemKind::AddressChange, &list(reason));
+    }
+    let detail = if assignment.is_missing() && survey.placement.restoring.is_none() {
+        return finding(ProblemKind::Missing, "");
+    } else if assignment.is_missing() {
+        "not restored yet"
+    } else if !has_leader && is_creator_gone(survey, assignment) {
+        "the machine that creates it is down or wiped: start it, or run `cluster recover`"
+    } else if assignment.is_being_pruned() {
+        "being loaded and pruned"
+    } else if assignment.is_new() {
+        "being created"
+    } else {
+        return None;
+    };
+    finding(ProblemKind::NotCreated, detail)
+}
+
+/// Returns whether a group is to be bootstrapped by a data directory that no machine reports.
+fn is_creator_gone(survey: &Survey, assignment: &Assignment) -> bool {
+    let Some(Origin::Bootstrap { directory_id, .. }) = assignment.origin else { return false };
+    survey.machines.values().flatten().all(|report| report.directory_id != directory_id)
+}
+
+/// Checks that the group of `leader` has enough voters, in enough zones.
+fn spread_finding(placement: &Placement, leader: &NodeReport) -> Option<Finding> {
+    let count = count_voters(leader);
+    let wanted = placement.settings.replicas;
+    if count < wanted {
+        let detail = format!("only {count} of {wanted} replicas");
+        return Some(Finding::new(ProblemKind::TooFewReplicas, Verdict::AtRisk, detail));
+    }
+
+    let voters = leader.status.conf.peers().iter().map(PeerId::endpoint).cloned().collect();
+    let zone = placement.zone_with_quorum(&voters)?;
+    // A cluster in a single zone is not meant to survive its loss.
+    let has_other_zone =
+        placement.machines.keys().any(|machine| placement.zone(machine) != Some(zone));
+    has_other_zone.then(|| {
+        Finding::new(
+            ProblemKind::QuorumInZone,
+            Verdict::AtRisk,
+            format!("zone {zone} holds a quorum"),
+        )
+    })
+}
+
+/// Returns the number of voters. During a joint configuration, it is that of the smaller side.
+fn count_voters(leader: &NodeReport) -> usize {
+    let sizes = [leader.status.conf.peers().len(), leader.status.old_conf.peers().len()];
+    sizes.into_iter().filter(|size| *size > 0).min().unwrap_or(0)
+}
+
+/// Removes from `of_groups` what the findings `of_machines` explain.
+pub(super) fn remove_consequences(
+    placement: &Placement,
+    of_groups: &mut Vec<Finding>,
+    of_machines: &[Finding],
+) {
+    let mut causes = BTreeMap::<_, BTreeSet<_>>::new();
+    for finding in of_machines {
+        causes.entry(&finding.machine).or_default().insert(finding.kind);
+    }
+    of_groups.retain(|finding| {
+        let mut causes = causes.get(&finding.machine).into_iter().flatten();
+        !causes.any(|cause| explains(*cause, finding.kind))
+    });
+
+    // A replica describes a missing leader by the faults of the others, which are stated already.
+    let named = of_groups
+        .iter()
+        .chain(of_machines)
+        .filter(|finding| finding.kind != ProblemKind::CertificateExpires);
+    let faulty: BTreeSet<Endpoint> = named.filter_map(|finding| finding.machine.clone()).collect();
+    for finding in of_groups.iter_mut().filter(|finding| finding.kind == ProblemKind::NoLeader) {
+        let assignment = finding.group.and_then(|group| placement.assignment(group));
+        if assignment.is_some_and(|assignment| assignment.hosts().any(|host| faulty.contains(host)))
+        {
+            finding.detail.clear();
+        }
+    }
+}
+
+/// Returns whether the fault `cause` of a machine explains the problem `effect` of its replica.
+fn explains(cause: ProblemKind, effect: ProblemKind) -> bool {
+    match cause {
+        ProblemKind::CertificateExpires => effect == cause,
+        ProblemKind::Blocked => effect == ProblemKind::NotRunning,
+        _ => !matches!(effect, ProblemKind::Halted | ProblemKind::NoData),
+    }
+}

@@ -1,0 +1,224 @@
+//! Renders a status as the main element of the status page. `jraft-core` has its style sheet.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use jraft_core::admin::health::format_duration;
+use jraft_core::members::Endpoint;
+use jraft_core::status::Verdict;
+use maud::{Markup, html};
+
+use super::model::{ClusterStatus, GroupStatus, MachineStatus};
+use super::problem::{Problem, format_bytes};
+use crate::error::list;
+use crate::protocol::{DiskUsage, Event};
+
+/// With more shards, the grid has smaller cells.
+const MAX_LARGE_CELLS: usize = 128;
+const MAX_LISTED_MOVES: usize = 12;
+const MAX_LISTED_EVENTS: usize = 12;
+/// The end of the year 9999 in Unix milliseconds, beyond which a time cannot be formatted.
+const MAX_TIME_MS: u64 = 253_402_300_799_000;
+
+/// Each section exists even if it is empty, so that a refresh leaves the others in place.
+pub(super) fn render(status: &ClusterStatus, observer: Option<&Endpoint>) -> Markup {
+    let is_created = !status.groups.is_empty();
+    html! {
+        h1 { (status.name) @if let Some(observer) = observer { " " small { "as seen from " (observer) } } }
+        p #summary aria-live="polite" class=(status.verdict.name()) {
+            strong { (status.verdict) "." } " " (status.summary)
+        }
+        section { @if is_created { (totals(status)) } }
+        section #problems { (problems(status)) }
+        section #machines { (machines(&status.machines)) }
+        section #shards { @if is_created { (shards(status)) } }
+        section #moves { (moves(status)) }
+        section #events { (events(&status.events)) }
+    }
+}
+
+fn totals(status: &ClusterStatus) -> Markup {
+    let count = |name: &str, verdict: Verdict| {
+        let count = status.count_shards(verdict);
+        html! { div { dt { (name) } dd class=[(count > 0).then(|| verdict.name())] { (count) } } }
+    };
+    let up = status.machines.iter().filter(|machine| machine.is_up).count();
+    let disks = status.machines.iter().filter_map(|machine| machine.disk);
+    let data_bytes = disks.map(|disk| disk.data_bytes).fold(0, u64::saturating_add);
+    let can_restart = status.restart_problems(/* machine */ None).is_empty();
+    html! {
+        dl.numbers {
+            div {
+                dt { "Machines up" }
+                dd.at_risk[up < status.machines.len()] { (up) " of " (status.machines.len()) }
+            }
+            (count("Healthy shards", Verdict::Healthy))
+            (count("Shards at risk", Verdict::AtRisk))
+            (count("Unavailable shards", Verdict::Unavailable))
+            div { dt { "Data on disk" } dd { (format_bytes(data_bytes)) } }
+            div {
+                dt { "Safe to restart one" }
+                dd.at_risk[!can_restart] { @if can_restart { "Yes" } @else { "No" } }
+            }
+        }
+    }
+}
+
+fn problems(status: &ClusterStatus) -> Markup {
+    html! {
+        @if !status.problems.is_empty() || !status.warnings.is_empty() {
+            h2 { @if status.problems.is_empty() { "Warnings" } @else { "Problems" } }
+            ul.card {
+                @for listed in &status.problems { (problem(listed)) }
+                @for warning in &status.warnings {
+                    li { span.label { "Warning" } " " (with_code(warning)) }
+                }
+            }
+        }
+    }
+}
+
+fn problem(problem: &Problem) -> Markup {
+    html! {
+        li data-kind=(problem.kind.name()) {
+            span.label.(problem.severity.name()) { (problem.severity) }
+            " " strong { (problem.summary) }
+            @for detail in &problem.details { p.muted { (detail) } }
+            p { (with_code(problem.advice)) }
+        }
+    }
+}
+
+/// Renders the parts of `text` that are between backticks as code.
+fn with_code(text: &str) -> Markup {
+    html! {
+        @for (position, part) in text.split('`').enumerate() {
+            @if position % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// Cells of class `wide` are hidden on narrow screens.
+fn machines(machines: &[MachineStatus]) -> Markup {
+    html! {
+        h2 { "Machines" }
+        table aria-label="Machines" {
+            thead { tr {
+                @for name in ["Address", "State", "Zone"] { th scope="col" { (name) } }
+                th.wide scope="col" { "Version" }
+                th.number.wide scope="col" { "Uptime" }
+                th.number scope="col" { "Shards" }
+                @for name in ["Leaders", "Data", "Free disk"] {
+                    th.number.wide scope="col" { (name) }
+                }
+            } }
+            tbody { @for listed in machines { (machine(listed)) } }
+        }
+    }
+}
+
+fn machine(machine: &MachineStatus) -> Markup {
+    let tone = match machine.problem {
+        None => Verdict::Healthy,
+        Some(_) if machine.is_up => Verdict::AtRisk,
+        Some(_) => Verdict::Unavailable,
+    };
+    let uptime = machine.uptime.map(format_uptime);
+    html! {
+        tr {
+            th scope="row" title=(machine.metadata) { (machine.address) }
+            td { span.label.(tone.name()) { (machine.state()) } }
+            td { (machine.zone.as_deref().unwrap_or("–")) }
+            td.wide {
+                @if let Some(version) = machine.app_version { "app " (version) " " }
+                @if let Some(version) = &machine.version { small { "jraft " (version) } }
+            }
+            td.number.wide { (uptime.unwrap_or_default()) }
+            td.number { (machine.shards) }
+            td.number.wide { (machine.leaders) }
+            td.number.wide { @if let Some(disk) = machine.disk { (format_bytes(disk.data_bytes)) } }
+            td.number.wide { @if let Some(disk) = machine.disk { (free_space(disk)) } }
+        }
+    }
+}
+
+/// Formats an uptime in seconds or a larger unit.
+pub fn format_uptime(uptime: Duration) -> String {
+    match uptime.as_secs() {
+        seconds @ ..10 => format!("{seconds} s"),
+        _ => format_duration(uptime),
+    }
+}
+
+fn free_space(disk: DiskUsage) -> Markup {
+    let percent = (100.0 * disk.free_bytes as f64 / disk.total_bytes.max(1) as f64).round();
+    let title = format!("{percent} % of {} is free", format_bytes(disk.total_bytes));
+    html! {
+        (format_bytes(disk.free_bytes))
+        meter value=(percent) max="100" low="10" high="20" optimum="100" title=(title) {}
+    }
+}
+
+fn shards(status: &ClusterStatus) -> Markup {
+    let shards = status.shards();
+    html! {
+        h2 { "Shards " small { "Select one to see its replicas, their lag and its load." } }
+        div.card.shards.dense[shards.len() > MAX_LARGE_CELLS] {
+            @for (number, shard) in shards.iter().enumerate() {
+                a.shard.(shard.verdict.name()).moving[shard.is_moving()]
+                    href={ "?group=" (shard.name) } title=(describe(shard)) { (number) }
+            }
+        }
+        p.legend {
+            span.shard.healthy { "healthy" }
+            span.shard.at_risk { "at risk" }
+            span.shard.unavailable { "unavailable" }
+            span.shard.inconsistent { "inconsistent" }
+            span.shard.moving { "moving" }
+        }
+        p.muted { (status.describe_settings().join(" ")) }
+    }
+}
+
+fn describe(shard: &GroupStatus) -> String {
+    let GroupStatus { group, verdict, leader, replicas, .. } = shard;
+    let leader = leader.as_ref().map_or_else(|| "none".to_owned(), Endpoint::to_string);
+    format!("{verdict}: {group}\nLeader: {leader}\nReplicas: {}", list(replicas))
+}
+
+fn moves(status: &ClusterStatus) -> Markup {
+    let count = status.moves().count();
+    html! {
+        @if count > 0 {
+            h2 { "Moves in progress " small { (count) } }
+            table aria-label="Moves" {
+                thead { tr {
+                    @for name in ["Group", "From", "To"] { th scope="col" { (name) } }
+                    th.number scope="col" { "Copied" }
+                } }
+                tbody { @for group in status.moves().take(MAX_LISTED_MOVES) { tr {
+                    td { a href={ "?group=" (group.name) } { (group.group) } }
+                    td.address { (list(&group.leaving)) }
+                    td.address { (list(&group.joining)) }
+                    td.number { (format_bytes(group.copied_bytes)) }
+                } } }
+            }
+        }
+    }
+}
+
+fn events(events: &[Event]) -> Markup {
+    html! {
+        @if !events.is_empty() {
+            h2 { "Recent events " small { "UTC" } }
+            ol.card { @for event in events.iter().rev().take(MAX_LISTED_EVENTS) {
+                li { (time(event.time_ms)) " " span.bad[event.is_warning] { (event.message) } }
+            } }
+        }
+    }
+}
+
+fn time(unix_ms: u64) -> Markup {
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(MAX_TIME_MS));
+    let text = humantime::format_rfc3339_seconds(time).to_string();
+    html! { time datetime=(text) { (text.replace('T', " ").trim_end_matches('Z')) } }
+}

@@ -1,0 +1,208 @@
+//! Probes the machines, and decides which of their responses to accept.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use jraft_core::members::Endpoint;
+
+use super::Directory;
+use crate::error::{Error, Result, ensure, list};
+use crate::placement::{Placement, Relation};
+use crate::protocol::{Probe, ProbeResponse, ReplicaState, Report, call};
+
+impl Directory {
+    /// Probes each address once, including those that the responses reveal.
+    pub(crate) async fn refresh(&self) {
+        let mut probed = BTreeSet::new();
+        loop {
+            let next = &self.addresses() - &probed;
+            if next.is_empty() {
+                self.observed.lock().reports.retain(|address, _| probed.contains(address));
+                return;
+            }
+            probed.extend(join_all(next.into_iter().map(|address| self.probe(address))).await);
+        }
+    }
+
+    /// Refreshes the placement for an administrator, whose seeds must agree on the cluster.
+    pub(crate) async fn fetch(&self) -> Result<Arc<Placement>> {
+        self.refresh().await;
+        let is_foreign = |seed| matches!(self.report(seed), Err(Error::OtherCluster(_)));
+        ensure!(
+            !self.seeds.iter().any(is_foreign),
+            OtherCluster,
+            "{} belong to different clusters",
+            list(&self.seeds)
+        );
+        self.current()
+    }
+
+    /// Probes all addresses once per `interval`. One that hangs delays no other.
+    pub(crate) async fn follow(&self, interval: Duration) -> ! {
+        let mut probes = FuturesUnordered::new();
+        let mut in_flight = BTreeSet::new();
+        loop {
+            for address in &self.addresses() - &in_flight {
+                in_flight.insert(address.clone());
+                probes.push(self.probe(address));
+            }
+
+            let mut next_round = self.env.sleep(interval);
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(address) = probes.next() => {
+                        let was_in_flight = in_flight.remove(&address);
+                        assert!(was_in_flight, "each address has at most one probe in flight");
+                    }
+                    () = &mut next_round => break,
+                }
+            }
+            self.finish_round(interval);
+            self.stop_if_duplicate();
+        }
+    }
+
+    /// Probes all addresses and the own one, before a machine starts any replica. Fails if any
+    /// machine refuses this one.
+    pub(crate) async fn introduce(&self) -> Result<()> {
+        let me = self.me().expect("only a machine introduces itself").clone();
+        tokio::join!(biased; self.probe(me), self.refresh());
+        let refused_by = self.observed.lock().refused_by.clone();
+        if !refused_by.is_empty() {
+            return Err(self.duplicate_error(&refused_by));
+        }
+        self.refusal.get().map_or(Ok(()), Err)
+    }
+
+    /// Stops a running machine if most of those that respond reach another process at its address.
+    /// A single one may have a wrong DNS record.
+    fn stop_if_duplicate(&self) {
+        let observed = self.observed.lock();
+        let responding = observed
+            .reports
+            .iter()
+            .filter(|(address, report)| report.is_ok() && Some(*address) != self.me());
+        let (refusing, accepting): (BTreeSet<_>, _) = responding
+            .map(|(address, _)| address.clone())
+            .partition(|address| observed.refused_by.contains(address));
+        drop(observed);
+        if refusing.len() > accepting.len() {
+            self.refusal.set(Some(self.duplicate_error(&refusing)));
+        }
+    }
+
+    fn duplicate_error(&self, witnesses: &BTreeSet<Endpoint>) -> Error {
+        let message = format!(
+            "another process runs as {}, according to {}: each machine needs its own address",
+            list(self.me()),
+            list(witnesses)
+        );
+        Error::InvalidInput(message.into())
+    }
+
+    async fn probe(&self, address: Endpoint) -> Endpoint {
+        let sender = self.own.as_ref().map(|own| own.process.clone());
+        let response =
+            call(&self.runtime, &address, &Probe { sender, known: self.version() }).await;
+        if response.as_ref().is_ok_and(|response| response.is_sender_duplicate) {
+            self.observed.lock().refused_by.insert(address.clone());
+        } else {
+            self.observed.lock().refused_by.remove(&address);
+        }
+        let report = response.and_then(|response| self.accept(&address, response));
+        self.record(address.clone(), report);
+        address
+    }
+
+    /// Returns whether a machine without data may join a cluster that has contacted it. Another
+    /// cluster may still list a dead machine at its address.
+    fn may_join(&self, placement: &Placement) -> bool {
+        let mut seeds = self.seeds.iter().filter(|seed| Some(*seed) != self.me()).peekable();
+        seeds.peek().is_none()
+            || seeds
+                .any(|seed| placement.machines.contains_key(seed) || placement.has_drained(seed))
+    }
+
+    /// Returns `false` for an address change that the operator has not made on this machine too.
+    /// Such a machine would otherwise stop as lost, discard its placement although that may be the
+    /// newest, or count as present without its data.
+    fn may_adopt(&self, new: &Placement) -> bool {
+        let Some(me) = self.me() else { return true };
+        if new.pending_mapping.is_none() {
+            return true;
+        }
+        let own_id = |placement: &Placement| placement.machines.get(me).map(|machine| machine.id);
+        let Some(known) = self.placement.get() else { return false };
+        known.pending_mapping.is_some() && own_id(&known) == own_id(new)
+    }
+
+    /// Adopts the placement in a response. Returns its report, unless that is of another cluster.
+    fn accept(&self, from: &Endpoint, response: ProbeResponse) -> Result<Arc<Report>> {
+        let ProbeResponse { report, placement, .. } = response;
+        if let Some(placement) = placement.filter(|placement| self.may_adopt(placement)) {
+            let is_expected =
+                self.own.is_none() || self.version().is_some() || self.seeds.contains(from);
+            ensure!(
+                is_expected || self.may_join(&placement),
+                OtherCluster,
+                "the cluster of {from} has none of the seeds"
+            );
+            self.check_recoveries(&placement, &report)?;
+            self.update(placement)?;
+        }
+        if let Some(reported) = report.version
+            && let Some(known) = self.version()
+        {
+            ensure!(
+                reported.cluster_id == known.cluster_id,
+                OtherCluster,
+                "{} belongs to another cluster",
+                report.address
+            );
+        }
+
+        // Machines that wait for their cluster are known only to each other.
+        if self.own.is_none() {
+            for peer in &report.peers {
+                self.add_hint(peer.clone());
+            }
+            if report.version.is_none() {
+                self.add_hint(report.address.clone());
+            }
+        }
+        Ok(report)
+    }
+
+    /// Fails if a recovery has split the cluster, and `report` comes from the other part.
+    fn check_recoveries(&self, placement: &Arc<Placement>, report: &Report) -> Result<()> {
+        let Some(known) = self.placement.get() else { return Ok(()) };
+        let relation = self.relation(placement, &known);
+        let other = &report.address;
+        let is_serving = report.replicas.values().any(|state| *state >= ReplicaState::Follower);
+        if relation == Relation::Refuting && is_serving {
+            // A client may have reached the outdated machines first.
+            if self.own.is_none() {
+                placement.validate()?;
+                self.placement.set(Some(Arc::clone(placement)));
+                return Ok(());
+            }
+            let message = format!(
+                "this machine descends from a recovery of outdated machines, but {other} still \
+                 serves the cluster. To read its data, use `jraft-admin backup --from`. To join \
+                 again, move its data directory aside"
+            );
+            self.refusal.set(Some(Error::OtherCluster(message.into())));
+        }
+        ensure!(
+            matches!(relation, Relation::Newer | Relation::NotNewer),
+            OtherCluster,
+            "a recovery has split the cluster, and {other} belongs to the other part"
+        );
+        Ok(())
+    }
+}
