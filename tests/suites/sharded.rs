@@ -369,7 +369,7 @@ fn restores_intact_backup_on_other_machines() {
     site.assert_rejected("status", "lost for good");
     site.assert_rejected("init --shards=4", "exists already");
     site.assert_rejected("recover --yes", r#""missing":[{"shard""#);
-    site.wait_for_status(|it| kinds(it) == ["missing"]);
+    site.wait_for_status(|status| kinds(status) == ["missing"]);
     assert_eq!(site.admin(&restore)["shards"], 1);
     until("it is ready", TIMEOUT, || site.get(0, "/readyz").contains(" 200 "));
     assert_eq!(sum(&site.connect(0), "account*"), paid);

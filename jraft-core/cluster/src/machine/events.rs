@@ -177,14 +177,12 @@ impl EventLog<'_> {
             old.is_created() && (!old.is_settled() || new.epoch != old.epoch)
         });
         if is_moving != self.is_moving {
-            self.info(
-                if is_moving {
-                    "replicas have begun to move"
-                } else {
-                    "no replica is moving any more"
-                }
-                .into(),
-            );
+            let message = if is_moving {
+                "replicas have begun to move"
+            } else {
+                "no replica is moving any more"
+            };
+            self.info(message.into());
             self.is_moving = is_moving;
         }
     }

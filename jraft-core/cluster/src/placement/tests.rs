@@ -72,10 +72,11 @@ impl Model {
                 moves < 10_000
                     && placement.machines.values().filter(|it| it.is_draining).count() <= 1
             );
-            for (group, it) in placement.groups().filter(|(_, it)| !it.is_settled()) {
-                assert!(it.joining.iter().all(|it| !self.availability.down.contains(it)));
-                moves += it.joining.len();
-                self.app.apply(Change::Settle(group, it.epoch)).unwrap();
+            let moving = placement.groups().filter(|(_, assignment)| !assignment.is_settled());
+            for (group, assignment) in moving {
+                assert!(assignment.joining.is_disjoint(&self.availability.down));
+                moves += assignment.joining.len();
+                self.app.apply(Change::Settle(group, assignment.epoch)).unwrap();
             }
         }
         moves

@@ -93,7 +93,7 @@ impl<S: Sharded> World<S> {
         let end = self.now() + Duration::from_secs(seconds);
         while self.now() < end {
             self.sleep_ms(1000, 4000)?;
-            // It fails if no machine responds, which tells the truth too.
+            // The request fails if no machine responds, which is not a violation.
             drop(self.try_status()?);
         }
         Ok(())
