@@ -226,6 +226,8 @@ pub(crate) struct ConfirmRemoval {
     /// The cluster ID in the replica's log, and its last entry.
     pub(crate) history: u64,
     pub(crate) last_log: LogId,
+    /// Whether the placement shows that the group has kept this log through several recoveries.
+    pub(crate) is_from_ancestor: bool,
 }
 
 /// Starts a generation. The response follows once the machine has adopted it.

@@ -18,7 +18,9 @@ use super::service::{Admin, POLL_INTERVAL, RETRY_TIME};
 use super::survey::Survey;
 use crate::directory::Directory;
 use crate::error::{Error, Result, ensure, list};
-use crate::placement::{Assignment, Availability, Group, Origin, Placement, Planner, Source};
+use crate::placement::{
+    Ancestor, Assignment, Availability, Group, Origin, Placement, Planner, Source,
+};
 use crate::protocol::{ReplicaState, Report};
 
 /// How long groups get to elect a leader, before they count as having no quorum.
@@ -86,6 +88,7 @@ struct ShardPlan {
     voters: BTreeSet<Endpoint>,
     /// How it gets a leader, unless it has one.
     origin: Option<Origin>,
+    ancestors: Vec<Ancestor>,
 }
 
 impl Admin {
@@ -260,7 +263,8 @@ pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
     }
 
     for (group, assignment) in (0..).map(Group::Shard).zip(&mut placement.shards) {
-        let ShardPlan { voters, origin } = plan_shard(survey, group, assignment, &mut recovery);
+        let ShardPlan { voters, origin, ancestors } =
+            plan_shard(survey, group, assignment, &mut recovery);
         let mut leaving = BTreeSet::new();
         if !voters.is_empty() {
             let survivors = assignment.hosts().filter(|host| !lost.contains(host));
@@ -276,6 +280,7 @@ pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
             origin,
             needs_pruning: assignment.needs_pruning,
             abandoned_log,
+            ancestors,
         };
     }
     placement.placement_group = Assignment::default();
@@ -319,7 +324,7 @@ fn plan_shard(
         let voters = leader.status.conf.peers().iter().map(PeerId::endpoint);
         let voters = voters.filter(|machine| survey.is_up(machine)).cloned().collect();
         let origin = if old.is_new() { old.origin.clone() } else { None };
-        return ShardPlan { voters, origin };
+        return ShardPlan { voters, origin, ancestors: old.ancestors.clone() };
     }
 
     let Some(newest) = newest_copy(survey, group) else {
@@ -338,7 +343,21 @@ fn plan_shard(
     let copies = survey.replicas(group).filter(|replica| has_data(replica));
     let voters = copies.filter(|copy| copy.status.cluster_id.latest() == history);
     let voters: BTreeSet<_> = voters.map(machine_of).collect();
-    ShardPlan { voters: voters.clone(), origin: Some(Origin::Forced { voters, history }) }
+    let origin = Some(Origin::Forced { voters: voters.clone(), history });
+    ShardPlan { voters, origin, ancestors: ancestors_of(newest, &old.ancestors) }
+}
+
+/// Returns the histories that precede that of `copy`. `known` lists those that earlier recoveries
+/// have recorded, oldest first.
+fn ancestors_of(copy: &NodeReport, known: &[Ancestor]) -> Vec<Ancestor> {
+    let id = copy.status.cluster_id;
+    // If only an old copy has survived, the histories that followed its own are lost.
+    let is_older = |ancestor: &&Ancestor| ![id.parent, id.current].contains(&ancestor.history);
+    let mut ancestors: Vec<_> = known.iter().take_while(is_older).copied().collect();
+    if id.current != 0 && id.parent != 0 {
+        ancestors.push(Ancestor { history: id.parent, fork: id.fork });
+    }
+    ancestors
 }
 
 fn newest_copy(survey: &Survey, group: Group) -> Option<&NodeReport> {

@@ -57,12 +57,18 @@ pub(super) async fn reconcile(
     Ok(())
 }
 
-/// Succeeds if the group's committed configuration excludes the sender, and its log includes all
-/// that may have been committed in the sender's.
+/// Succeeds if the group's log includes all that may have been committed in the sender's, and the
+/// sender is either excluded by the committed configuration or too old to follow the leader.
 pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Result<()> {
     let node = host.node(&request.group)?;
     let members = node.members()?;
     let id = node.status().cluster_id;
+    if request.is_from_ancestor && ![id.current, id.parent].contains(&request.history) {
+        // The sender has acknowledged no entry of this history, so no quorum relies on its log.
+        node.read_index().await?;
+        return Ok(());
+    }
+
     let voters = voters(&members);
     ensure!(
         !voters.contains(&request.machine),

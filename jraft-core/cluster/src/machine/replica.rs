@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::status::NodeReport;
+use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{
     Configuration, GroupId, LogId, Node, PeerId, RaftError, RaftGroupService, Status,
 };
@@ -132,6 +132,13 @@ fn is_abandoned(placement: &Placement, group: Group, node: &Node) -> bool {
     is_replaced && node.report().lost_database
 }
 
+/// Returns whether a replica has only entries from before the last two recoveries, all of which the
+/// shard has kept. This happens if it is interrupted while it catches up.
+fn is_from_ancestor(placement: &Placement, group: Group, status: &NodeStatus) -> bool {
+    let Some(assignment) = placement.assignment(group) else { return false };
+    assignment.has_inherited(status.cluster_id.latest(), status.last_log)
+}
+
 fn is_hosted(host: &Host, group: Group) -> bool {
     let Ok(placement) = host.placement() else { return false };
     placement.assignment(group).is_some_and(|assignment| assignment.is_hosted_on(&host.me))
@@ -252,6 +259,10 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         if placement.needs_pruning(group) || placement.pending_mapping.is_some() {
             continue;
         }
+        // Such a replica rejects the leader. If it is still assigned, it starts again without data.
+        let status = node.status();
+        let cannot_follow = status.leader.is_none() && is_from_ancestor(&placement, group, &status);
+        let is_needed = is_hosted(host, group) && !cannot_follow;
         if node.is_leader()
             && let Some(successor) = fitter_member(host, node)
         {
@@ -259,7 +270,7 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
-        } else if is_hosted(host, group) || node.report().open_exports > 0 {
+        } else if is_needed || node.report().open_exports > 0 {
             // A backup that reads a removed replica would have to start again.
             host.problems.lock().remove(&group);
         } else {
@@ -301,6 +312,7 @@ async fn confirm_removal(host: &Host, group: Group, node: &Node) -> Result<()> {
     let leader = host.directory.leaders().remove(&group);
     let leader = leader.ok_or_else(|| Error::Unavailable("the group has no leader".into()))?;
     let request = ConfirmRemoval {
+        is_from_ancestor: is_from_ancestor(&*host.placement()?, group, &status),
         group: status.group,
         machine: host.me.clone(),
         history: status.cluster_id.latest(),

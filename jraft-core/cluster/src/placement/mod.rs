@@ -31,7 +31,7 @@ pub(crate) use self::addresses::{AddressMapping, check_machine_address};
 pub(crate) use self::change::{Change, PlacementApp};
 pub(crate) use self::planner::{Availability, Planner};
 pub(crate) use self::recoveries::Relation;
+pub(crate) use self::state::{Ancestor, DrainedMachine, MAX_MACHINES, MAX_SHARDS, Origin, Source};
 pub use self::state::{
     AppVersions, Assignment, Group, Machine, Placement, SLOTS, Settings, Version, slot_of,
 };
-pub(crate) use self::state::{DrainedMachine, MAX_MACHINES, MAX_SHARDS, Origin, Source};

@@ -245,6 +245,18 @@ pub struct Assignment {
     /// The newest log that a recovery has found of a shard without any database, or
     /// [`LogId::NONE`]. Such replicas are deleted once the shard is restored or recreated.
     pub(crate) abandoned_log: LogId,
+    /// The histories that the shard had before the one from which it was last recovered. The group
+    /// itself knows only its parent history, so a replica with an older one cannot follow it.
+    pub(crate) ancestors: Vec<Ancestor>,
+}
+
+/// A history of a shard that a recovery or a restore has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ancestor {
+    /// Its cluster ID.
+    pub(crate) history: u64,
+    /// The last of its entries that the shard has kept.
+    pub(crate) fork: LogId,
 }
 
 /// How a group gets its first leader. Any other replica starts empty, and waits to be added.
@@ -455,6 +467,12 @@ impl Assignment {
     /// Returns whether `machine` is a member that is to remain one.
     pub(crate) fn relies_on(&self, machine: &Endpoint) -> bool {
         self.replicas.contains(machine) && !self.joining.contains(machine)
+    }
+
+    /// Returns whether a log belongs to one of the `ancestors`, and ends at or before its fork.
+    pub(crate) fn has_inherited(&self, history: u64, last_log: LogId) -> bool {
+        let mut ancestors = self.ancestors.iter();
+        ancestors.any(|ancestor| ancestor.history == history && last_log <= ancestor.fork)
     }
 
     /// Returns whether no replica is moving.

@@ -386,6 +386,53 @@ fn recovery_is_repeated_after_survivor_is_lost_during_it() {
 }
 
 #[test]
+fn replica_with_data_from_before_two_recoveries_starts_again() {
+    run(1, |world| {
+        world.settings.replicas = 5;
+        world.create(5, 1)?;
+        world.sleep_ms(20_000, 20_000)?;
+        // Without writes, the snapshot of the first history remains the newest.
+        let paused = world.block_on(Arc::clone(&world.clients).write_owned())?;
+        let first_history = history_of_shard(world, 4);
+        world.lose(&[0, 1, 2]);
+        world.recover(&[0, 1, 2])?;
+        world.end_faults();
+
+        crash_joining_machine_at(world, first_history);
+        world.lose(&[3]);
+        world.sleep_ms(5000, 5000)?;
+        world.recover(&[3])?;
+        world.end_faults();
+        world.bring_back(&[0, 1, 2, 3])?;
+
+        // Unlike the first, this replica stays assigned to its machine.
+        let joining = crash_joining_machine_at(world, first_history);
+        world.start(joining);
+        drop(paused);
+        world.converge()
+    });
+}
+
+/// Adds a machine, and stops it as soon as it has data, which must belong to `history`.
+fn crash_joining_machine_at(world: &mut World<Ledger>, history: Option<u64>) -> usize {
+    let joining = world.join();
+    let deadline = (world.now() + Duration::from_secs(60)).as_nanos() as u64;
+    while history_of_shard(world, joining).is_none() && world.executor.now() < deadline {
+        world.executor.step(deadline);
+    }
+    assert_eq!(history_of_shard(world, joining), history);
+    world.crash(joining);
+    joining
+}
+
+/// Returns the cluster ID in the log of a machine's replica of the only shard.
+fn history_of_shard(world: &World<Ledger>, machine: usize) -> Option<u64> {
+    let nodes = world.machines[machine].runtime.as_ref()?.nodes();
+    let shard = nodes.iter().find(|node| node.group().as_str().ends_with("-000"))?;
+    Some(shard.status().cluster_id.latest()).filter(|history| *history != 0)
+}
+
+#[test]
 fn machine_with_full_disk_can_be_drained() {
     run(1, |world| {
         world.create(4, 4)?;
