@@ -85,6 +85,7 @@
 //! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
 //! | `prometheus-client` | no | a [`Runtime`] as a collector of the `prometheus-client` crate |
 //! | `tls` | no | TLS for all connections, without a C compiler |
+//! | `grpc` | no | SOFAJRaft's gRPC protocol, which [`rpc_protocol`](option::RuntimeOptions::rpc_protocol) selects |
 //! | `tls-ring`, `tls-aws-lc` | no | TLS with `ring` or `aws-lc-rs` as the crypto provider |
 //! | `tracing` | no | logging through the `tracing` crate |
 
@@ -172,7 +173,8 @@ pub mod option {
     pub use crate::service::PlaintextPolicy;
     #[doc(inline)]
     pub use jraft_spi::{
-        ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RuntimeOptions,
+        ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RpcProtocol,
+        RuntimeOptions,
     };
 }
 

@@ -17,7 +17,7 @@ use crate::support::{
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 const YEAR_MS: i64 = 365 * DAY_MS;
-const MAX_FRAME_BYTES: u32 = 1 << 20;
+const MAX_FRAME_BYTES: i32 = 1 << 20;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Lock {

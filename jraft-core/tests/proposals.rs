@@ -128,7 +128,7 @@ fn rejections_have_reason_and_no_effect() {
         let status = completions.recv().await.unwrap();
         assert!(status.is(RaftError::EPERM) && status.message().contains("999"), "{status}");
 
-        let oversized = vec![0; NodeOptions::default().runtime.max_frame_bytes as usize];
+        let oversized = vec![0; NodeOptions::default().runtime.frame_limit()];
         let rejected = node.apply(Task::new(oversized)).unwrap_err();
         assert!(matches!(rejected.reason, Rejection::TooLarge(_)), "{rejected}");
         assert_eq!(

@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::certificates::Certificates;
 use crate::counter::{Add, Counter, Stats, group_names};
 use crate::load::{Sums, Workload, WorkloadOptions, WorkloadStats};
+use crate::protocol::ProtocolArgs;
 use crate::real_time::{self, Instant};
 use crate::settings::{parse_member, parse_members};
 
@@ -56,6 +57,9 @@ pub struct ClientArgs {
     /// acknowledged writes, and the sum of those with an unknown outcome
     #[arg(long, global = true, value_name = "FILE")]
     pub outcomes: Option<PathBuf>,
+    /// The RPC protocol.
+    #[command(flatten)]
+    pub protocol: ProtocolArgs,
     /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,

@@ -25,6 +25,7 @@ pub mod features;
 pub mod ledger;
 pub mod load;
 pub mod logging;
+pub mod protocol;
 pub mod real_time;
 pub mod server;
 pub mod settings;

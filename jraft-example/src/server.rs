@@ -24,6 +24,7 @@ use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{Add, Counter, Stats, group_names};
 #[cfg(feature = "on-disk")]
 use crate::ledger::{Ledger, Table};
+use crate::protocol::ProtocolArgs;
 use crate::settings::{Settings, parse_member, parse_members, write_banner};
 use crate::{features, logging, real_time};
 
@@ -75,6 +76,9 @@ pub struct ServerArgs {
     #[arg(default_missing_value = "rows")]
     #[arg(value_parser = EnumValueParser::<StoreKind>::new().try_map(StoreKind::require_feature))]
     pub on_disk: Option<StoreKind>,
+    /// The RPC protocol.
+    #[command(flatten)]
+    pub protocol: ProtocolArgs,
     /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,
@@ -146,7 +150,8 @@ fn run_boxed(
     Box::pin(serve(args, base))
 }
 
-async fn serve(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
+async fn serve(args: ServerArgs, mut base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
+    args.protocol.apply_to(&mut base.runtime);
     let options = args.settings.apply_to(base)?;
     let out = &mut io::stdout();
     write_banner(&options, out)?;

@@ -1,4 +1,5 @@
-//! The RPC transport of jraft: a client and a server for bolt, SOFAJRaft's wire protocol.
+//! The RPC transport of jraft: a client and a server for bolt, SOFAJRaft's wire protocol. With
+//! the feature `grpc`, the same client and server can use SOFAJRaft's gRPC protocol instead.
 //!
 //! Applications use this crate through `jraft-core`, which re-exports the TLS settings and the
 //! traits for a custom network. It has no stable API of its own.
@@ -26,6 +27,8 @@ mod client;
 #[doc(hidden)]
 pub mod convert;
 mod factory;
+#[cfg(feature = "grpc")]
+mod grpc;
 mod io;
 mod log_limit;
 mod member_names;

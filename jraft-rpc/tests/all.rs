@@ -7,6 +7,8 @@ mod client;
 mod codec;
 mod connections;
 mod dns;
+#[cfg(feature = "grpc")]
+mod grpc;
 mod heartbeat_fields;
 mod limits;
 mod listen;

@@ -9,8 +9,18 @@ use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{RaftError, RuntimeOptions, Status, Term};
 
-fn networks() -> [Arc<dyn Net>; 2] {
-    [Arc::new(TcpNet), Arc::new(PipeNet::new())]
+/// Returns each network with the options of each protocol.
+fn transports() -> Vec<(Arc<dyn Net>, RuntimeOptions)> {
+    let mut transports: Vec<(Arc<dyn Net>, _)> = Vec::new();
+    for options in [
+        RuntimeOptions::default(),
+        #[cfg(feature = "grpc")]
+        crate::grpc::options(),
+    ] {
+        transports.push((Arc::new(TcpNet), options.clone()));
+        transports.push((Arc::new(PipeNet::new()), options));
+    }
+    transports
 }
 
 // SOFAJRaft: AbstractClientServiceTest.testInvokeWithDoneOK,
@@ -19,9 +29,9 @@ fn networks() -> [Arc<dyn Net>; 2] {
 // SOFAJRaft: PingRequestProcessorTest
 #[test]
 fn raft_requests_round_trip() {
-    for net in networks() {
+    for (net, options) in transports() {
         run(async {
-            let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
+            let server = Server::start(net, Arc::default(), options).await;
             let client = server.factory.client();
             let call = |request| client.call(&server.endpoint, request, TIMEOUT);
             assert_eq!(call(RaftRequest::Ping).await, Ok(RaftResponse::Ping));
@@ -69,9 +79,9 @@ fn raft_requests_round_trip() {
 
 #[test]
 fn dispatches_user_requests_by_name() {
-    for net in networks() {
+    for (net, options) in transports() {
         run(async {
-            let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
+            let server = Server::start(net, Arc::default(), options).await;
             let client = server.factory.client();
             let invoke = |name: &str, body: &'static [u8]| {
                 client.invoke(&server.endpoint, UserMessage::new(name, body), TIMEOUT)
@@ -91,18 +101,16 @@ fn dispatches_user_requests_by_name() {
             let error = invoke("test.Unknown", b"").await.unwrap_err();
             let RpcError::Remote(status) = error else { panic!("{error}") };
             assert!(status.is(RaftError::ENOENT), "expected ENOENT: {status}");
-            assert!(status.message().contains("SERVER_EXCEPTION"), "{status}");
+            assert!(status.message().contains("has no processor"), "{status}");
         });
     }
 }
 
 #[test]
 fn append_responses_are_ordered_except_heartbeats() {
-    for net in networks() {
+    for (net, options) in transports() {
         run(async {
-            let server =
-                Server::start(net, FakeNode::holding_append_responses(), RuntimeOptions::default())
-                    .await;
+            let server = Server::start(net, FakeNode::holding_append_responses(), options).await;
             let client = server.factory.client();
             let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
             let mut tasks = Vec::new();

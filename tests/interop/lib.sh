@@ -5,7 +5,10 @@
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 programs=$target/release
-sofa_build_dir() { echo "$target/interop/sofa-jraft-$1"; } # VERSION: prints its build directory
+# With GRPC=1, the Java processes are built with gRPC, and the Rust binaries need `protocol_args`.
+protocol=bolt protocol_args=() maven_profiles=()
+[ "${GRPC:-0}" != 1 ] || protocol=grpc protocol_args=(--grpc) maven_profiles=(-Pgrpc)
+sofa_build_dir() { echo "$target/interop/sofa-jraft-$1-$protocol"; } # VERSION: prints its build directory
 
 log() { printf '%s  %s\n' "$(date +%T)" "$*" >&2; }
 print_help() { sed -n '/^#!/d; /^#/!q; s/^# \{0,1\}//p' "$1"; } # prints a script's header comment
@@ -76,7 +79,7 @@ make_certificates() { # DIR: creates a CA and one certificate that all processes
   done
   java_certificates+=(-Dbolt.server.ssl.clientAuth=true -Dbolt.server.ssl.kmf.algorithm=SunX509 -Dbolt.client.ssl.tmf.algorithm=SunX509)
 }
-build_sofa() { build_maven tests/interop/java "$(sofa_build_dir "$1")" -Djraft.version="$1"; } # VERSION
+build_sofa() { build_maven tests/interop/java "$(sofa_build_dir "$1")" -Djraft.version="$1" "${maven_profiles[@]}"; } # VERSION
 
 run_sofa() { # VERSION HEAP ARGUMENT...: execs a SOFAJRaft node with jraft-bench's arguments
   local build_dir; build_dir=$(sofa_build_dir "$1")

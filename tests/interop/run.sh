@@ -3,10 +3,13 @@
 #
 #   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
 #
-# The six parts below run for each version. All but the first and the last run twice on a group
+# The seven parts below run for each version. Those from `group` to `transfers` run twice on a group
 # of three processes, once with a Java majority and once with a Rust majority. All parts but
 # the first end by checking that all three processes have the same digest of the applied entries.
 #   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
+#   clients     jraft-admin changes the members of a group with a Java leader, and explains its
+#               failure if it uses the wrong protocol. Over gRPC, all processes also send each other
+#               an application's request.
 #   group       The leader is killed with SIGKILL and restarted, until both implementations have
 #               been leader and every process has been killed at least once.
 #   snapshots   A follower stays down until a leader of the other implementation has compacted the
@@ -16,8 +19,8 @@
 #   transfers   Leadership is transferred repeatedly between the implementations. Under each leader,
 #               all processes must serve reads, which use ReadIndex or a leader lease.
 #   shared      Two Rust processes and a Java process share 9 groups, and lead a third of them each.
-#               The groups of a Rust process share their connections. The Java process closes these
-#               one at a time under load, and all groups must continue on all processes.
+#               The groups of a Rust process share their connections. Over bolt, the Java process
+#               closes these one at a time under load, and all groups must continue on all processes.
 #
 # Takes about ten minutes per version. If a group fails, its directory is kept, with the output
 # of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
@@ -31,6 +34,8 @@
 #   STATE_MIB (32)        snapshot size
 #   TRANSFERS (8)         number of leadership transfers per group
 #   ONLY                  run only the named part
+#   GRPC                  1: use gRPC instead of bolt
+#   PUBLISHED             1: do not work around the second SOFAJRaft bug below in any part
 #   TLS                   1: use mutual TLS on all connections; requires OpenSSL 3
 #
 # This test can trigger a SOFAJRaft bug. After a leader is killed under load, a Java follower may
@@ -40,8 +45,9 @@
 # follower may also lag too far behind to be elected. The part `group` then fails, because it
 # requires a Java process to become leader.
 #
-# A second SOFAJRaft bug would stall a follower for minutes. The Java processes detect and end that
-# stall (see StaleResponseRemover.java), and the script reports it.
+# A second SOFAJRaft bug would stall a follower for minutes. Over bolt, the Java processes detect
+# and end that stall (see StaleResponseRemover.java), and the script reports it. The parts `clients`
+# and `transfers`, and all parts over gRPC, use SOFAJRaft as it is published.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -83,12 +89,16 @@ start() { # INDEX: starts or restarts one process
   args=(--group interop --self "127.0.0.1:$port" --peers "$peers" --data "$data/$port" --sync true --warmup 1
     --seconds "$seconds" --inflight "${IN_FLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 --groups "$group_count" "${extra_args[@]}")
   if [ "${kinds[$i]}" = java ]; then
+    if [ "$protocol" = bolt ]; then
+      args+=(--close-trigger "$data/$port.close")
+      [ "${PUBLISHED:-0}" = 1 ] || args+=(--remove-stale-responses true)
+    fi
     # Runs a SOFAJRaft node with a Java heap of 1 GiB.
-    run_sofa "$version" 1g "${args[@]}" --close-trigger "$data/$port.close" >>"$data/$port.out" 2>>"$data/$port.err" &
+    run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
     # Disable log retention, because a run writes too little to trigger compaction otherwise.
     "$programs/jraft-bench" "${args[@]}" --set log_retention_bytes=0 --set read_only_options=lease_based \
-      "${rust_args[@]}" "${certificates[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
+      "${rust_args[@]}" "${certificates[@]}" "${protocol_args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   fi
   pid[$i]=$!
 }
@@ -105,7 +115,7 @@ log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process
   line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && log "  failover time: $((line - $1)) ms"
 }
 
-admin() { "$programs/jraft-admin" "$peers" --group "$group" "${certificates[@]}" "$@"; } # COMMAND...
+admin() { "$programs/jraft-admin" "$peers" --group "$group" "${certificates[@]}" "${protocol_args[@]}" "$@"; } # COMMAND...
 leader() { # prints the index of the leader, once that process has confirmed its role
   local address i start=$SECONDS
   while [ $((SECONDS - start)) -lt 40 ]; do
@@ -221,7 +231,7 @@ check_resume() { # INDEX: restarts a Rust follower on disk, which must not need 
 }
 test_transfers() { # KIND KIND KIND: transfers leadership between the implementations
   kinds=("$@") data=$(new_dir transfers) pid=() killed_mask=0 seconds=20 extra_args=()
-  local i successor
+  local i successor PUBLISHED=1
   log "SOFAJRaft $version: leadership transfers in a group of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
   for _ in $(seq 1 "${TRANSFERS:-8}"); do
@@ -240,11 +250,21 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
 test_shared() { # several groups share the connections to one Java process
   # The load lasts until `stop_load`. Its rate must not saturate a JVM that has just started.
   kinds=(rust rust java) data=$(new_dir shared) pid=() killed_mask=0 seconds=3600 extra_args=(--rate 100)
-  local group group_count=9 names=(interop interop-{1..8}) i targets connections start
+  local group group_count=9 names=(interop interop-{1..8}) i
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
   wait_for "the Java process does not apply entries in all groups" has_applied 2 "$(printf '1\n%.0s' "${names[@]}")"
   for i in "${!names[@]}"; do group=${names[$i]}; transfer_to $((i % 3)); done
+  [ "$protocol" = grpc ] || close_connections
+  log "  leaders:" $(for group in "${names[@]}"; do i=$(leader) && echo "${kinds[$i]}"; done)
+  for group in "${names[@]}"; do check_reads mixed; done
+  stop_load "${names[@]}"
+  wait_for_convergence
+  stop_all TERM
+  compare_digests
+}
+close_connections() { # makes the Java process close its connections, after which all groups must continue
+  local i targets connections start
   for _ in $(seq 1 8); do
     wait_for "a group has no load" has_applied 2 "$(applied_by_group 0 | awk '{print $1 + 100}')"
     start=$SECONDS
@@ -259,12 +279,6 @@ test_shared() { # several groups share the connections to one Java process
     log "  $connections connections; all groups have caught up after $((SECONDS - start)) s"
     [ "${connections##* }" -lt "$group_count" ] || fail "the groups do not share their connections"
   done
-  log "  leaders:" $(for group in "${names[@]}"; do i=$(leader) && echo "${kinds[$i]}"; done)
-  for group in "${names[@]}"; do check_reads mixed; done
-  stop_load "${names[@]}"
-  wait_for_convergence
-  stop_all TERM
-  compare_digests
 }
 stop_load() { # GROUP...: makes a process without a load the leader of these groups
   local group seconds=0
@@ -287,7 +301,7 @@ test_commands() { # changes the membership of a Rust group with Java's CliServic
   for i in "${!all_ports[@]}"; do
     self=127.0.0.1:${all_ports[$i]}
     # The last two processes start outside the group: `-` is an empty initial configuration.
-    "$programs/counter-server" "$data/$i" commands "$self" "$([ "$i" -lt 3 ] && echo "$peers" || echo -)" "${certificates[@]}" >"$data/$i.out" 2>&1 &
+    "$programs/counter-server" "$data/$i" commands "$self" "$([ "$i" -lt 3 ] && echo "$peers" || echo -)" "${certificates[@]}" "${protocol_args[@]}" >"$data/$i.out" 2>&1 &
     pid[$i]=$!
   done
   for i in "${!all_ports[@]}"; do
@@ -298,6 +312,37 @@ test_commands() { # changes the membership of a Rust group with Java's CliServic
   sed 's/^/            /' "$data/cli.out" >&2
   stop_all TERM
   rm -rf "$data"
+}
+test_clients() { # sends the requests of tools and applications to a mixed group
+  kinds=(java java rust) data=$(new_dir clients) pid=() killed_mask=0 seconds=3 extra_args=(--rate 100)
+  local i PUBLISHED=1 rust_member=127.0.0.1:${ports[2]}
+  [ "$protocol" = bolt ] || extra_args+=(--check-requests true)
+  log "SOFAJRaft $version: clients of a group of ${kinds[*]}"
+  for i in 0 1 2; do start "$i"; done
+  for i in 0 1 2; do wait_for "process $((i + 1)) applies nothing" has_applied "$i" 1; done
+  transfer_to 0
+  admin remove "$rust_member" >&2 && admin add "$rust_member" >&2 || fail "jraft-admin cannot change the members"
+  for i in 0 2; do check_wrong_protocol "$i"; done
+  [ "$protocol" = bolt ] || check_application_requests
+  wait_for_convergence
+  stop_all TERM
+  compare_digests
+}
+check_wrong_protocol() { # INDEX: the error of jraft-admin must name the protocol of that process
+  local error peers=127.0.0.1:${ports[$1]} certificates=() protocol_args=() expected="uses gRPC"
+  [ "${TLS:-0}" != 1 ] || return 0
+  [ "$protocol" = grpc ] || protocol_args=(--grpc) expected="may use bolt"
+  error=$(admin leader 2>&1)
+  [[ $error == *"$expected"* ]] || fail "the error does not name the protocol: $error"
+  log "  with the wrong protocol: $error"
+}
+check_application_requests() {
+  local port
+  for port in "${ports[@]}"; do
+    wait_for "an application request from $port fails" grep -q 'application requests passed' "$data/$port.err"
+  done
+  grep -q 'UNKNOWN: expected 100% hello' "$data/${ports[0]}.err" || fail "Java does not receive an application's error"
+  log "  all processes have exchanged application requests"
 }
 check_reads() { # LEADER_KIND: checks that every process completes reads
   local i before after
@@ -343,9 +388,10 @@ compare_digests() { # compares the final digests of the three processes
 }
 
 case ${ONLY:-group} in
-  group | snapshots | on_disk | transfers | commands | shared) ;;
+  clients | group | snapshots | on_disk | transfers | commands | shared) ;;
   *) echo "ONLY=$ONLY: unknown part; see --help" >&2; exit 2 ;;
 esac
+[ "$protocol${TLS:-0}" != grpc1 ] || { echo "gRPC has no TLS: unset GRPC or TLS" >&2; exit 2; }
 versions=("$@"); [ $# -gt 0 ] || versions=(1.4.1 1.3.14)
 require_java
 build_rust --with-admin
@@ -354,6 +400,7 @@ if [ "${TLS:-0}" = 1 ]; then key_dir=$(new_dir keys); make_certificates "$key_di
 kills=0 groups=0
 for version in "${versions[@]}"; do
   if [ "${ONLY:-commands}" = commands ]; then test_commands; fi
+  if [ "${ONLY:-clients}" = clients ]; then test_clients; groups=$((groups + 1)); fi
   for part in group snapshots on_disk transfers; do
     [ "${ONLY:-$part}" = "$part" ] || continue
     "test_$part" java java rust
@@ -362,4 +409,4 @@ for version in "${versions[@]}"; do
   done
   if [ "${ONLY:-shared}" = shared ]; then test_shared; groups=$((groups + 9)); fi
 done
-log "PASS: ${#versions[@]} versions of SOFAJRaft, $groups groups, $kills processes killed"
+log "PASS: ${#versions[@]} versions of SOFAJRaft over $protocol, $groups groups, $kills processes killed"

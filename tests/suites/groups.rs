@@ -10,6 +10,7 @@ mod cluster;
 mod counter_options;
 // The simulator test of the `locks` example is compiled here. If `jraft-example` itself depended on
 // the simulator, all examples would be built with the simulator's hooks enabled.
+mod grpc;
 #[allow(dead_code, reason = "the test uses only the example's state machine")]
 #[path = "../../jraft-example/examples/locks.rs"]
 mod locks;

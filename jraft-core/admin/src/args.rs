@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::FalseyValueParser;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use jraft_cluster::cli::TlsArgs;
 use jraft_core::members::{Endpoint, ParseError};
-use jraft_core::{Configuration, GroupId, PeerId};
+use jraft_core::option::{RpcProtocol, RuntimeOptions};
+use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 
 use crate::admin::GroupChoice;
 use crate::cluster::ClusterCommand;
@@ -51,8 +53,12 @@ pub(crate) struct Args {
     /// cancelled [default: one day, and no wait for `can-restart`]
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_wait)]
     wait: Option<Duration>,
+    /// Connect with gRPC instead of bolt: for nodes with rpc_protocol=grpc, and for SOFAJRaft with
+    /// rpc-grpc-impl
+    #[arg(long, global = true, env = "JRAFT_GRPC", value_parser = FalseyValueParser::new())]
+    grpc: bool,
     #[command(flatten)]
-    pub(crate) tls: TlsArgs,
+    tls: TlsArgs,
 }
 
 impl Args {
@@ -89,6 +95,15 @@ impl Args {
             _ => return args,
         };
         Self::command().error(ErrorKind::MissingRequiredArgument, problem).exit()
+    }
+
+    /// Creates a runtime with the protocol and the certificate that the arguments select.
+    pub(crate) fn runtime(&self) -> jraft_cluster::Result<Runtime> {
+        let mut options = RuntimeOptions::default();
+        if self.grpc {
+            options.rpc_protocol = RpcProtocol::Grpc;
+        }
+        Ok(self.tls.runtime_builder().options(options).build()?)
     }
 
     /// Returns how long to wait for a membership change or snapshot (`--wait`).

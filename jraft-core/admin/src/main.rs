@@ -43,7 +43,7 @@ async fn main() -> ExitCode {
 
 /// Runs the command. Shows a progress bar if standard error is a terminal.
 async fn run(args: &Args) -> Result<Output, Failure> {
-    let runtime = args.tls.runtime()?;
+    let runtime = args.runtime()?;
     let bar = progress::new_bar();
     let updated_bar = bar.clone();
     let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());

@@ -204,11 +204,15 @@ impl TlsArgs {
     /// # Errors
     /// Fails if a file is invalid.
     pub fn runtime(&self) -> Result<Runtime> {
-        let mut builder = Runtime::builder();
-        if let Some(files) = self.files() {
-            builder = builder.tls(files);
+        Ok(self.runtime_builder().build()?)
+    }
+
+    /// Returns the builder of such a runtime, for a client that has further settings.
+    pub fn runtime_builder(&self) -> RuntimeBuilder {
+        match self.files() {
+            Some(files) => Runtime::builder().tls(files),
+            None => Runtime::builder(),
         }
-        Ok(builder.build()?)
     }
 
     fn files(&self) -> Option<TlsFiles> {

@@ -36,7 +36,7 @@ impl Setup {
         // A request contains the group name and two peer IDs. This estimate counts the group name
         // twice, and assumes that the other peer's ID is as long as this node's.
         let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
-        let frame_bytes = options.runtime.max_frame_bytes as usize;
+        let frame_bytes = options.runtime.frame_limit();
         let max_entry_bytes_per_request =
             frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
         Self {

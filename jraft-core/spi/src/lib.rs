@@ -47,5 +47,5 @@ pub use entity::{PeerMap, crc64};
 pub use error::{RaftError, Status};
 pub use option::{
     ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions, ReadOnlyOption,
-    RuntimeOptions,
+    RpcProtocol, RuntimeOptions,
 };

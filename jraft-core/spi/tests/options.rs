@@ -19,7 +19,7 @@ const DIFFERENT_DEFAULTS: [(&str, &str); 3] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 18] = [
+const EXTENSIONS: [&str; 19] = [
     "database_cache_bytes",
     "evaluation_timeout_ms",
     "hash_check_interval_secs",
@@ -34,6 +34,7 @@ const EXTENSIONS: [&str; 18] = [
     "min_free_disk_bytes",
     "prefer_higher_priority",
     "request_timeout_ms",
+    "rpc_protocol",
     "shutdown_timeout_ms",
     "snapshot_bytes_per_sec",
     "snapshot_log_bytes",
@@ -193,7 +194,7 @@ fn defaults_are_valid_without_warnings() {
     options.validate().unwrap();
     assert_eq!(options.warnings(), []);
     assert_eq!(options.runtime.wal_segment_bytes, 64 * 1024 * 1024);
-    assert_eq!(options.runtime.max_frame_bytes, 64 * 1024 * 1024);
+    assert_eq!(options.runtime.frame_limit(), 64 * 1024 * 1024);
     assert_eq!(options.runtime.max_connections, 1024);
     assert_eq!(options.runtime.max_open_requests_per_connection, 4096);
 }

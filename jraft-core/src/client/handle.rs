@@ -9,7 +9,7 @@ use bytes::Buf;
 use jraft_consensus::Rejection;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
-use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, RuntimeOptions, Status};
+use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
@@ -143,7 +143,7 @@ impl Client {
             env,
             calls: [commands, queries],
             timeout: self.timeout,
-            max_call_bytes: RuntimeOptions::default().max_frame_bytes as usize / 2,
+            max_call_bytes: self.runtime.options().frame_limit() / 2,
             _runtime: self.runtime.clone(),
         })
     }

@@ -340,7 +340,7 @@ where
 
         // Replies get space before answers, because a query can always be repeated. Older calls get
         // it before newer ones, so that none starves.
-        let mut space = ResponseSpace::new(self.member.node().options().runtime.max_frame_bytes);
+        let mut space = ResponseSpace::new(self.member.node().options().runtime.frame_limit());
         for result in &mut results {
             space.fit_reply(result);
         }
@@ -500,7 +500,7 @@ where
 
     fn max_call_bytes(&self) -> u32 {
         let options = self.member.node().options();
-        options.max_call_bytes.min(options.runtime.max_frame_bytes / 2)
+        options.max_call_bytes.min(options.runtime.frame_limit() as u32 / 2)
     }
 
     fn env(&self) -> &Env {
@@ -533,8 +533,8 @@ struct ResponseSpace {
 }
 
 impl ResponseSpace {
-    const fn new(max_frame_bytes: u32) -> Self {
-        Self { limit: max_frame_bytes as usize / 2, used: 0, is_full: false }
+    const fn new(max_frame_bytes: usize) -> Self {
+        Self { limit: max_frame_bytes / 2, used: 0, is_full: false }
     }
 
     fn fit_reply(&mut self, result: &mut CommandResult) {

@@ -237,7 +237,7 @@ impl NodeImpl {
 
     /// Returns the size of the largest payload that is sure to fit into a replication frame.
     pub(crate) fn max_payload_bytes(&self) -> usize {
-        self.options.runtime.max_frame_bytes as usize / 2
+        self.options.runtime.frame_limit() / 2
     }
 
     /// Rejects a payload that may not fit into a replication frame.

@@ -97,7 +97,7 @@ pub(super) type Group = Cluster<Server>;
 
 fn runtime_options() -> RuntimeOptions {
     let mut options = RuntimeOptions::default();
-    (options.max_frame_bytes, options.wal_segment_bytes) = (MAX_FRAME_BYTES as u32, 1 << 16);
+    (options.max_frame_bytes, options.wal_segment_bytes) = (MAX_FRAME_BYTES as i32, 1 << 16);
     options
 }
 

@@ -4,13 +4,16 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
+use jraft_core::option::RuntimeOptions;
 use jraft_example::client::{self, ClientArgs};
 use jraft_example::logging::print_error;
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let args = ClientArgs::parse();
-    let runtime = match args.certificates.runtime_builder().build() {
+    let mut options = RuntimeOptions::default();
+    args.protocol.apply_to(&mut options);
+    let runtime = match args.certificates.runtime_builder().options(options).build() {
         Ok(runtime) => runtime,
         Err(error) => {
             print_error(error);

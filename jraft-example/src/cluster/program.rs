@@ -70,7 +70,10 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     }
     let effective_options = settings.apply_to(options())?;
     // Log only errors, because clients produce many expected warnings while nodes are being killed.
-    let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
+    let runtime = Runtime::builder()
+        .options(effective_options.runtime.clone())
+        .logger(to_stderr(Level::Error))
+        .build()?;
     let signal = real_time::shutdown_signal()?;
     let mut cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;
     if *on_disk {

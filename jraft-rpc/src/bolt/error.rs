@@ -20,6 +20,11 @@ pub enum FrameError {
     /// request on that connection.
     #[error("the server requires TLS, but this process has no certificate")]
     TlsRequired,
+    /// The peer has started an HTTP/2 connection, and so processes no bolt frame.
+    #[error(
+        "the peer uses gRPC, but this process uses bolt (see the option `rpc_protocol`, or `--grpc`)"
+    )]
+    Grpc,
     /// The frame uses bolt protocol V2, which SOFAJRaft nodes do not send.
     #[error("bolt protocol V2 is not supported, only V1")]
     UnsupportedV2,
@@ -75,6 +80,16 @@ impl From<FrameError> for io::Error {
     }
 }
 
+/// Returns whether `bytes` are the first that an HTTP/2 client or server sends.
+pub(super) fn is_http2(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"PRI * HTTP/2") || is_http2_settings(bytes)
+}
+
+/// Returns whether `bytes` start with a short SETTINGS frame, as those of an HTTP/2 server do.
+pub(crate) const fn is_http2_settings(bytes: &[u8]) -> bool {
+    matches!(bytes, [0, 0, _length, 4, ..])
+}
+
 /// Guesses the protocol of `bytes`, so that an operator can identify a misdirected client.
 pub(crate) fn guess_protocol(bytes: &[u8]) -> String {
     const HTTP_METHODS: [&[u8]; 7] =
@@ -83,8 +98,10 @@ pub(crate) fn guess_protocol(bytes: &[u8]) -> String {
         "an HTTP request".to_owned()
     } else if bytes.starts_with(b"HTTP/1") {
         "an HTTP response (check that this is the node's RPC port)".to_owned()
-    } else if bytes.starts_with(b"PRI * HTTP/2") {
+    } else if is_http2(bytes) {
         "HTTP/2 or gRPC".to_owned()
+    } else if bytes.starts_with(&[1, 1, 0]) {
+        "a bolt request".to_owned()
     } else if bytes.starts_with(&[0x16, 3]) {
         "a TLS handshake, but TLS is not enabled on this port".to_owned()
     } else if bytes.starts_with(b"SSH-") {

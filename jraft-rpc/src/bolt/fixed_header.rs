@@ -3,7 +3,7 @@
 
 use bytes::{Buf, BufMut};
 
-use super::error::{CONTENT, FrameError, guess_protocol};
+use super::error::{CONTENT, FrameError, guess_protocol, is_http2};
 use super::frame::Accepts;
 use super::status::ResponseStatus;
 
@@ -133,6 +133,7 @@ fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, Fram
         PROTOCOL_V2 => return Err(FrameError::UnsupportedV2),
         // The start of a TLS alert record.
         0x15 if bytes.get(1) == Some(&3) => return Err(FrameError::TlsRequired),
+        _ if is_http2(bytes) => return Err(FrameError::Grpc),
         _ => return Err(FrameError::NotBolt { looks_like: guess_protocol(bytes) }),
     }
     let Some(kind) = bytes.get(1).copied() else { return Ok(None) };

@@ -1,6 +1,8 @@
 //! Decoded frames of Bolt, the RPC protocol that SOFAJRaft uses. A frame is an `RpcCommand` in
 //! Java.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::status::ResponseStatus;
@@ -53,6 +55,12 @@ pub struct RequestFrame {
 }
 
 impl RequestFrame {
+    /// Returns how long the sender waits for the response, if it has a limit.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        let timeout_ms = u64::try_from(self.timeout_ms).ok().filter(|ms| *ms > 0);
+        timeout_ms.map(Duration::from_millis)
+    }
+
     /// Returns the total length of `class`, `header` and `content` in bytes.
     pub(crate) const fn size(&self) -> usize {
         self.class.len() + self.header.len() + self.content.len()

@@ -34,6 +34,8 @@ impl ResponseStatus {
     /// No processor is registered for the request. A SOFAJRaft server reports this case as
     /// `SERVER_EXCEPTION` instead.
     pub const NO_PROCESSOR: Self = Self(0x06);
+    /// The request's timeout has passed. Only the gRPC server sends this, to end the call.
+    pub const TIMEOUT: Self = Self(0x07);
     /// The server could not deserialize the request.
     pub const SERVER_DESERIAL_EXCEPTION: Self = Self(0x12);
 

@@ -1,56 +1,148 @@
-//! The client's side of the check in `member_names`.
+//! The socket of a client connection, with the I/O of its protocol.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
-use jraft_spi::{Endpoint, pb};
+use jraft_spi::{Endpoint, RpcProtocol, pb};
 use prost::Message;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWriteExt, split};
 use tokio_util::codec::{Decoder, Encoder};
 
-use crate::bolt::{Accepts, BoltCodec, CODEC_HESSIAN, Class, Frame, RequestFrame};
+use super::connection::Connection;
+#[cfg(feature = "grpc")]
+use super::grpc::GrpcChannel;
+use crate::bolt::{
+    Accepts, BoltCodec, CODEC_HESSIAN, Class, Frame, FrameError, RequestFrame, ResponseFrame,
+};
 use crate::convert::{Expected, ResponseError, decode_response};
 use crate::io::Stream;
 use crate::member_names::WRONG_MEMBER;
-use crate::stream_io::read_some;
+use crate::stream_io::{read_some, write_loop};
 
-const MAX_RESPONSE_BYTES: usize = 4096;
+const MAX_PING_RESPONSE_BYTES: usize = 4096;
 
-/// Fails if the server of a new connection is another member than `member`.
-pub(super) async fn verify_member(
-    stream: &mut Box<dyn Stream>,
-    member: &Endpoint,
-    request_id: i32,
-) -> io::Result<()> {
-    let mut codec = BoltCodec::new(Accepts::Responses, MAX_RESPONSE_BYTES);
-    let mut buffer = BytesMut::new();
-    codec.encode(ping_for(member, request_id), &mut buffer)?;
-    stream.write_all_buf(&mut buffer).await?;
-    stream.flush().await?;
+/// A connected socket that is ready for requests.
+pub(super) enum Channel {
+    Bolt(Box<dyn Stream>),
+    #[cfg(feature = "grpc")]
+    Grpc(Box<GrpcChannel>),
+}
 
-    let response = loop {
-        match codec.decode(&mut buffer)? {
-            Some(Frame::Response(response)) => break response,
-            Some(_) => return Err(io::Error::other("the response to a ping is a heartbeat")),
-            None => read_some(stream, &mut buffer).await?,
-        };
-    };
-    match decode_response(Expected::Ping, &response) {
-        Err(ResponseError::Remote(status)) if status.is(WRONG_MEMBER) => {
-            Err(io::Error::other(status.message().to_owned()))
+impl Channel {
+    /// Performs the handshakes of the network and of the protocol.
+    pub(super) async fn open(stream: Box<dyn Stream>, connection: &Connection) -> io::Result<Self> {
+        let options = &connection.shared.options;
+        let stream = connection.shared.net.client_handshake(stream, &connection.to).await?;
+        match options.rpc_protocol {
+            RpcProtocol::Bolt => Ok(Self::Bolt(stream)),
+            #[cfg(feature = "grpc")]
+            RpcProtocol::Grpc => {
+                let channel = GrpcChannel::open(stream, &connection.to, options.frame_limit());
+                Ok(Self::Grpc(Box::new(Box::pin(channel).await?)))
+            }
+            #[cfg(not(feature = "grpc"))]
+            RpcProtocol::Grpc => Err(io::Error::other("the feature `grpc` is not enabled")),
         }
-        _ => Ok(()),
+    }
+
+    /// Fails if the server is another member than `member`. See `member_names`.
+    pub(super) async fn verify_member(
+        &mut self,
+        member: &Endpoint,
+        request_id: i32,
+    ) -> io::Result<()> {
+        let request = ping(request_id, member.to_string().into());
+        let response = match self {
+            Self::Bolt(stream) => call_over_bolt(stream, request).await?,
+            #[cfg(feature = "grpc")]
+            Self::Grpc(channel) => channel.call(&request).await?,
+        };
+        match decode_response(Expected::Ping, &response) {
+            Err(ResponseError::Remote(status)) if status.is(WRONG_MEMBER) => {
+                Err(io::Error::other(status.message().to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends the requests of `connection` and delivers their responses, until an error occurs.
+    pub(super) async fn serve(self, connection: &Connection) -> io::Error {
+        match self {
+            Self::Bolt(stream) => {
+                let (read_half, write_half) = split(stream);
+                tokio::select! {
+                    biased;
+                    error = read_responses(connection, read_half) => error,
+                    error = write_loop(connection, write_half) => error,
+                }
+            }
+            #[cfg(feature = "grpc")]
+            Self::Grpc(mut channel) => {
+                let Err(error) = channel.serve(connection).await;
+                error
+            }
+        }
     }
 }
 
-fn ping_for(member: &Endpoint, id: i32) -> Frame {
-    Frame::Request(RequestFrame {
+/// Returns a `PingRequest`. `member` is the address that the server must have, or empty.
+pub(super) fn ping(id: i32, member: Bytes) -> RequestFrame {
+    RequestFrame {
         id,
         one_way: false,
         codec: CODEC_HESSIAN,
         timeout_ms: 0,
         class: Bytes::from_static(Class::PingRequest.name().as_bytes()),
-        header: member.to_string().into(),
+        header: member,
         content: pb::PingRequest { send_timestamp: Some(0) }.encode_to_vec().into(),
-    })
+    }
+}
+
+async fn call_over_bolt(
+    stream: &mut Box<dyn Stream>,
+    request: RequestFrame,
+) -> io::Result<ResponseFrame> {
+    let mut codec = BoltCodec::new(Accepts::Responses, MAX_PING_RESPONSE_BYTES);
+    let mut buffer = BytesMut::new();
+    codec.encode(Frame::Request(request), &mut buffer)?;
+    stream.write_all_buf(&mut buffer).await?;
+    stream.flush().await?;
+    loop {
+        match codec.decode(&mut buffer)? {
+            Some(Frame::Response(response)) => return Ok(response),
+            Some(_) => return Err(io::Error::other("the response to a ping is a heartbeat")),
+            None => read_some(stream, &mut buffer).await?,
+        };
+    }
+}
+
+async fn read_responses(connection: &Connection, mut reader: impl AsyncRead + Unpin) -> io::Error {
+    let mut codec = BoltCodec::new(Accepts::Responses, connection.shared.options.frame_limit());
+    let mut buffer = BytesMut::new();
+    loop {
+        match codec.decode(&mut buffer) {
+            Ok(Some(frame)) => connection.handle_frame(&frame),
+            Ok(None) => {
+                connection.restart_suspect_timeout();
+                match read_some(&mut reader, &mut buffer).await {
+                    Ok(bytes) => connection.record_read(bytes),
+                    Err(error) => return error,
+                }
+            }
+            Err(error) => {
+                let is_first_frame = !connection.has_received_frame.load(Ordering::Relaxed);
+                if is_first_frame && is_other_protocol(&error) {
+                    connection.mark_calls_undelivered();
+                }
+                return error;
+            }
+        }
+    }
+}
+
+/// Returns whether the server expects TLS or gRPC, and so has read no request.
+fn is_other_protocol(error: &io::Error) -> bool {
+    let error = error.get_ref().and_then(|error| error.downcast_ref());
+    matches!(error, Some(FrameError::TlsRequired | FrameError::Grpc))
 }

@@ -271,7 +271,7 @@ impl Connection {
         if state.calls.len() >= MAX_CALLS {
             return Err(format!("too many calls in flight (limit {MAX_CALLS})").into());
         }
-        let max_content = self.shared.options.max_frame_bytes as usize;
+        let max_content = self.shared.options.frame_limit();
         // In the bolt protocol, a frame names the Java class of its request.
         if request.content_len() > max_content || request.class_len() > MAX_PART_LEN {
             return Err(format!(

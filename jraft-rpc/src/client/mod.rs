@@ -6,14 +6,16 @@
 //! `session`).
 
 mod backoff;
+mod channel;
 mod connection;
 mod failure;
+#[cfg(feature = "grpc")]
+mod grpc;
 mod peer;
 mod pending_calls;
 mod probe;
 mod resolver;
 mod session;
-mod verify;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
-use tokio::io::AsyncReadExt;
+use tokio::io::{copy, sink};
 
 use super::connection::Shared;
 
@@ -43,8 +43,9 @@ async fn connect_until_refused(shared: &Shared, to: &Endpoint) -> MonoTime {
     loop {
         let attempted_at = shared.env.clock.now();
         match shared.net.connect(to).await {
-            // If the connection is accepted, the read waits until the peer closes it.
-            Ok(mut stream) => drop(stream.read(&mut [0]).await),
+            // If the connection is accepted, wait until the peer closes it. A gRPC server first sends
+            // its settings.
+            Ok(mut stream) => drop(copy(&mut stream, &mut sink()).await),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => return attempted_at,
             Err(_) => {}
         }

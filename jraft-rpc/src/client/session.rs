@@ -18,21 +18,18 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftResponse, SupportedVersions};
 use jraft_spi::rpc::RpcError;
-use tokio::io::{AsyncRead, split};
-use tokio_util::codec::Decoder;
 
+use super::channel::Channel;
 use super::connection::{Connection, Shared};
 use super::failure::Failure;
 use super::peer::TrafficClass;
 use super::pending_calls::Call;
-use super::verify::verify_member;
-use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind};
+use crate::bolt::{FixedHeader, Frame, FrameKind};
 use crate::io::{Stream, connect_any};
-use crate::stream_io::{Outbound, read_some, write_loop};
+use crate::stream_io::Outbound;
 
 /// The outcome of a session.
 pub(super) struct SessionOutcome {
@@ -42,12 +39,6 @@ pub(super) struct SessionOutcome {
     /// attempt skips the backoff.
     pub(super) was_healthy: bool,
     pub(super) reason: Failure,
-}
-
-/// Returns whether the server rejected the plaintext connection before reading any request.
-fn is_tls_required(error: &io::Error) -> bool {
-    let error = error.get_ref().and_then(|error| error.downcast_ref());
-    matches!(error, Some(FrameError::TlsRequired))
 }
 
 impl Connection {
@@ -66,13 +57,13 @@ impl Connection {
             self.shared.env.clock.sleep_until(not_before).await;
         }
         let started_at = self.now();
-        let (stream, addresses) = match self.connect().await {
+        let (channel, addresses) = match self.connect().await {
             Ok(connection) => connection,
             Err(reason) => return SessionOutcome { started_at, was_healthy: false, reason },
         };
         self.mark_connected();
         let connected_at = self.now();
-        let reason = self.serve(stream, &addresses).await;
+        let reason = self.serve(channel, &addresses).await;
         // Receiving bytes is not enough to make the session healthy, because an unrelated service
         // on the port may send a banner or an error. `has_received_frame` requires a valid frame.
         let has_received_frame = self.has_received_frame.load(Ordering::Relaxed);
@@ -84,22 +75,21 @@ impl Connection {
         }
     }
 
-    /// Opens a connection and performs the handshake. Returns the stream and the socket addresses
+    /// Opens a connection and performs the handshake. Returns the channel and the socket addresses
     /// that were tried.
-    async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
-        let Shared { net, observed_addrs, member_names, calls_only_members, .. } = &*self.shared;
+    async fn connect(&self) -> Result<(Channel, Vec<SocketAddr>), Failure> {
+        let Shared { observed_addrs, member_names, calls_only_members, .. } = &*self.shared;
         let (stream, addresses) = match observed_addrs.address_to_try(&self.to, self.now()) {
             Some(observed_addr) => self.connect_to_observed(observed_addr).await?,
             None => self.connect_by_name().await?,
         };
-        let mut stream =
-            self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
+        let mut channel = self.with_timeout(HANDSHAKE_TIMEOUT, Channel::open(stream, self)).await?;
         let has_host_name = !addresses.is_empty();
         if has_host_name && (*calls_only_members || member_names.is_remote(&self.to)) {
-            let verification = verify_member(&mut stream, &self.to, self.next_id());
+            let verification = channel.verify_member(&self.to, self.next_id());
             self.with_timeout(HANDSHAKE_TIMEOUT, verification).await?;
         }
-        Ok((stream, addresses))
+        Ok((channel, addresses))
     }
 
     /// Resolves the host name and connects. The connect timeout applies to each of the two steps.
@@ -186,12 +176,10 @@ impl Connection {
         }
     }
 
-    async fn serve(&self, stream: Box<dyn Stream>, addresses: &[SocketAddr]) -> Failure {
-        let (read_half, write_half) = split(stream);
+    async fn serve(&self, channel: Channel, addresses: &[SocketAddr]) -> Failure {
         tokio::select! {
             biased;
-            reason = self.read_responses(read_half) => reason,
-            error = write_loop(self, write_half) => error.into(),
+            error = channel.serve(self) => error.into(),
             reason = self.send_heartbeats() => reason.into(),
             reason = self.check_liveness_on_suspicion(addresses) => reason.into(),
             reason = self.close_with_sibling() => reason.into(),
@@ -203,42 +191,16 @@ impl Connection {
         MonoTime::from_nanos(self.last_read_at.load(Ordering::Relaxed))
     }
 
-    async fn read_responses(&self, mut reader: impl AsyncRead + Unpin) -> Failure {
-        let max_content = self.shared.options.max_frame_bytes as usize;
-        let mut codec = BoltCodec::new(Accepts::Responses, max_content);
-        let mut buffer = BytesMut::new();
-        loop {
-            loop {
-                match codec.decode(&mut buffer) {
-                    Ok(Some(frame)) => {
-                        // The first response shows that the endpoint is reachable. Signal that to
-                        // the sibling before delivering the response, because the caller may send a
-                        // request on the sibling right afterwards.
-                        if !self.has_received_frame.swap(true, Ordering::Relaxed) {
-                            self.report_reachable();
-                        }
-                        self.handle_frame(&frame);
-                    }
-                    Ok(None) => break,
-                    Err(error) => {
-                        let is_first_frame = !self.has_received_frame.load(Ordering::Relaxed);
-                        if is_first_frame && is_tls_required(&error) {
-                            // The server read no request, so report the pending calls as not sent.
-                            self.mark_calls_undelivered();
-                        }
-                        return error.into();
-                    }
-                }
-            }
-            // The buffered responses have been handled. If Raft calls are still pending, restart
-            // their `SUSPECT_TIMEOUT`.
-            self.state.lock().calls.record_data_received(self.now());
-            match read_some(&mut reader, &mut buffer).await {
-                Ok(bytes) => self.received_bytes.add(bytes as u64),
-                Err(error) => return error.into(),
-            }
-            self.record_data_received(self.now());
-        }
+    /// Records that `bytes` bytes have arrived, which may be only a part of a response.
+    pub(super) fn record_read(&self, bytes: usize) {
+        self.received_bytes.add(bytes as u64);
+        self.record_data_received(self.now());
+    }
+
+    /// Restarts the [`SUSPECT_TIMEOUT`] of the Raft calls that are still pending, after the
+    /// responses of one read have been handled.
+    pub(super) fn restart_suspect_timeout(&self) {
+        self.state.lock().calls.record_data_received(self.now());
     }
 
     fn report_reachable(&self) {
@@ -251,7 +213,13 @@ impl Connection {
         }
     }
 
-    fn handle_frame(&self, frame: &Frame) {
+    pub(super) fn handle_frame(&self, frame: &Frame) {
+        // The first response shows that the endpoint is reachable. Signal that to the sibling before
+        // delivering the response, because the caller may send a request on the sibling right
+        // afterwards.
+        if !self.has_received_frame.swap(true, Ordering::Relaxed) {
+            self.report_reachable();
+        }
         // A heartbeat ack needs no handling, because the liveness checks only look at the time of
         // the last read. A response to a call that has timed out is dropped.
         let Frame::Response(response) = frame else { return };
@@ -449,7 +417,7 @@ const FIRST_LOOKUP_DELAY: Duration = Duration::from_secs(1);
 /// How long the client tries only the source address of a member's vote request, before it also
 /// tries the member's host name.
 const OBSERVED_ADDR_HEAD_START: Duration = Duration::from_millis(200);
-/// Timeout for the TLS handshake. It is long because the server may have hundreds of handshakes
+/// Timeout for a handshake. It is long because the server may have hundreds of handshakes
 /// queued.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A session that lasts this long counts as healthy even without a response.

@@ -176,6 +176,21 @@ fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
     put_varint(out, number);
 }
 
+/// Returns the length of the group, sender and receiver IDs at the start of a request. These fields
+/// are its bolt header.
+#[cfg(feature = "grpc")]
+pub(crate) fn append_header_len(content: &[u8]) -> Result<usize, DecodeError> {
+    let mut reader = Reader::new(content);
+    let mut len = 0;
+    for field in 1..=3 {
+        let key = reader.key()?.filter(|key| key.field == field);
+        let key =
+            key.ok_or_else(|| DecodeError::unparsable(format!("field {field} is missing")))?;
+        len = reader.range(key)?.end;
+    }
+    Ok(len)
+}
+
 /// Decodes a request and checks it against its bolt header. Large payloads are slices of `content`.
 pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, DecodeError> {
     let raw_request = RawRequest::read(content)?;

@@ -14,6 +14,8 @@ mod wire;
 
 use jraft_spi::{RaftError, Status};
 
+#[cfg(feature = "grpc")]
+pub(crate) use append::append_header_len;
 pub use append::{MAX_ENTRIES, MAX_PEERS, encode_batch};
 pub use encoded::EncodedRequest;
 pub use request::{decode_request, encode_request, encode_user_request};

@@ -390,7 +390,7 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
     if is_no_processor(frame) {
         let message = format!(
             "the server has no processor for this request; check that it runs the expected \
-             application (bolt status {})",
+             application (status {})",
             frame.status
         );
         return Err(ResponseError::Remote(Status::new(RaftError::ENOENT, message)));

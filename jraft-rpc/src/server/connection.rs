@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Endpoint, RaftError, Status};
+use jraft_spi::{Endpoint, RaftError, RpcProtocol, Status};
 use parking_lot::Mutex;
 use slog::Level;
 use tokio::sync::{Notify, oneshot};
@@ -23,7 +23,7 @@ use super::order::ResponseOrder;
 use super::progress::FrameProgress;
 use super::response::{Content, ReplyTo, Response};
 use super::slots::{ConnectionKind, Slot};
-use crate::bolt::RequestFrame;
+use crate::bolt::{RequestFrame, ResponseStatus};
 use crate::io::PeerIdentity;
 use crate::out_queue::OutQueue;
 use crate::stream_io::Outbound;
@@ -62,7 +62,7 @@ pub(super) struct State {
     /// The time of the latest of these events: the connection was accepted, it was given a slot, or
     /// one of its requests completed.
     last_active_at: MonoTime,
-    /// The full length of an accepted frame that is still incomplete.
+    /// The full length of the requests that are accepted, but not dispatched yet.
     pub(super) accepted_bytes: usize,
     /// The most unsent bytes since the queue was last empty. A buffer that is partly written still
     /// occupies all its memory.
@@ -193,7 +193,7 @@ impl Connection {
         self.charge_memory(&mut state);
         let has_capacity = state.in_flight.len()
             < options.max_open_requests_per_connection as usize
-            && state.in_flight.bytes <= options.max_frame_bytes as usize
+            && state.in_flight.bytes <= options.frame_limit()
             && unsent_bytes <= PAUSE_READING_UNSENT_BYTES
             && (unsent_bytes <= RESERVED_BYTES || self.has_memory(&state));
         if !self.has_capacity.swap(has_capacity, Ordering::AcqRel) && has_capacity {
@@ -246,7 +246,7 @@ impl Connection {
         let Context { env, options, limits, .. } = &*self.context;
         // Set a deadline. Without one, a request that never gets a response would count toward the
         // connection's limits forever.
-        let deadline = env.clock.now() + request_timeout(request);
+        let deadline = env.clock.now() + request.timeout().unwrap_or(DEFAULT_REQUEST_TIMEOUT);
         let reply_to = ReplyTo::for_request(request);
         let bytes = request.size();
         // Copy the name, because a slice would keep the whole read buffer in memory.
@@ -292,9 +292,14 @@ impl Connection {
     }
 
     pub(super) fn expire_requests(&self, now: MonoTime) {
+        let content = || match self.context.options.rpc_protocol {
+            // A stream stays open until it gets a response.
+            RpcProtocol::Grpc => Content::BoltStatus(ResponseStatus::TIMEOUT),
+            RpcProtocol::Bolt => Content::Expired,
+        };
         self.with_state(|state| {
             for sequence in state.in_flight.expired(now) {
-                self.finish_request(state, sequence, Content::Expired);
+                self.finish_request(state, sequence, content());
             }
         });
     }
@@ -324,9 +329,8 @@ impl Connection {
         // from unidentified to client to member.
         state.kind = state.kind.max(content.connection_kind());
 
-        let mut put = |response: Response| {
-            response.write_to(&mut state.out_queue, options.max_frame_bytes as usize)
-        };
+        let mut put =
+            |response: Response| response.write_to(&mut state.out_queue, options.frame_limit());
         let response = Response { reply_to: request.reply_to, content };
         let Some(position) = request.position else {
             put(response);
@@ -388,12 +392,6 @@ impl Outbound for Connection {
         self.context.metrics.sent_bytes.add(bytes as u64);
         self.record_traffic();
     }
-}
-
-/// Returns how long the sender waits for the response.
-fn request_timeout(request: &RequestFrame) -> Duration {
-    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
-    timeout_ms.map_or(DEFAULT_REQUEST_TIMEOUT, Duration::from_millis)
 }
 
 /// Timeout for a request that specifies none. Equal to SOFAJRaft's longest timeout.

@@ -108,7 +108,13 @@ pub(super) fn dispatch(connection: &Arc<Connection>, route: Route, request: Requ
 }
 
 /// Counts and logs a rejection, and responds with it.
-fn reject(connection: &Connection, to: ReplyTo, class: &[u8], kind: BadRequest, status: Status) {
+pub(super) fn reject(
+    connection: &Connection,
+    to: ReplyTo,
+    class: &[u8],
+    kind: BadRequest,
+    status: Status,
+) {
     let message =
         if kind == BadRequest::Forbidden { "denied a request" } else { "rejected a request" };
     let detail = format!("{}: {}", printable(class), status.message());
@@ -254,7 +260,7 @@ fn printable(class: &[u8]) -> String {
 }
 
 fn respond_now(connection: &Connection, reply_to: ReplyTo, content: Content) {
-    let max_content = connection.context.options.max_frame_bytes as usize;
+    let max_content = connection.context.options.frame_limit();
     let response = Response { reply_to, content };
     connection.with_state(|state| response.write_to(&mut state.out_queue, max_content));
 }

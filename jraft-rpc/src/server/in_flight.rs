@@ -75,7 +75,7 @@ impl InFlight {
     /// an equal share of what is free, which leaves room for names that hold little.
     pub(super) fn has_room_for(&self, name: &[u8], bytes: usize, options: &RuntimeOptions) -> bool {
         let max_requests = options.max_open_requests_per_connection as usize;
-        let max_bytes = options.max_frame_bytes as usize;
+        let max_bytes = options.frame_limit();
         // Reading stops at `max_requests`, so the last place is not free.
         let free_requests = (max_requests - 1).saturating_sub(self.len());
         let free_bytes = max_bytes.saturating_sub(self.bytes);

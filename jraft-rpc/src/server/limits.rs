@@ -29,6 +29,9 @@ pub(crate) struct PortLimits {
     /// The memory budget of the connections that have a member's access, because of their
     /// certificate or because they do not use TLS, until they are known to be a member's.
     pub(super) trusted_memory: Arc<MemoryBudget>,
+    /// The memory budget for the HTTP/2 streams of those connections.
+    #[cfg(feature = "grpc")]
+    pub(super) stream_memory: Arc<MemoryBudget>,
 }
 
 impl PortLimits {
@@ -38,7 +41,7 @@ impl PortLimits {
         let max_pending = PendingConnections::capacity_for(connection_limit);
         let max_admitted = connection_limit.saturating_sub(max_pending);
         let max_clients = max_admitted.min(options.max_connections as usize).max(1);
-        let trusted_bytes = MEMORY_BUDGET_FRAMES * options.max_frame_bytes as usize;
+        let trusted_bytes = MEMORY_BUDGET_FRAMES * options.frame_limit();
         Self {
             max_clients,
             max_admitted: max_admitted.max(1),
@@ -47,6 +50,8 @@ impl PortLimits {
             busy_connections: AtomicUsize::new(0),
             guests: Guests::new(),
             trusted_memory: MemoryBudget::new(trusted_bytes.max(GUEST_MEMORY_BYTES)),
+            #[cfg(feature = "grpc")]
+            stream_memory: MemoryBudget::new(super::grpc::STREAM_MEMORY_BYTES),
         }
     }
 

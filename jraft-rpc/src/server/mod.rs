@@ -7,6 +7,8 @@ mod access;
 mod connection;
 mod context;
 mod dispatch;
+#[cfg(feature = "grpc")]
+mod grpc;
 mod guests;
 mod in_flight;
 mod limits;

@@ -66,7 +66,7 @@ impl FrameReader {
         let discarded = self.bytes_to_discard.min(self.buffer.len());
         self.buffer.advance(discarded);
         self.bytes_to_discard -= discarded;
-        let max_content = connection.context.options.max_frame_bytes as usize;
+        let max_content = connection.context.options.frame_limit();
         let Some(header) = FixedHeader::read(&self.buffer, Accepts::Requests, max_content)? else {
             return Ok(None);
         };

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
+use jraft_spi::RpcProtocol;
 use tokio::io::{AsyncRead, AsyncReadExt, split};
 
 use super::connection::{Connection, MAX_UNSENT_BYTES};
@@ -24,7 +25,7 @@ impl Connection {
     ///
     /// `admission` completes when the listener allows this connection to be served. It is awaited
     /// before the first request is handled: after the TLS handshake or, without TLS, after the
-    /// first complete frame.
+    /// first complete frame or the HTTP/2 handshake.
     pub(super) async fn serve(
         self: &Arc<Self>,
         stream: Box<dyn Stream>,
@@ -71,17 +72,39 @@ impl Connection {
         stream: Box<dyn Stream>,
         admission: impl Future<Output = ()>,
     ) {
+        let stopped = async {
+            tokio::select! {
+                biased;
+                () = self.stop_signal.notified() => self.stop_reason().to_owned(),
+                reason = self.enforce_timeouts() => reason,
+            }
+        };
+        let reason = match self.context.options.rpc_protocol {
+            RpcProtocol::Bolt => self.serve_bolt(stream, admission, stopped).await,
+            #[cfg(feature = "grpc")]
+            RpcProtocol::Grpc => {
+                Box::pin(super::grpc::serve(self, stream, admission, stopped)).await
+            }
+            #[cfg(not(feature = "grpc"))]
+            RpcProtocol::Grpc => "the feature `grpc` is not enabled".to_owned(),
+        };
+        self.log_close(&reason);
+    }
+
+    /// Serves requests until `stopped` completes or an error occurs, and returns the reason.
+    async fn serve_bolt(
+        self: &Arc<Self>,
+        stream: Box<dyn Stream>,
+        admission: impl Future<Output = ()>,
+        stopped: impl Future<Output = String>,
+    ) -> String {
         let (read_half, write_half) = split(stream);
         let mut writer = std::pin::pin!(write_loop(&**self, write_half));
         let reason = tokio::select! {
             biased;
-            () = self.stop_signal.notified() => self.stop_reason().to_owned(),
+            reason = stopped => reason,
             error = self.read_requests(read_half, admission) => error,
-            error = &mut writer => {
-                self.log_close(&error.to_string());
-                return;
-            }
-            reason = self.enforce_timeouts() => reason,
+            error = &mut writer => return error.to_string(),
         };
         // Flush the queued responses if that does not block.
         poll_fn(|context| {
@@ -89,7 +112,7 @@ impl Connection {
             Poll::Ready(())
         })
         .await;
-        self.log_close(&reason);
+        reason
     }
 
     fn log_close(&self, reason: &str) {

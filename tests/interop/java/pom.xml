@@ -21,6 +21,19 @@
       <version>${jraft.version}</version>
     </dependency>
   </dependencies>
+  <profiles>
+    <profile>
+      <!-- With this library on its class path, SOFAJRaft uses gRPC instead of bolt. -->
+      <id>grpc</id>
+      <dependencies>
+        <dependency>
+          <groupId>com.alipay.sofa</groupId>
+          <artifactId>rpc-grpc-impl</artifactId>
+          <version>${jraft.version}</version>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
   <build>
     <directory>${out}</directory>
     <plugins>

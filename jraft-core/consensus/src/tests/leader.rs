@@ -510,7 +510,7 @@ fn window_bounds_requests_in_flight() {
 
 /// Lets node 2, whose log is empty, catch up with a log of eleven entries. Returns the maximum
 /// number of entries in one request.
-fn max_entries_per_request(max_frame_bytes: u32) -> usize {
+fn max_entries_per_request(max_frame_bytes: i32) -> usize {
     let mut options = NodeOptions::default();
     options.runtime.max_frame_bytes = max_frame_bytes;
     let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), DiskImage::default()];

@@ -81,3 +81,15 @@ choice! {
         Blocking = "blocking" | "Blocking",
     }
 }
+
+choice! {
+    /// The protocol of the connections between processes.
+    pub enum RpcProtocol {
+        /// SOFAJRaft's default protocol. It is the faster one, and supports TLS.
+        #[default]
+        Bolt = "bolt" | "Bolt",
+        /// gRPC over plaintext HTTP/2, which SOFAJRaft uses if `rpc-grpc-impl` is on its class
+        /// path. Needs the Cargo feature `grpc`.
+        Grpc = "grpc" | "Grpc" | "gRPC",
+    }
+}

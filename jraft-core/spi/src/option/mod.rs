@@ -18,7 +18,7 @@ mod runtime;
 mod table;
 mod value;
 
-pub use choice::{ApplyTaskMode, ReadOnlyOption};
+pub use choice::{ApplyTaskMode, ReadOnlyOption, RpcProtocol};
 pub use error::{OptionError, OptionRow, OptionWarning};
 pub use node::NodeOptions;
 pub use raft::RaftOptions;

@@ -122,10 +122,10 @@ impl NodeOptions {
             ("max_body_size", self.raft.max_body_size),
             ("max_byte_count_per_rpc", self.raft.max_byte_count_per_rpc),
         ] {
-            if self.runtime.max_frame_bytes <= bytes {
+            if self.runtime.frame_limit() <= bytes as usize {
                 return Err(OptionError::BadValue {
                     name: "max_frame_bytes".to_owned(),
-                    value: self.runtime.max_frame_bytes.to_string(),
+                    value: self.runtime.frame_limit().to_string(),
                     expected: format!(
                         "more than `{name}` ({bytes}), so that a full request fits in a frame"
                     ),

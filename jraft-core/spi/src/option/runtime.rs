@@ -1,9 +1,10 @@
 //! The options of the ports and data directories that the groups of a runtime share.
 
 use super::{
+    choice::RpcProtocol,
     error::OptionError,
     table::{Table, options},
-    value::JAVA_INT_MAX,
+    value::{Any, JAVA_INT_MAX, OrMinusOne},
 };
 
 options! {
@@ -12,11 +13,15 @@ options! {
     /// Pass them to `RuntimeBuilder::options`. They are also the `runtime` section of
     /// [`NodeOptions`](super::NodeOptions), so that one file can hold all options.
     pub struct RuntimeOptions {
+        /// The protocol of all ports and clients of the runtime: `bolt` or `grpc`. The members and
+        /// clients of a group must use the same (SOFAJRaft: selected by the class path).
+        rpc_protocol: RpcProtocol = RpcProtocol::Bolt, Any;
         /// The timeout for connecting to a peer (milliseconds; SOFAJRaft: 1000).
         rpc_connect_timeout_ms: u64 = 1000, 1..=JAVA_INT_MAX;
-        /// The maximum size of a frame, sent or received. Receiving a larger one closes the
-        /// connection (bytes; not in SOFAJRaft).
-        max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=JAVA_INT_MAX;
+        /// The maximum size of a request or response, sent or received. -1 means 64 MiB with bolt,
+        /// and 4 MiB with gRPC (bytes; SOFAJRaft: no limit with bolt, and
+        /// `jraft.grpc.max_inbound_message_size.bytes` with gRPC).
+        max_frame_bytes: i32 = -1, OrMinusOne(1024..=JAVA_INT_MAX);
         /// The maximum number of client connections. At the limit, a new connection replaces the
         /// one that has been idle longest, or else one of the certificate with the most
         /// connections. Connections from members and unauthenticated connections do not count (not
@@ -53,5 +58,16 @@ impl RuntimeOptions {
     /// Returns [`OptionError::BadValue`] for the first option that is out of range.
     pub fn validate(&self) -> Result<(), OptionError> {
         self.check()
+    }
+
+    /// Returns the maximum size of a request or response in bytes: `max_frame_bytes`, or the default
+    /// of `rpc_protocol` if that is -1.
+    pub const fn frame_limit(&self) -> usize {
+        match (self.max_frame_bytes, self.rpc_protocol) {
+            (0.., _) => self.max_frame_bytes as usize,
+            (_, RpcProtocol::Bolt) => 64 << 20,
+            // A SOFAJRaft follower rejects a larger request, so a larger entry would block the log.
+            (_, RpcProtocol::Grpc) => 4 << 20,
+        }
     }
 }

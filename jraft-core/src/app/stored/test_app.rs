@@ -147,7 +147,7 @@ impl<A: StoredApp> TestApp<A> {
         EvaluationContext {
             entry,
             seed: entry.id.index.0.into(),
-            max_bytes: options.runtime.max_frame_bytes as usize / 2,
+            max_bytes: options.runtime.frame_limit() / 2,
             timeout: Duration::from_millis(options.evaluation_timeout_ms),
             are_timers_paused: false,
         }

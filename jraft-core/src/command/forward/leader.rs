@@ -42,7 +42,7 @@ impl UserProcessor for BatchProcessor {
     }
 
     fn max_body_bytes(&self) -> usize {
-        self.member.node.options().runtime.max_frame_bytes as usize
+        self.member.node.options().runtime.frame_limit()
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
@@ -114,7 +114,7 @@ fn validate_all(
     commands: &[BatchCommand<'_>],
     time: GroupTime,
 ) -> Result<(), BatchResponse> {
-    let max_frame_bytes = leader.node.options().runtime.max_frame_bytes as usize;
+    let max_frame_bytes = leader.node.options().runtime.frame_limit();
     let space_shortage = if leader.forwarding.app_info.has_store {
         leader.node.inner().space_shortage()
     } else {

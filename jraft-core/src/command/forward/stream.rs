@@ -212,7 +212,7 @@ impl Stream {
     fn batch_len(&self, member: &Member, unsent: &VecDeque<Command>) -> usize {
         let options = member.node.options();
         let max_bytes =
-            options.raft.max_body_size.min(options.runtime.max_frame_bytes / 2) as usize;
+            (options.raft.max_body_size as usize).min(options.runtime.frame_limit() / 2);
         let max_commands = threshold("commands_per_batch", MAX_COMMANDS);
         let is_resend = unsent[0].was_sent();
 

@@ -377,6 +377,10 @@ impl Runtime {
         self.inner.loops.iter().map(|event_loop| event_loop.shared.timer.lag()).collect()
     }
 
+    pub(crate) fn options(&self) -> &RuntimeOptions {
+        &self.inner.options
+    }
+
     /// Returns a client that sends application requests to any address.
     pub fn user_client(&self) -> UserClient {
         let mut client = self.inner.user_client.lock();

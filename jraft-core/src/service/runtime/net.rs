@@ -10,7 +10,7 @@ use jraft_rpc::internal::TcpNet;
 use jraft_spi::env::Env;
 use jraft_spi::identity::Identity;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
-use jraft_spi::{Endpoint, RuntimeOptions};
+use jraft_spi::{Endpoint, OptionError, RpcProtocol, RuntimeOptions};
 
 use crate::memory::Network;
 use crate::node::EventLoop;
@@ -19,7 +19,7 @@ use crate::sync::Mutex;
 
 /// How the messages of a runtime travel.
 pub(in crate::service) enum Transport {
-    /// As bolt frames over byte streams.
+    /// Over byte streams, in the protocol that the option `rpc_protocol` selects.
     #[cfg(feature = "bolt")]
     Streams(Arc<dyn Net>),
     Memory(Network),
@@ -37,13 +37,34 @@ pub(in crate::service) struct NetSettings {
 }
 
 impl NetSettings {
+    fn check_protocol(&self, protocol: RpcProtocol) -> Result<(), StartError> {
+        if protocol == RpcProtocol::Bolt {
+            return Ok(());
+        }
+        if !cfg!(feature = "grpc") {
+            return Err(StartError::Options(OptionError::BadValue {
+                name: "rpc_protocol".to_owned(),
+                value: protocol.to_string(),
+                expected: "`bolt`, because this program was built without the Cargo feature `grpc`"
+                    .to_owned(),
+            }));
+        }
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() {
+            let message = "gRPC has no TLS, as in SOFAJRaft: use bolt, or remove the certificate";
+            return Err(StartError::Tls(message.to_owned()));
+        }
+        Ok(())
+    }
+
     pub(in crate::service) fn build(
         self,
         loops: Vec<Env>,
         options: &RuntimeOptions,
     ) -> Result<SharedNet, StartError> {
-        // These are unused without the features `tls` and `bolt`.
-        let _ = (&loops, options);
+        self.check_protocol(options.rpc_protocol)?;
+        // This is unused without the features `tls` and `bolt`.
+        let _ = &loops;
         #[cfg(feature = "bolt")]
         let transport = self.transport.unwrap_or_else(|| Transport::Streams(Arc::new(TcpNet)));
         #[cfg(not(feature = "bolt"))]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use jraft_core::{Configuration, GroupId, NodeOptions, PeerId};
 use jraft_example::certificates::Certificates;
+use jraft_example::protocol::ProtocolArgs;
 use jraft_example::settings::{Settings, SettingsError, parse_member, parse_members};
 
 use crate::app::AppArgs;
@@ -105,6 +106,11 @@ pub(crate) struct BenchArgs {
     /// TLS arguments.
     #[command(flatten)]
     pub(crate) certificates: Certificates,
+    #[command(flatten)]
+    protocol: ProtocolArgs,
+    /// Exchange an application request with each member, and log the result. Java members need gRPC
+    #[arg(long, value_name = "BOOL", default_value_t = false, action = clap::ArgAction::Set)]
+    pub(crate) check_requests: bool,
     /// Node options.
     #[command(flatten)]
     pub(crate) settings: Settings,
@@ -132,6 +138,7 @@ impl BenchArgs {
         if let Some(entries) = self.snapshot_margin {
             base.snapshot_log_index_margin = entries.into();
         }
+        self.protocol.apply_to(&mut base.runtime);
         self.settings.apply_to(base)
     }
 }

@@ -10,6 +10,7 @@ mod args;
 mod load;
 mod machine;
 mod permits;
+mod requests;
 mod schedule;
 mod state_file;
 
@@ -57,6 +58,9 @@ async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let runtime = runtime.options(args.options()?.runtime).build()?;
     let names = group_names(&args.group, args.groups)?;
     let groups = try_join_all(names.into_iter().map(|name| start(args, name, &runtime))).await?;
+    if args.check_requests {
+        real_time::spawn(requests::check(runtime.user_client(), args.peers.clone(), log.clone()));
+    }
     let runs =
         groups.iter().map(|(service, state)| Box::pin(run_group(args, service, state, &log)));
     let result = tokio::select! {
@@ -112,6 +116,8 @@ async fn start(
     } else {
         builder.data_dir(&args.data)
     };
+    let builder =
+        if args.check_requests { builder.user_processor(|_| requests::Uppercase) } else { builder };
     let shared_state = Arc::new(SharedState::default());
     let service = builder.start(BenchMachine::new(&shared_state, args.state_mib, database)).await?;
     Ok((service, shared_state))

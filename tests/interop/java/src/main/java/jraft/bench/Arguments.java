@@ -11,6 +11,8 @@ final class Arguments {
         + "  [--snapshot-secs SECONDS] [--snapshot-margin ENTRIES] [--state-mib MIB] [--rate PER_SECOND]\n"
         + "  [--groups N]\n"
         + "  [--close-trigger FILE]     close one incoming connection whenever this file appears\n"
+        + "  [--remove-stale-responses BOOL]  work around a stall of SOFAJRaft; needs bolt\n"
+        + "  [--check-requests BOOL]    exchange an application request with each member; needs gRPC\n"
         + "  [--progress-ms MS]         interval at which to log the applied count\n"
         + "  [--set OPTION=VALUE ...]   an option of NodeOptions or RaftOptions, such as electionTimeoutMs=300\n"
         + "`jraft-bench --help` describes the arguments.";
@@ -20,6 +22,8 @@ final class Arguments {
     String data;
     String group = "bench";
     String closeTrigger;
+    boolean removeStaleResponses;
+    boolean checkRequests;
     int groups = 1;
     int warmup = 5;
     int seconds = 10;
@@ -66,6 +70,8 @@ final class Arguments {
             case "--group": group = value; break;
             case "--groups": groups = Integer.parseInt(value); break;
             case "--close-trigger": closeTrigger = value; break;
+            case "--remove-stale-responses": removeStaleResponses = Boolean.parseBoolean(value); break;
+            case "--check-requests": checkRequests = Boolean.parseBoolean(value); break;
             case "--warmup": warmup = Integer.parseInt(value); break;
             case "--seconds": seconds = Integer.parseInt(value); break;
             case "--inflight": inflight = Integer.parseInt(value); break;

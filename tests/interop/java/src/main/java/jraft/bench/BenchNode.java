@@ -65,15 +65,22 @@ public final class BenchNode {
             new Thread(load, "load").start();
         }
         if (first.closeTrigger != null) {
-            Runnable closer = new ConnectionCloser((BoltRpcServer) server, new File(first.closeTrigger));
-            for (Runnable task : List.of(closer, new StaleResponseRemover((BoltRpcServer) server))) {
-                Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(task, 0, 50, TimeUnit.MILLISECONDS);
-            }
+            repeat(new ConnectionCloser((BoltRpcServer) server, new File(first.closeTrigger)));
+        }
+        if (first.removeStaleResponses) {
+            repeat(new StaleResponseRemover((BoltRpcServer) server));
+        }
+        if (first.checkRequests) {
+            AppRequests.check(server, first.peers);
         }
         for (FutureTask<Void> load : loads) {
             load.get();
         }
         System.exit(0);
+    }
+
+    private static void repeat(Runnable task) {
+        Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(task, 0, 50, TimeUnit.MILLISECONDS);
     }
 
     /** Creates a service that shares {@code server}, or has its own if that is null. */

@@ -65,6 +65,11 @@ public final class CliCheck {
         assertOk("changePeers", cli.changePeers(group, allNodes, new Configuration(initialPeers)));
         assertMembers("changePeers", allNodes, initialPeers, Collections.emptyList());
         assertSamePeers("getAlivePeers", cli.getAlivePeers(group, allNodes), initialPeers);
+        Status unknownGroup = cli.getLeader("absent", allNodes, new PeerId());
+        if (unknownGroup.isOk() || !unknownGroup.getErrorMsg().contains("absent")) {
+            fail("the error does not name the unknown group: " + unknownGroup);
+        }
+        System.out.println("unknown group: " + unknownGroup);
         cli.shutdown();
         System.out.println("all commands passed");
         System.exit(0);

@@ -1,0 +1,74 @@
+//! Tests groups that use gRPC. `jraft-rpc/tests/grpc.rs` tests individual connections.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jraft_core::members::Endpoint;
+use jraft_core::option::RpcProtocol;
+use jraft_core::{Error, RuntimeBuilder, TlsFiles};
+use jraft_test_support::http2::floods;
+use jraft_tests::cluster::{self, TestCluster};
+use jraft_tests::world::World;
+use tokio::io::{AsyncWriteExt, copy, sink, split};
+
+fn runtime(world: &World) -> RuntimeBuilder {
+    let mut options = cluster::runtime_options();
+    options.rpc_protocol = RpcProtocol::Grpc;
+    world.runtime().options(options)
+}
+
+fn start_group(world: &World, name: &'static str) -> TestCluster {
+    let mut group = TestCluster::unstarted_in(world, name);
+    let options = cluster::options(/* election_timeout_ms */ 1000);
+    for index in 0..3 {
+        group.start_node_on(&runtime(world).build().unwrap(), index, &options);
+    }
+    group.commit_value(1);
+    group
+}
+
+/// A SOFAJRaft follower resets a request of more than 4 MiB, so such an entry would block the log.
+#[test]
+fn entry_that_sofajraft_cannot_receive_is_rejected() {
+    let world = World::with_virtual_time();
+    let mut group = start_group(&world, "size");
+    let proposal = group.node(group.await_leader()).propose::<usize>(vec![0; 5_000_000]);
+    let error = world.block_on(proposal).unwrap_err();
+    assert!(matches!(error, Error::Rejected(_)), "{error}");
+    assert!(error.to_string().contains("too large"), "{error}");
+    group.commit_value(2);
+    group.await_convergence();
+    group.shutdown();
+}
+
+#[test]
+fn floods_cause_no_election() {
+    let world = World::with_virtual_time();
+    let mut group = start_group(&world, "floods");
+    let leader = group.await_leader();
+    let term = group.node(leader).status().term;
+    let members: Vec<Endpoint> =
+        (0..3).map(|index| group.address(index).parse().unwrap()).collect();
+
+    for (name, flood) in floods() {
+        let attack = async |member| {
+            let (mut reader, mut writer) = split(world.net().connect(member).await.unwrap());
+            let mut discarded = sink();
+            drop(tokio::join!(writer.write_all(&flood), copy(&mut reader, &mut discarded)));
+        };
+        // Ten connections use up the budgets of a port.
+        let mut attacks = join_all(members.iter().cycle().take(30).map(attack));
+        world.timeout(Duration::from_secs(3), &mut attacks);
+        group.commit_value(2);
+        assert_eq!(group.leader(), Some(leader), "{name}");
+        assert_eq!(group.node(leader).status().term, term, "{name}");
+    }
+    group.shutdown();
+}
+
+#[test]
+fn tls_is_rejected() {
+    let files = TlsFiles::new("own.pem", "own.key", "ca.pem");
+    let error = runtime(&World::with_virtual_time()).tls(files).build().unwrap_err();
+    assert!(error.to_string().contains("gRPC has no TLS"), "{error}");
+}
