@@ -198,8 +198,8 @@ pub mod snapshot {
     pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
     #[doc(inline)]
     pub use jraft_spi::snapshot::{
-        FileChecksum, OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage,
-        SnapshotTable, TABLE_NAME,
+        FileChecksum, FileMeta, OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles,
+        SnapshotStorage, SnapshotTable, TABLE_NAME,
     };
     #[cfg(feature = "wal")]
     #[doc(inline)]

@@ -5,8 +5,10 @@
 mod admin_errors;
 mod cli_service;
 mod client;
+mod commit_callbacks;
 mod conformance;
 mod corruption;
+mod election_timeout;
 mod errors;
 mod flight_recorder;
 mod fsm_stall;
@@ -28,6 +30,7 @@ mod recovery;
 mod removed_files;
 mod restart;
 mod shared_directory;
+mod snapshot_file_meta;
 mod snapshot_install;
 mod snapshot_links;
 mod snapshot_validation;

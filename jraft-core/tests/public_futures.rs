@@ -155,6 +155,7 @@ fn drive_node(driver: &mut Driver, node: &Node) {
         Node::change_peers(node, vec![me.clone()]);
         Node::change_members(node, ConfigurationChange::set_peers(vec![me]));
         Node::cancel_change(node);
+        Node::reset_election_timeout(node, node.election_timeout());
         Node::reset_peers(node, Configuration::default());
         Node::transfer_leadership(node, Some(non_member), SHORT_TIMEOUT);
         Node::snapshot(node);

@@ -44,7 +44,7 @@ fn binds_addresses_of_host_name() {
 #[test]
 fn wildcard_binds_all_addresses() {
     run(async {
-        for endpoint in ["0.0.0.0:0", "[::]:0", ":0"] {
+        for endpoint in ["0.0.0.0:0", "[::]:0"] {
             let server = listen(endpoint).await;
             assert_eq!(ping(&server, "127.0.0.1").await, Ok(RaftResponse::Ping), "{endpoint}");
             assert_eq!(ping(&server, "127.0.0.2").await, Ok(RaftResponse::Ping), "{endpoint}");

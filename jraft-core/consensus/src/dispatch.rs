@@ -49,6 +49,7 @@ impl NodeState {
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
             Event::Timer(kind) => self.on_timer(kind, step),
+            Event::ResetTiming(timing, responder) => self.on_reset_timing(*timing, responder, step),
 
             // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}

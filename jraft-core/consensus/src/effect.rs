@@ -27,6 +27,7 @@ use super::replication::batch::{AppendedBatch, BatchResponder};
 use super::replication::rounds::Round;
 use super::snapshot::checkpoint::SnapshotKind;
 use crate::completion::{AcceptedTask, ProposedTask, Reader};
+use crate::setup::Timing;
 
 /// The reply channel of a request. Replying on it or dropping it runs transport code, which must
 /// not happen under the node lock. Handlers must therefore move it into an effect.
@@ -245,7 +246,7 @@ pub enum Effect {
     },
     /// Completes an admin request that returns no value.
     Respond {
-        /// The sender of `Event::Transfer`, `Event::CancelChange` or `Event::ResetPeers`.
+        /// The sender of an event such as `Event::Transfer` or `Event::ResetPeers`.
         responder: Responder,
         /// Success, or the reason for the failure.
         result: Result<(), Reason>,
@@ -254,6 +255,8 @@ pub enum Effect {
     // Timers and diagnostics.
     /// Stops or restarts a timer. A running timer sends `Event::Timer` periodically.
     Timer(TimerKind, TimerAction),
+    /// Changes the periods of all timers, and restarts those that are running.
+    ResetTimers(Box<Timing>),
     /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout.
     CampaignEarly {
         /// The delay grows with this number, so that members of higher priority campaign first.
@@ -300,7 +303,7 @@ impl Effect {
             Self::OrphanPendingTasks { .. } => ("before orphan pending", "after orphan pending"),
             Self::DropUnexecutedEffects(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),
-            Self::Timer(..) => ("before timer", "after timer"),
+            Self::Timer(..) | Self::ResetTimers(_) => ("before timer", "after timer"),
             Self::LogEvent(..) => ("before log event", "after log event"),
         }
     }

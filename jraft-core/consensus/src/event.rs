@@ -26,6 +26,7 @@ use super::replication::rounds::EvaluatedRound;
 use super::snapshot::SnapshotPurpose;
 use super::snapshot::activity::SaveActivity;
 use crate::node_status::Halted;
+use crate::setup::Timing;
 
 /// An input that the node driver handles in its next step.
 #[derive(Debug)]
@@ -40,6 +41,8 @@ pub enum Event {
     Failed(Status),
     /// A timer has fired.
     Timer(TimerKind),
+    /// The application has changed the election timeout, from which these durations are derived.
+    ResetTiming(Box<Timing>, Responder),
 
     // Proposals.
     /// Wakes the node driver because it can take tasks from the proposal queue. The driver passes

@@ -1,4 +1,4 @@
-//! The immutable settings of a node, and the values derived from them.
+//! The settings of a node, and the values derived from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,14 @@ use jraft_spi::{NodeId, NodeOptions, PeerId};
 const REQUEST_OVERHEAD_BYTES: usize = 512;
 
 /// The identity and options of a node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Setup {
     /// The name of the group, and this node's peer ID.
     pub id: NodeId,
     /// The options with which the node was started.
     pub options: Arc<NodeOptions>,
-    /// The timeouts and intervals that follow from `options`.
+    /// The timeouts and intervals that are in effect. They follow from `options` until the
+    /// application resets the election timeout.
     pub timing: Timing,
     /// The highest application version that this member supports.
     pub app_version: u32,
@@ -72,7 +73,7 @@ impl Setup {
 }
 
 /// Durations derived from the options.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// How long a follower waits for its leader before it campaigns. The timer adds a random delay.
     pub election_timeout: Duration,
@@ -105,5 +106,10 @@ impl Timing {
             read_timeout: Duration::from_secs(2),
             commit_broadcast_delay: Duration::from_millis(10),
         }
+    }
+
+    /// Returns the election timeout in milliseconds.
+    pub const fn election_timeout_ms(&self) -> u64 {
+        self.election_timeout.as_millis() as u64
     }
 }

@@ -101,7 +101,7 @@ fn decode_errors_state_their_cause() {
         ("bbd2010000000802100118013205", "log entry: failed to decode Protobuf message: "),
         ("bbd201000000080210011801", "log entry: missing required field data"),
         ("bbd2010000000804100118013200", "log entry: entry type \"4\": expected 0 to 3"),
-        ("bbd20100000008031001180122013a3200", "log entry: peer id \":\": port, idx and"),
+        ("bbd20100000008031001180122013a3200", "log entry: peer id \":\": no host"),
         (
             "bbd201000000080210011 8ffffffffffffffffff013200",
             "log entry: index must not be negative, got -1",

@@ -65,6 +65,11 @@ fn peer_ids_match_sofajraft() {
             assert!(is_rejected && peer.is_err(), "{row:?} {peer:?}");
             continue;
         }
+        if row["ip"].is_empty() {
+            // SOFAJRaft accepts an empty host, although no other machine can connect to it.
+            assert!(peer.is_err(), "{row:?}");
+            continue;
+        }
         let peer = peer.unwrap();
         assert_eq!(peer.endpoint().host(), &row["ip"], "{row:?}");
         assert_eq!(peer.endpoint().port().to_string(), row["port"], "{row:?}");

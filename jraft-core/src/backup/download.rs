@@ -226,7 +226,10 @@ fn write_frames(
         match frame {
             Frame::File(name) => writer.start_file(&name)?,
             Frame::Data(data) => writer.write_all(&data)?,
-            Frame::End(last) => return writer.finish(*last, group).map(Some),
+            Frame::End(table) => {
+                writer.copy_file_meta(&table)?;
+                return writer.finish(table.last, group).map(Some);
+            }
         }
     }
     Ok(None)

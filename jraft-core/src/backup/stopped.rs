@@ -262,7 +262,7 @@ impl StoppedReplica {
                 snapshot.read_chunks(&file.name, &mut |chunk| output.write_all(chunk))?;
             }
         }
-        Ok(())
+        writer.copy_file_meta(snapshot.table())
     }
 
     /// Writes the commands after the snapshot, unless there are none.

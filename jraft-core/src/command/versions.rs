@@ -253,7 +253,7 @@ impl VersionRecorder {
         let report = self.leader.node.report();
         self.leader.forwarding.app_info.has_store
             && !report.peers.is_empty()
-            && report.leader_age_ms < 2 * self.leader.node.options().election_timeout_ms
+            && Duration::from_millis(report.leader_age_ms) < 2 * self.leader.node.election_timeout()
     }
 
     /// Returns the version with which a new group starts, or 0 if it must wait.
@@ -265,7 +265,7 @@ impl VersionRecorder {
     fn first_app_version(&self) -> u32 {
         let node = self.leader.node.inner();
         let cluster_version = node.cluster_version();
-        let timeout = Duration::from_millis(node.options.election_timeout_ms);
+        let timeout = node.election_timeout();
         let is_final = cluster_version.reported_app_version == cluster_version.app_version
             || node.env.clock.now() >= self.started_at + timeout;
         if is_final { cluster_version.reported_app_version } else { 0 }

@@ -9,8 +9,6 @@
 //! The tests `watch_on_restarted_member_waits_for_replay` and
 //! `watch_fails_on_isolated_learner_and_on_lagging_member` check these two guarantees.
 
-use std::time::Duration;
-
 use jraft_consensus::Rejection;
 use jraft_spi::{LogIndex, RaftError, Status};
 
@@ -51,9 +49,8 @@ impl RawHandle {
     /// task serves all watches of a member, so more watches do not cause more reads.
     async fn monitor_watches(self) {
         let shared = self.node().inner();
-        let interval = Duration::from_millis(shared.options.election_timeout_ms);
         loop {
-            shared.env.sleep(interval).await;
+            shared.env.sleep(shared.election_timeout()).await;
             if shared.fsm.waiters.stop_monitor_if_idle(Monitor::Watches) {
                 return;
             }

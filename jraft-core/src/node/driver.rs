@@ -306,10 +306,8 @@ impl NodeDriver {
             Effect::DropUnexecutedEffects(effects) => drop(effects),
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
             Effect::Timer(kind, action) => self.update_timer(kind, action),
-            Effect::LogEvent(time, event) => {
-                self.log_event(&event);
-                self.node.record_event(time, event);
-            }
+            Effect::ResetTimers(timing) => self.node.reset_timers(*timing),
+            Effect::LogEvent(time, event) => self.log_and_record(time, event),
         }
     }
 
@@ -318,6 +316,11 @@ impl NodeDriver {
         let inbox = Arc::clone(&self.node.inbox);
         let on_response = Box::new(move |result| inbox.send(Event::Response(sent, result)));
         self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
+    }
+
+    fn log_and_record(&self, time: MonoTime, event: LogEvent) {
+        self.log_event(&event);
+        self.node.record_event(time, event);
     }
 
     fn compact(&self, first_kept: LogIndex) {

@@ -442,7 +442,7 @@ impl FsmHost for NodeImpl {
 
         let Some(returned) = previous_call else { return };
         let duration = now.since(returned.started_at);
-        let slow_threshold = Duration::from_millis(self.options.election_timeout_ms / 10);
+        let slow_threshold = self.election_timeout() / 10;
         if duration > slow_threshold {
             self.recorder.add(now, LogEvent::SlowCall(returned.method, duration));
         }

@@ -20,6 +20,7 @@ use jraft_spi::sim::threshold;
 use jraft_spi::{NodeId, NodeOptions};
 
 use super::event_loop::{EventLoop, stable_hash};
+use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
 use crate::worker::Inbox;
 
@@ -39,6 +40,8 @@ pub(crate) struct NodeTimers {
     timers: [RepeatedTimer; TimerKind::ALL.len()],
     /// The underlying scheduler, on which all the repeated timers run.
     timer: Timer,
+    /// A copy of the value in the Raft state, which other threads read without the node's lock.
+    election_timeout_ms: AtomicU64,
 }
 
 impl NodeTimers {
@@ -51,19 +54,34 @@ impl NodeTimers {
         let timer = &event_loop.timer;
         let timing = Timing::new(options);
         let make_timer = |kind: TimerKind| {
-            let period = match kind {
-                TimerKind::Election | TimerKind::Vote => timing.election_timeout,
-                TimerKind::StepDown => timing.election_timeout / 2,
-                TimerKind::Heartbeat => timing.heartbeat_interval,
-                TimerKind::CommitBroadcast => timing.commit_broadcast_delay,
-            };
+            let period = period_of(kind, &timing);
             let inbox = Arc::clone(inbox);
             let name = format!("{} {id}", kind.name());
             let fire = Arc::new(move || inbox.send(Event::Timer(kind)));
-            let adjust = delay_adjuster(kind, id, options, Arc::clone(event_loop));
+            let adjust = delay_adjuster(kind, timing, id, options, Arc::clone(event_loop));
             RepeatedTimer::new(name, timer.clone(), period, adjust, fire)
         };
-        Self { timers: TimerKind::ALL.map(make_timer), timer: timer.clone() }
+        let election_timeout_ms = AtomicU64::new(timing.election_timeout_ms());
+        Self { timers: TimerKind::ALL.map(make_timer), timer: timer.clone(), election_timeout_ms }
+    }
+
+    pub(super) fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.election_timeout_ms.load(Ordering::Relaxed))
+    }
+
+    /// Takes the periods from `timing`, and restarts the timers that are running.
+    pub(super) fn reset(
+        &self,
+        timing: Timing,
+        id: &NodeId,
+        options: &NodeOptions,
+        event_loop: &Arc<EventLoop>,
+    ) {
+        self.election_timeout_ms.store(timing.election_timeout_ms(), Ordering::Relaxed);
+        for kind in TimerKind::ALL {
+            let adjust = delay_adjuster(kind, timing, id, options, Arc::clone(event_loop));
+            self.timers[kind as usize].reset(period_of(kind, &timing), adjust);
+        }
     }
 
     pub(crate) fn apply(&self, kind: TimerKind, action: TimerAction) {
@@ -106,14 +124,23 @@ impl NodeTimers {
     }
 }
 
+fn period_of(kind: TimerKind, timing: &Timing) -> Duration {
+    match kind {
+        TimerKind::Election | TimerKind::Vote => timing.election_timeout,
+        TimerKind::StepDown => timing.election_timeout / 2,
+        TimerKind::Heartbeat => timing.heartbeat_interval,
+        TimerKind::CommitBroadcast => timing.commit_broadcast_delay,
+    }
+}
+
 /// Returns the function that computes each delay of a `kind` timer from the timer's period.
 fn delay_adjuster(
     kind: TimerKind,
+    timing: Timing,
     id: &NodeId,
     options: &NodeOptions,
     event_loop: Arc<EventLoop>,
 ) -> Adjust {
-    let timing = Timing::new(options);
     let interval = timing.heartbeat_interval;
     let phase = u32::from(stable_hash(id.group.as_str()) as u8);
     let heartbeats = Grid { step: interval, offset: interval / HEARTBEAT_PHASES * phase };

@@ -1,5 +1,6 @@
 //! Writes and reads a snapshot directory that belongs to no data directory: a backup.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -79,6 +80,19 @@ impl BackupWriter {
         let output = BufWriter::with_capacity(BUFFER_BYTES, FileStream::new(Arc::clone(&file)));
         let checksum = FileChecksum::default();
         self.current = Some(OpenFile { name: name.to_owned(), file, output, checksum });
+        Ok(())
+    }
+
+    /// Persists the current file, and gives each file so far the metadata that it has in `source`.
+    pub(crate) fn copy_file_meta(&mut self, source: &SnapshotTable) -> io::Result<()> {
+        self.end_file()?;
+        let meta_by_name: BTreeMap<_, _> =
+            source.files.iter().map(|file| (&file.name, &file.meta)).collect();
+        for file in &mut self.files {
+            if let Some(&meta) = meta_by_name.get(&file.name) {
+                file.meta = meta.clone();
+            }
+        }
         Ok(())
     }
 

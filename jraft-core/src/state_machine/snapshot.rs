@@ -5,9 +5,10 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jraft_spi::snapshot::{
-    CHECKPOINT_FILE, FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotTable,
-    check_names,
+    CHECKPOINT_FILE, FileChecksum, FileMeta, SnapshotDraft, SnapshotFile, SnapshotFiles,
+    SnapshotTable, check_names,
 };
 use jraft_spi::{ConfigurationEntry, LogId};
 
@@ -54,6 +55,8 @@ pub struct SnapshotWriter<'a> {
     /// Called with the size of each write. Returns an error if the node is shutting down.
     on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     files: Vec<SnapshotFile>,
+    /// The size that counts against [`Self::MAX_FILE_META_BYTES`].
+    file_meta_bytes: usize,
     /// The first error from flushing a dropped `FileWriter`. `drop` cannot return the error to the
     /// state machine, so `finish` reports it.
     flush_error: Option<io::Error>,
@@ -63,6 +66,12 @@ pub struct SnapshotWriter<'a> {
 }
 
 impl<'a> SnapshotWriter<'a> {
+    /// The maximum size of the [`FileMeta`] of all files of one snapshot, in bytes (4 MiB).
+    ///
+    /// A file with metadata counts with the lengths of its name, `user_meta` and `checksum`. The
+    /// size is limited because a follower receives all metadata in one message.
+    pub const MAX_FILE_META_BYTES: usize = 4 << 20;
+
     /// Creates a writer for a state hash check.
     pub(crate) fn for_hash_check(
         draft: &'a mut dyn SnapshotDraft,
@@ -81,7 +90,14 @@ impl<'a> SnapshotWriter<'a> {
         draft: &'a mut dyn SnapshotDraft,
         on_write: &'a (dyn Fn(usize) -> io::Result<()> + Sync),
     ) -> Self {
-        Self { draft, on_write, files: Vec::new(), flush_error: None, is_hash_check: false }
+        Self {
+            draft,
+            on_write,
+            files: Vec::new(),
+            file_meta_bytes: 0,
+            flush_error: None,
+            is_hash_check: false,
+        }
     }
 
     /// Writes the file `name` with the contents `bytes`.
@@ -155,6 +171,47 @@ impl<'a> SnapshotWriter<'a> {
         Ok(())
     }
 
+    /// Attaches `meta` to the file `name`, and replaces any metadata that the file had.
+    ///
+    /// Call this after [`write`](Self::write), [`create`](Self::create) or [`add`](Self::add). The
+    /// state machine that loads the snapshot gets the value from [`SnapshotReader::file_meta`].
+    /// Corresponds to the second argument of SOFAJRaft's `SnapshotWriter.addFile`.
+    ///
+    /// # Examples
+    /// ```
+    /// # use jraft_core::snapshot::{FileMeta, SnapshotWriter};
+    /// # fn save(writer: &mut SnapshotWriter<'_>, state: &[u8]) -> std::io::Result<()> {
+    /// writer.write("state", state)?;
+    /// let meta = FileMeta { user_meta: Some("format 2".into()), checksum: None };
+    /// writer.set_file_meta("state", meta)?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`io::ErrorKind::NotFound`] if the snapshot has no such file yet, and
+    /// [`io::ErrorKind::InvalidInput`] if the metadata of all files would exceed
+    /// [`Self::MAX_FILE_META_BYTES`]. The snapshot is unchanged in both cases.
+    pub fn set_file_meta(&mut self, name: &str, meta: FileMeta) -> io::Result<()> {
+        // The search starts at the end, because the file is usually the one that was added last.
+        let Some(file) = self.files.iter_mut().rfind(|file| file.name == name) else {
+            let text = format!("the snapshot has no file {name:?}: add it before its metadata");
+            return Err(io::Error::new(io::ErrorKind::NotFound, text));
+        };
+        let other_bytes = self.file_meta_bytes - file_meta_bytes(name, &file.meta);
+        let total_bytes = other_bytes + file_meta_bytes(name, &meta);
+        if total_bytes > Self::MAX_FILE_META_BYTES {
+            return Err(invalid_input(format!(
+                "cannot set the metadata of {name:?}: the snapshot would have {total_bytes} bytes \
+                 of file metadata, and the limit is {}",
+                Self::MAX_FILE_META_BYTES
+            )));
+        }
+        self.file_meta_bytes = total_bytes;
+        file.meta = meta;
+        Ok(())
+    }
+
     /// Returns the list of files, or an error if one is incomplete or the names conflict.
     pub(crate) fn finish(self) -> io::Result<Vec<SnapshotFile>> {
         if let Some(error) = self.flush_error {
@@ -163,6 +220,15 @@ impl<'a> SnapshotWriter<'a> {
         check_names(self.files.iter().map(|file| file.name.as_str())).map_err(invalid_input)?;
         Ok(self.files)
     }
+}
+
+fn file_meta_bytes(name: &str, meta: &FileMeta) -> usize {
+    if meta.is_empty() {
+        return 0;
+    }
+    let user_meta_bytes = meta.user_meta.as_ref().map_or(0, Bytes::len);
+    let checksum_bytes = meta.checksum.as_ref().map_or(0, String::len);
+    name.len() + user_meta_bytes + checksum_bytes
 }
 
 fn check_application_file(name: &str) -> io::Result<()> {
@@ -274,6 +340,25 @@ impl SnapshotReader {
         self.table().find(name).is_some()
     }
 
+    /// Returns the metadata that was attached to the file `name` when the snapshot was saved.
+    ///
+    /// It is [empty](FileMeta::is_empty) unless the state machine has called
+    /// [`SnapshotWriter::set_file_meta`] or, in Java, `addFile` with metadata. Corresponds to
+    /// SOFAJRaft's `SnapshotReader.getFileMeta`.
+    ///
+    /// # Errors
+    /// Returns [`io::ErrorKind::NotFound`] if the snapshot has no such file.
+    pub fn file_meta(&self, name: &str) -> io::Result<&FileMeta> {
+        Ok(&self.find(name)?.meta)
+    }
+
+    fn find(&self, name: &str) -> io::Result<&SnapshotFile> {
+        self.table().find(name).ok_or_else(|| {
+            let text = format!("the snapshot at {} has no file {name:?}", self.last());
+            io::Error::new(io::ErrorKind::NotFound, text)
+        })
+    }
+
     /// Reads the entire file `name`.
     ///
     /// # Errors
@@ -290,10 +375,7 @@ impl SnapshotReader {
     /// # Errors
     /// Returns [`io::ErrorKind::NotFound`] if the snapshot has no such file.
     pub fn open(&self, name: &str) -> io::Result<FileReader> {
-        if self.table().find(name).is_none() {
-            let text = format!("the snapshot at {} has no file {name:?}", self.last());
-            return Err(io::Error::new(io::ErrorKind::NotFound, text));
-        }
+        self.find(name)?;
         let file = FileCursor { files: Arc::clone(&self.files), name: name.to_owned(), offset: 0 };
         Ok(FileReader(io::BufReader::with_capacity(BUFFER_BYTES, file)))
     }

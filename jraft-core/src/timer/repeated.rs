@@ -60,6 +60,17 @@ impl RepeatedTimer {
         }
     }
 
+    /// Replaces the period and the function that adjusts it. A running timer restarts, and a
+    /// stopped one remains stopped. Corresponds to SOFAJRaft's `reset`.
+    pub fn reset(&self, period: Duration, adjust: Adjust) {
+        let mut state = self.inner.state.lock();
+        state.period = period;
+        state.adjust = adjust;
+        if state.pending.is_some() {
+            self.inner.arm(&mut state, Duration::ZERO);
+        }
+    }
+
     /// Returns whether a call of `on_trigger` is scheduled. During a call, none is.
     pub fn is_scheduled(&self) -> bool {
         self.inner.state.lock().pending.is_some()

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::task::Poll;
 
 use jraft_spi::Endpoint;
@@ -17,7 +17,7 @@ use super::{Accept, Accepted, Net, Stream, port_number};
 ///
 /// SOFAJRaft listens on all interfaces. `TcpNet` binds only the endpoint's IP address, or the
 /// addresses of its host name, so that the port is not exposed to other networks by accident. Use
-/// `0.0.0.0`, `[::]` or an empty host to listen on all interfaces.
+/// `0.0.0.0` or `[::]` to listen on all interfaces.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNet;
 
@@ -119,9 +119,6 @@ async fn connect(address: SocketAddr) -> io::Result<Box<dyn Stream>> {
 /// may connect to any address that the host name resolves to.
 async fn bind_local_addresses(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
     let mut port = port_number(endpoint)?;
-    if endpoint.host().is_empty() {
-        return bind_all_interfaces(port).map(|listener| vec![listener]);
-    }
     let addresses = resolve(endpoint)
         .await
         .map_err(|error| listen_hint_error(&format!("cannot resolve host name: {error}")))?;
@@ -159,17 +156,6 @@ fn listen_hint_error(problem: &str) -> io::Error {
              --listen` (0.0.0.0 listens on all interfaces)"
         ),
     )
-}
-
-/// Binds the IPv6 wildcard address, which also accepts IPv4 connections. Falls back to the IPv4
-/// wildcard address if IPv6 is unavailable.
-fn bind_all_interfaces(port: u16) -> io::Result<TcpListener> {
-    bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port)).or_else(|error| {
-        if error.kind() == io::ErrorKind::AddrInUse {
-            return Err(error);
-        }
-        bind(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port))
-    })
 }
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {

@@ -154,10 +154,10 @@ fn bind_names_prevents_impersonation() {
             assert!(error.contains("has no certificate for 127.0.0.1:8081"), "{error}");
         }
         let RaftRequest::RequestVote(mut hostless) = vote("g", 5) else { unreachable!() };
-        hostless.server = ":8081".parse().unwrap();
+        hostless.server = Endpoint::new("", 8081).into();
         let call =
             impostor_client.call(&server.endpoint, RaftRequest::RequestVote(hostless), TIMEOUT);
-        assert!(call.await.unwrap_err().to_string().contains("has no certificate"));
+        assert!(call.await.unwrap_err().to_string().contains("no host"));
         assert_eq!(ping(&impostor_client, &server.endpoint).await, Ok(RaftResponse::Ping));
     });
 }

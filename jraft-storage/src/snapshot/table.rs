@@ -34,7 +34,7 @@ pub(super) fn read(file: &dyn DiskFile) -> Result<SnapshotTable, String> {
 const MESSAGE_NAME: &str = "jraft.LocalSnapshotPbMeta";
 /// Maximum size of the encoded table. Half of this size is enough to list the maximum number of
 /// files, even with names of the maximum length. The other half is for the user metadata that
-/// SOFAJRaft state machines can attach to files.
+/// state machines can attach to files.
 const MAX_MESSAGE_BYTES: usize = 128 << 20;
 /// An upper bound for the bytes that the file format adds to the message.
 const MAX_FRAMING_BYTES: usize = 64;

@@ -12,6 +12,7 @@
 //! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
 //! | `priority.rs`, `priority_transfer.rs` | election priorities |
 //! | `early.rs` | campaigning at once when the leader's process has exited |
+//! | `reset_timeout.rs` | changing the election timeout of a running node |
 //! | `no_leader.rs`, `trace.rs` | diagnostics: why there is no leader, and each step of an election |
 //!
 //! # Campaigns
@@ -70,6 +71,7 @@ pub(crate) mod early;
 pub(crate) mod no_leader;
 pub(crate) mod priority;
 pub(crate) mod priority_transfer;
+mod reset_timeout;
 pub(crate) mod step_down;
 pub(crate) mod successor;
 pub mod trace;

@@ -9,8 +9,8 @@
 //!
 //! Before a leadership transfer, the leader releases the lease and waits until the successor and a
 //! quorum have confirmed the release. Requests carry a lease number, which increases when the
-//! leader releases the lease and when it starts to request the lease again. Voters use this number
-//! to ignore delayed requests.
+//! leader releases the lease, starts to request it again, or changes its duration. Voters use this
+//! number to ignore delayed requests.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
@@ -35,7 +35,7 @@ impl Leadership {
         // they include. `lease.ms` is the requested duration.
         let Some(lease) = &mut self.outbound.lease else { return };
         lease.number += 1;
-        lease.ms = if is_wanted { self.outbound.setup.options.election_timeout_ms } else { 0 };
+        lease.ms = if is_wanted { self.outbound.setup.timing.election_timeout_ms() } else { 0 };
         for replicator in self.replicators.values_mut() {
             replicator.contact.forget_lease_confirmation();
         }
@@ -48,9 +48,24 @@ impl Leadership {
             return;
         }
         self.set_lease_wanted(false);
+        self.broadcast_lease_request(log, step);
+    }
+
+    /// Requests a lease for the current election timeout, unless the lease is released or unused.
+    ///
+    /// The earlier grants must no longer count. If the timeout has grown, they expire sooner than
+    /// the leader would assume. If it has shrunk, the new request shortens them.
+    pub(crate) fn replace_lease(&mut self, log: &Log, step: &mut Step) {
+        if self.is_requesting_lease() {
+            self.set_lease_wanted(true);
+            self.broadcast_lease_request(log, step);
+        }
+    }
+
+    fn broadcast_lease_request(&mut self, log: &Log, step: &mut Step) {
         for replicator in self.replicators.values_mut() {
-            // Send a new heartbeat even if one is in flight, because the earlier heartbeat still
-            // requests the lease.
+            // Send a new heartbeat even if one is in flight, because the earlier heartbeat carries
+            // the previous request.
             replicator.clear_heartbeat_in_flight();
             self.outbound.send_heartbeat(replicator, log, step);
         }

@@ -60,7 +60,7 @@ impl Payload {
 impl Sender {
     pub(crate) fn new(setup: Arc<Setup>, term: Term) -> Self {
         // A lease lasts one election timeout. Lease requests are numbered from 1 in each term.
-        let ms = setup.options.election_timeout_ms;
+        let ms = setup.timing.election_timeout_ms();
         let uses_leases = setup.options.raft.read_only_options == ReadOnlyOption::LeaseBased;
         let lease = uses_leases.then_some(LeaseRequest { number: 1, ms });
         Self {

@@ -81,7 +81,7 @@ impl Group {
                 self.start_timer(i, kind, elapsed)
             }
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
-            Effect::LogEvent(..) => {}
+            Effect::ResetTimers(_) | Effect::LogEvent(..) => {}
             Effect::SendSnapshot { .. }
             | Effect::ReserveFetchSlot { .. }
             | Effect::SaveSnapshot(..)

@@ -15,6 +15,7 @@ use crate::effect::TimerKind;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
+use crate::setup::Timing;
 
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();
@@ -37,6 +38,12 @@ impl Group {
     /// Returns the read index that node 0 can serve from its lease.
     fn lease_index(&self) -> Option<u64> {
         self.state(0).lease_read_index(self.now).map(|index| index.0)
+    }
+
+    fn reset_election_timeout(&mut self, i: usize, timeout_ms: u64) {
+        let mut options = options();
+        options.election_timeout_ms = timeout_ms;
+        self.act(i, |state, step| state.set_timing(Timing::new(&options), step));
     }
 
     pub(super) fn heartbeat_round(&mut self) {
@@ -431,4 +438,46 @@ fn lease_longer_than_election_timeout_is_not_granted() {
     group.settle();
     assert_eq!(group.lease_index(), None);
     assert_eq!(group.state(0).committed(), LogIndex(2));
+}
+
+#[test]
+fn raised_election_timeout_does_not_extend_earlier_grants() {
+    let mut group = group_with_lease(3);
+    // The responses to these heartbeats arrive after the change.
+    group.fire(0, TimerKind::Heartbeat);
+    group.reset_election_timeout(0, 10_000);
+    group.settle();
+    group.advance_ms(1000);
+    assert_eq!(group.lease_index(), None, "the voters have granted only 1,000 ms");
+
+    group.reset_election_timeout(1, 10_000);
+    group.heartbeat_round();
+    group.advance_ms(8999);
+    assert_eq!(group.lease_index(), Some(2));
+    assert!(!group.state(1).can_campaign(group.now));
+}
+
+#[test]
+fn lowered_election_timeout_shortens_lease_on_leader_and_voters() {
+    let mut group = group_with_lease(3);
+    group.reset_election_timeout(0, 100);
+    group.settle();
+    assert_eq!(group.lease_index(), Some(2));
+    group.advance_ms(90);
+    assert_eq!(group.lease_index(), None);
+    group.advance_ms(10);
+    assert!(group.state(1).can_campaign(group.now));
+}
+
+#[test]
+fn voter_honors_its_grant_after_lowering_election_timeout() {
+    let mut group = group_with_lease(3);
+    group.isolate(0);
+    group.reset_election_timeout(1, 100);
+    group.reset_election_timeout(2, 100);
+    group.advance_ms(899);
+    group.fire(1, TimerKind::Election);
+    group.settle();
+    assert_eq!(group.lease_index(), Some(2));
+    assert_eq!(group.state(1).role(), Role::Follower);
 }

@@ -82,6 +82,7 @@ impl fmt::Display for Endpoint {
 /// The host of the placeholder endpoint.
 pub(super) const ANY_HOST: &str = "0.0.0.0";
 
+const NO_HOST: &str = "no host, expected host:port";
 const TOO_LONG: &str = "longer than 1024 bytes";
 
 /// The maximum number of parts to split off after the host. A peer ID has up to three
@@ -124,11 +125,14 @@ impl<'a> Parts<'a> {
             _ => match text.split_once(':') {
                 Some(parts) => parts,
                 None if text.parse::<u16>().is_ok() => {
-                    return invalid("no host, expected host:port");
+                    return invalid(NO_HOST);
                 }
                 None => return invalid("no port, expected host:port"),
             },
         };
+        if host.is_empty() {
+            return invalid(NO_HOST);
+        }
         Ok(Self { host, rest: rest.split(':').take(MAX_PARTS).collect(), kind, text })
     }
 
@@ -166,7 +170,7 @@ mod tests {
 
     #[test]
     fn parses_and_prints() {
-        for text in ["127.0.0.1:8081", "[::1]:8081", "localhost:0", ":1", "[fe80::1%2]:80"] {
+        for text in ["127.0.0.1:8081", "[::1]:8081", "localhost:0", "[fe80::1%2]:80"] {
             let endpoint: Endpoint = text.parse().unwrap();
             assert_eq!(endpoint.to_string(), text);
         }
@@ -180,6 +184,7 @@ mod tests {
             ("", "endpoint \"\": must not be empty"),
             ("a", "endpoint \"a\": no port, expected host:port"),
             ("8081", "endpoint \"8081\": no host, expected host:port"),
+            (":1", "endpoint \":1\": no host, expected host:port"),
             ("a:1:2", "endpoint \"a:1:2\": expected host:port"),
             ("a:x", "endpoint \"a:x\": port, idx and priority must be numbers"),
             ("[a]:1", "endpoint \"[a]:1\": no IPv6 address in the brackets"),

@@ -139,7 +139,8 @@ impl FromStr for PeerId {
 fn parse_plain_endpoint(text: &str) -> Option<Endpoint> {
     let (host, port) = text.split_at(text.bytes().position(|byte| byte == b':')?);
     let port = port[1..].parse().ok()?;
-    let is_plain = !host.starts_with('[') && text.len() <= Endpoint::MAX_TEXT_LEN;
+    let is_plain =
+        !host.is_empty() && !host.starts_with('[') && text.len() <= Endpoint::MAX_TEXT_LEN;
     is_plain.then(|| Endpoint::new(host, port))
 }
 
@@ -190,6 +191,14 @@ impl Hash for PeerId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejects_empty_host() {
+        for text in [":8081", ":8081:1", ":8081:1:100"] {
+            let error = text.parse::<PeerId>().unwrap_err().to_string();
+            assert_eq!(error, format!("peer id {text:?}: no host, expected host:port"));
+        }
+    }
 
     #[test]
     fn rejects_string_above_length_limit() {

@@ -16,8 +16,8 @@ pub use names::{
     CHECKPOINT_FILE, MAX_FILES, MAX_NAME_BYTES, OMITTED_FILE, TABLE_NAME, check_names,
 };
 pub use table::{
-    FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256,
-    snapshot_meta,
+    FileChecksum, FileMeta, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta,
+    sha256, snapshot_meta,
 };
 pub use uri::SnapshotUri;
 

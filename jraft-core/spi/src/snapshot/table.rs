@@ -28,7 +28,7 @@ pub struct SnapshotTable {
     pub group: Option<GroupId>,
 }
 
-/// The metadata of one snapshot file.
+/// Describes one file of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotFile {
     /// The path relative to the snapshot directory, with `/` as the separator.
@@ -37,10 +37,33 @@ pub struct SnapshotFile {
     pub size_and_crc: Option<(u64, u32)>,
     /// The SHA-256. Only computed if the `filter_before_copy_remote` option is set.
     pub sha256: Option<Bytes>,
-    /// An opaque checksum set by a SOFAJRaft state machine.
-    pub checksum: Option<String>,
-    /// Opaque metadata set by a SOFAJRaft state machine.
+    /// The metadata that the state machine has attached to the file.
+    pub meta: FileMeta,
+}
+
+/// Metadata that a state machine attaches to a snapshot file, such as the version of its format.
+///
+/// The library stores it with the snapshot, and passes it unchanged to the state machine that loads
+/// the snapshot. Both fields default to `None`. They correspond to the fields with the same names
+/// in SOFAJRaft's `LocalFileMeta`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FileMeta {
+    /// Arbitrary bytes, which only the state machine interprets.
     pub user_meta: Option<Bytes>,
+    /// A checksum of the file, in a format that the state machine chooses.
+    ///
+    /// The library does not verify it, because it records a CRC-32 of its own. In a group with
+    /// SOFAJRaft members and the option `filter_before_copy_remote`, a follower skips the download
+    /// of a file if it has one with the same name and checksum. The checksum must therefore change
+    /// whenever the file does.
+    pub checksum: Option<String>,
+}
+
+impl FileMeta {
+    /// Returns `true` if neither field is set.
+    pub const fn is_empty(&self) -> bool {
+        self.user_meta.is_none() && self.checksum.is_none()
+    }
 }
 
 impl SnapshotTable {
@@ -106,9 +129,9 @@ impl SnapshotTable {
 impl SnapshotFile {
     fn to_message(&self) -> pb::local_snapshot_pb_meta::File {
         let meta = pb::LocalFileMeta {
-            user_meta: self.user_meta.clone(),
+            user_meta: self.meta.user_meta.clone(),
             source: None,
-            checksum: self.checksum.clone(),
+            checksum: self.meta.checksum.clone(),
             size: self.size_and_crc.map(|(size, _)| size.cast_signed()),
             crc32: self.size_and_crc.map(|(_, crc)| crc),
             sha256: self.sha256.clone(),
@@ -128,8 +151,8 @@ impl SnapshotFile {
             None => None,
         };
         let sha256 = meta.sha256;
-        let checksum = meta.checksum;
-        Ok(Self { name, size_and_crc, sha256, checksum, user_meta: meta.user_meta })
+        let meta = FileMeta { user_meta: meta.user_meta, checksum: meta.checksum };
+        Ok(Self { name, size_and_crc, sha256, meta })
     }
 }
 
@@ -310,7 +333,7 @@ mod tests {
         let last = ConfigurationEntry::new(id, conf, Configuration::default());
         let file = SnapshotFile {
             name: "data".into(),
-            checksum: Some("1f".into()),
+            meta: FileMeta { user_meta: None, checksum: Some("1f".into()) },
             ..SnapshotFile::default()
         };
         SnapshotTable { last, files: vec![file], group: None }

@@ -1,7 +1,5 @@
 //! Serves the administrative RPCs (SOFAJRaft's `BaseCliRequestProcessor` and its subclasses).
 
-use std::time::Duration;
-
 use jraft_consensus::log_event::LogEvent;
 use jraft_spi::message::{CliCommand, CliResponse, PeerListChange};
 use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
@@ -99,7 +97,7 @@ impl Node {
     /// The response cannot name the new leader, so it is an error if that is not `target`.
     async fn transfer_for_cli(&self, target: Option<PeerId>) -> Result<CliResponse, Status> {
         let node = self.inner();
-        let timeout = Duration::from_millis(node.options.election_timeout_ms);
+        let timeout = node.election_timeout();
         let leader = node.transfer_leadership(target.clone(), timeout, Cause::Transfer).await?;
         match target {
             Some(target) if target != leader => {

@@ -162,6 +162,8 @@ impl Node {
     }
 
     /// Returns the options that this node was started with. They do not change while it runs.
+    ///
+    /// For the election timeout that is in effect, use [`Self::election_timeout`].
     pub fn options(&self) -> &NodeOptions {
         &self.inner.options
     }

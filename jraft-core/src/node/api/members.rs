@@ -108,7 +108,7 @@ impl Node {
             return;
         }
         let node = Arc::clone(self.inner());
-        let timeout = Duration::from_millis(node.options.election_timeout_ms);
+        let timeout = node.election_timeout();
         let wait = self.inner().run_on_event_loop(async move {
             let deadline = node.env.clock.now() + timeout;
             while node.env.clock.now() < deadline

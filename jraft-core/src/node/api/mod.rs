@@ -5,6 +5,7 @@
 //! event loop and wait for the result.
 
 pub(crate) mod cli;
+mod election_timeout;
 pub(crate) mod handle;
 pub(crate) mod manager;
 pub(crate) mod members;

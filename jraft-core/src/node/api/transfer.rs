@@ -73,10 +73,6 @@ impl NodeImpl {
         let text = format!("{} is {}", status.id, status.role);
         Err(Rejection::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, text)))
     }
-
-    pub(in crate::node) fn election_timeout(&self) -> Duration {
-        Duration::from_millis(self.options.election_timeout_ms)
-    }
 }
 
 /// Returns whether the node knows a leader that accepts proposals, or cannot expect to learn one.

@@ -100,6 +100,8 @@ impl Node {
             for file in &files.table().files {
                 let mut output = writer.create(&file.name)?;
                 files.read_chunks(&file.name, &mut |chunk| output.write_all(chunk))?;
+                drop(output);
+                writer.set_file_meta(&file.name, file.meta.clone())?;
             }
             Ok(())
         });

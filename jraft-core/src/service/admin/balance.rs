@@ -166,7 +166,7 @@ pub(in crate::service) fn spawn_rebalancer(
             let reports: Vec<_> = manager.all().iter().map(Node::report).collect();
             let transfer = async |(leader, to): (NodeId, PeerId)| {
                 let Some(node) = manager.get(&leader.group, &leader.peer) else { return };
-                let timeout = Duration::from_millis(node.inner().options.election_timeout_ms);
+                let timeout = node.election_timeout();
                 // A failed transfer is planned again in the next round.
                 drop(node.transfer_leadership(Some(to), timeout).await);
             };

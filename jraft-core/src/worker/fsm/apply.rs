@@ -14,6 +14,7 @@ use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, St
 use super::queue::ApplyRange;
 use super::{FsmWorker, replaced_by_snapshot_status, shutdown_status, watched_call};
 use crate::state_machine::{ApplyError, Entries, Slot};
+use crate::tasks::take_commit_callback;
 use crate::worker::{READ_RETRY_DELAY, read_error_status};
 
 /// Limit for one read of committed entries from disk.
@@ -177,6 +178,7 @@ impl FsmWorker {
 
     fn apply_batch(&mut self, batch: &[LogEntry], tasks: &mut PendingTasks) -> Result<(), Status> {
         let mut slots = self.take_slots(batch, tasks);
+        self.run_commit_callbacks(&mut slots);
         let host = Arc::clone(&self.host);
         let applied_before = self.applied;
         // The state machine can mark entries as applied in the middle of the batch, with
@@ -249,6 +251,14 @@ impl FsmWorker {
             slots.push(Slot { task, ..Slot::default() });
         }
         slots
+    }
+
+    fn run_commit_callbacks(&mut self, slots: &mut [Slot]) {
+        for task in slots.iter_mut().filter_map(|slot| slot.task.as_mut()) {
+            if let Some(callback) = take_commit_callback(task) {
+                self.run_task_closures(|worker| worker.catch_panic(|| callback(task.id)));
+            }
+        }
     }
 
     /// Completes the tasks of a batch. If `error` is set, the tasks after index `applied` get an

@@ -238,8 +238,8 @@ impl StreamDraft {
 
     fn write_all_files(&mut self, Capture { last, save }: Capture) -> Result<(), Status> {
         self.0.progress.record_write(0);
-        run_save(save, SnapshotWriter::new(self, &|_| Ok(())))?;
-        let result = self.0.send(|encoder| encoder.end(last));
+        let files = run_save(save, SnapshotWriter::new(self, &|_| Ok(())))?;
+        let result = self.0.send(|encoder| encoder.end(last, files));
         result.map_err(|error| Status::new(RaftError::ECANCELED, error.to_string()))
     }
 }

@@ -178,9 +178,9 @@ impl Download<'_> {
                 })
                 .is_ok_and(|local_hash| local_hash == remote_hash)
         } else {
-            let has_only_app_checksum = file.size_and_crc.is_none() && file.checksum.is_some();
+            let has_only_app_checksum = file.size_and_crc.is_none() && file.meta.checksum.is_some();
             has_only_app_checksum
-                && file.checksum == local_file.checksum
+                && file.meta.checksum == local_file.meta.checksum
                 && copy_local_file(&*local_snapshot, &file.name, &mut io::sink(), &mut checksum)
                     .is_ok()
                 && local_file

@@ -12,14 +12,16 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use jraft_spi::ConfigurationEntry;
-use jraft_spi::snapshot::{FileChecksum, MAX_META_BYTES, SnapshotTable};
+use jraft_spi::snapshot::{FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable};
+
+use crate::state_machine::SnapshotWriter;
 
 /// The only file in the table that a peer downloads if the snapshot is streamed.
 pub(crate) const STREAM_FILE: &str = "jraft.stream";
 /// The largest payload of a data frame that is sent.
 pub(super) const MAX_DATA_BYTES: usize = 128 << 10;
-/// The largest payload that is accepted.
-const MAX_PAYLOAD_BYTES: usize = 2 * MAX_META_BYTES;
+/// The largest payload that is accepted. The factor allows for the encoding of an end frame.
+const MAX_PAYLOAD_BYTES: usize = 2 * (MAX_META_BYTES + SnapshotWriter::MAX_FILE_META_BYTES);
 const HEADER_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -33,8 +35,8 @@ pub(crate) enum Frame {
     File(String),
     /// Continues the file. Never empty.
     Data(Bytes),
-    /// Ends the snapshot, with its last entry and its configuration.
-    End(Box<ConfigurationEntry>),
+    /// Ends the snapshot, with its last entry, its configuration and the files that have metadata.
+    End(Box<SnapshotTable>),
 }
 
 #[derive(Default)]
@@ -51,8 +53,10 @@ impl FrameEncoder {
         self.encode(DATA, data)
     }
 
-    pub(super) fn end(&mut self, last: ConfigurationEntry) -> Bytes {
-        self.encode(END, &SnapshotTable { last, ..SnapshotTable::default() }.encode())
+    pub(super) fn end(&mut self, last: ConfigurationEntry, mut files: Vec<SnapshotFile>) -> Bytes {
+        // The names of the other files could exceed the size limit of a frame.
+        files.retain(|file| !file.meta.is_empty());
+        self.encode(END, &SnapshotTable { last, files, group: None }.encode())
     }
 
     fn encode(&mut self, kind: u8, payload: &[u8]) -> Bytes {
@@ -101,7 +105,7 @@ impl FrameDecoder {
         Ok(Some(match kind {
             FILE => Frame::File(str::from_utf8(&payload).map_err(corrupt)?.to_owned()),
             DATA => Frame::Data(payload),
-            END => Frame::End(SnapshotTable::decode(&payload).map_err(corrupt)?.last.into()),
+            END => Frame::End(SnapshotTable::decode(&payload).map_err(corrupt)?.into()),
             _ => return Err(corrupt(format!("a frame has the unknown kind {kind}"))),
         }))
     }

@@ -100,14 +100,15 @@ impl<'a> StreamReceiver<'a> {
             Frame::File(name) if name == DATABASE_FILE => self.start_database(),
             Frame::File(name) => self.start_file(name),
             Frame::Data(data) => self.write(data),
-            Frame::End(last) if last.id == self.table.last.id => {
+            // There is no file metadata to copy, because the library writes a `StoredApp`'s files.
+            Frame::End(table) if table.last.id == self.table.last.id => {
                 self.is_complete = true;
                 let position = Position::new(&self.node.fetcher.group, &self.table.last);
                 self.start_file(CHECKPOINT_FILE.to_owned())?;
                 self.write(Bytes::copy_from_slice(&position.to_bytes()))?;
                 self.end_file()
             }
-            Frame::End(last) => Err(corrupt(format!("it ends at {}", last.id))),
+            Frame::End(table) => Err(corrupt(format!("it ends at {}", table.last.id))),
         }
     }
 

@@ -42,8 +42,8 @@ fn opens_sofajraft_snapshot_with_all_fields() {
         "127.0.0.1:8081,127.0.0.1:8084,127.0.0.1:8086/learner".parse().unwrap()
     );
     let data = snapshot.table().find("data").unwrap();
-    assert_eq!((data.size_and_crc, data.checksum.as_deref()), (None, Some("1f2e")));
-    assert_eq!(data.user_meta.as_deref(), Some(&b"um"[..]));
+    assert_eq!((data.size_and_crc, data.meta.checksum.as_deref()), (None, Some("1f2e")));
+    assert_eq!(data.meta.user_meta.as_deref(), Some(&b"um"[..]));
     let content = ["data", "dir/more", "empty"].map(|name| read_file(&*snapshot, name));
     assert_eq!(content, [b"12 345".to_vec(), vec![1, 2, 3], vec![]]);
 }

@@ -2,7 +2,8 @@
 //!
 //! Snapshots are compatible with the SOFAJRaft process in `tests/interop/java`. They have a file
 //! `digest` that contains the number of applied entries and their CRC-32 in hexadecimal. An
-//! optional second file pads a snapshot to any size.
+//! optional second file pads a snapshot to any size. Each file has metadata, and a load fails if
+//! that is missing or wrong.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::snapshot::{FileMeta, SaveSnapshot, SnapshotReader};
 use jraft_core::{
     ApplyError, Entries, Node, PeerId, Position, StateMachine, Status, SyncState, Term,
 };
@@ -106,9 +107,11 @@ impl StateMachine for BenchMachine {
         let (applied, padding_mib) = (self.shared.applied(), self.padding_mib);
         Some(SaveSnapshot::new(move |writer| {
             writer.write(DIGEST_FILE, applied.to_string().as_bytes())?;
+            writer.set_file_meta(DIGEST_FILE, applied.file_meta(DIGEST_FILE))?;
             if padding_mib > 0 {
                 // The padding is derived from the entry count, which allows a load to verify it.
                 state_file::write(applied.count, padding_mib, &mut writer.create(PADDING_FILE)?)?;
+                writer.set_file_meta(PADDING_FILE, applied.file_meta(PADDING_FILE))?;
             }
             Ok(())
         }))
@@ -116,8 +119,10 @@ impl StateMachine for BenchMachine {
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let applied = Applied::decode(&snapshot.read(DIGEST_FILE)?)?;
+        applied.check_file_meta(DIGEST_FILE, snapshot)?;
         if snapshot.names().any(|name| name == PADDING_FILE) {
             state_file::check(applied.count, &mut snapshot.open(PADDING_FILE)?)?;
+            applied.check_file_meta(PADDING_FILE, snapshot)?;
         }
         *self.shared.lock() = applied;
         self.position = snapshot.position();
@@ -149,6 +154,22 @@ impl Applied {
         Self::parse(&text).ok_or_else(|| {
             ApplyError::new(format!("invalid digest: expected APPLIED CRC32HEX, got {text:?}"))
         })
+    }
+
+    /// Returns the metadata of the file `name`, which differs between files and between snapshots.
+    fn file_meta(&self, name: &str) -> FileMeta {
+        let user_meta = self.count.to_be_bytes().to_vec().into();
+        FileMeta { user_meta: Some(user_meta), checksum: Some(format!("{name} {self}")) }
+    }
+
+    fn check_file_meta(&self, name: &str, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let expected = self.file_meta(name);
+        let actual = snapshot.file_meta(name)?;
+        if *actual == expected {
+            return Ok(());
+        }
+        let text = format!("wrong metadata of {name:?}: expected {expected:?}, got {actual:?}");
+        Err(ApplyError::new(text))
     }
 
     fn add(&mut self, payload: &[u8]) {

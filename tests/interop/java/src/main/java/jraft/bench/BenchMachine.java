@@ -4,9 +4,13 @@ import com.alipay.sofa.jraft.Closure;
 import com.alipay.sofa.jraft.Iterator;
 import com.alipay.sofa.jraft.Status;
 import com.alipay.sofa.jraft.core.StateMachineAdapter;
+import com.alipay.sofa.jraft.entity.LocalFileMetaOutter.LocalFileMeta;
 import com.alipay.sofa.jraft.error.RaftError;
 import com.alipay.sofa.jraft.storage.snapshot.SnapshotReader;
 import com.alipay.sofa.jraft.storage.snapshot.SnapshotWriter;
+import com.google.protobuf.ByteString;
+import java.io.IOException;
+import java.nio.ByteBuffer;
 import java.nio.file.Files;
 import java.nio.file.Path;
 
@@ -14,7 +18,8 @@ import java.nio.file.Path;
  * Counts entries and keeps a CRC-32 of all their bytes in order.
  *
  * <p>A snapshot is a file {@code digest} with the text "APPLIED CRC32HEX": the number of applied
- * entries and their digest. An optional second file, {@code state}, pads it to any size.
+ * entries and their digest. An optional second file, {@code state}, pads it to any size. Each file
+ * has metadata, and a load fails if that is missing or wrong.
  */
 final class BenchMachine extends StateMachineAdapter {
     private static final String DIGEST = "digest";
@@ -84,10 +89,10 @@ final class BenchMachine extends StateMachineAdapter {
         try {
             Path dir = Path.of(writer.getPath());
             Files.writeString(dir.resolve(DIGEST), text);
-            boolean added = writer.addFile(DIGEST);
+            boolean added = writer.addFile(DIGEST, fileMeta(DIGEST, count, text));
             if (stateMib > 0) {
                 StateFile.write(dir.resolve(STATE), count, stateMib);
-                added &= writer.addFile(STATE);
+                added &= writer.addFile(STATE, fileMeta(STATE, count, text));
             }
             done.run(added ? Status.OK() : new Status(RaftError.EIO, "addFile"));
         } catch (Exception error) {
@@ -99,10 +104,13 @@ final class BenchMachine extends StateMachineAdapter {
     public boolean onSnapshotLoad(SnapshotReader reader) {
         try {
             Path dir = Path.of(reader.getPath());
-            String[] fields = Files.readString(dir.resolve(DIGEST)).trim().split(" ");
+            String text = Files.readString(dir.resolve(DIGEST)).trim();
+            String[] fields = text.split(" ");
             long count = Long.parseLong(fields[0]);
+            checkFileMeta(reader, DIGEST, count, text);
             if (Files.exists(dir.resolve(STATE))) {
                 StateFile.check(dir.resolve(STATE), count);
+                checkFileMeta(reader, STATE, count, text);
             }
             synchronized (this) {
                 applied = count;
@@ -113,6 +121,28 @@ final class BenchMachine extends StateMachineAdapter {
         } catch (Exception error) {
             error.printStackTrace();
             return false;
+        }
+    }
+
+    /** Returns the metadata of a file. {@code jraft-bench} writes the same values. */
+    private static LocalFileMeta fileMeta(String name, long count, String text) {
+        byte[] userMeta = ByteBuffer.allocate(Long.BYTES).putLong(count).array();
+        return LocalFileMeta.newBuilder()
+            .setUserMeta(ByteString.copyFrom(userMeta))
+            .setChecksum(name + " " + text)
+            .build();
+    }
+
+    private static void checkFileMeta(SnapshotReader reader, String name, long count, String text)
+        throws IOException {
+        LocalFileMeta expected = fileMeta(name, count, text);
+        LocalFileMeta actual = (LocalFileMeta) reader.getFileMeta(name);
+        // The messages themselves differ, because a Rust node adds fields that Java does not know.
+        boolean matches = actual != null
+            && actual.getUserMeta().equals(expected.getUserMeta())
+            && actual.getChecksum().equals(expected.getChecksum());
+        if (!matches) {
+            throw new IOException("wrong metadata of " + name + ": expected " + expected + ", got " + actual);
         }
     }
 }
