@@ -163,7 +163,7 @@ fn metadata_above_limit_fails_save() {
         let cluster = Cluster::single_register().await;
         cluster.node(0).propose::<()>(vec![7; MAX_VALUE_BYTES + 1]).await.unwrap();
         let error = cluster.node(0).snapshot().await.unwrap_err().to_string();
-        let expected = "4194305 bytes of file metadata, and the limit is 4194304";
+        let expected = "2097153 bytes of file metadata, and the limit is 2097152";
         assert!(error.contains(expected), "{error}");
     });
 }

@@ -127,6 +127,8 @@ fn all_non_default_options() -> NodeOptions {
         let new_value = match row.name {
             "read_only_options" => "lease_based".to_owned(),
             "apply_task_mode" => "blocking".to_owned(),
+            "rpc_protocol" => "grpc".to_owned(),
+            "max_frame_bytes" => "8000000".to_owned(),
             _ => match row.value.as_str() {
                 "true" => "false".to_owned(),
                 "false" => "true".to_owned(),

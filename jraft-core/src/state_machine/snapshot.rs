@@ -66,11 +66,12 @@ pub struct SnapshotWriter<'a> {
 }
 
 impl<'a> SnapshotWriter<'a> {
-    /// The maximum size of the [`FileMeta`] of all files of one snapshot, in bytes (4 MiB).
+    /// The maximum size of the [`FileMeta`] of all files of one snapshot, in bytes (2 MiB).
     ///
     /// A file with metadata counts with the lengths of its name, `user_meta` and `checksum`. The
-    /// size is limited because a follower receives all metadata in one message.
-    pub const MAX_FILE_META_BYTES: usize = 4 << 20;
+    /// size is limited because a follower receives all metadata in one message, which gRPC limits
+    /// to 4 MiB by default.
+    pub const MAX_FILE_META_BYTES: usize = 2 << 20;
 
     /// Creates a writer for a state hash check.
     pub(crate) fn for_hash_check(
