@@ -34,9 +34,9 @@ impl Task {
 
     /// Sets a callback that runs after the task's entry is committed, and before it is applied.
     ///
-    /// Use it to acknowledge a write whose reply the client does not need, without waiting for a
-    /// slow [`on_apply`](crate::StateMachine::on_apply). The callback receives the index and term
-    /// of the entry. A linearizable read that starts afterwards sees the write. Corresponds to
+    /// Use it to acknowledge a write whose reply the client does not need, without waiting for its
+    /// own call of [`on_apply`](crate::StateMachine::on_apply). The callback receives the index and
+    /// term of the entry. A linearizable read that starts afterwards sees the write. Corresponds to
     /// SOFAJRaft's `TaskClosure.onCommitted`.
     ///
     /// The callback runs on the state machine's thread, once all earlier batches are applied. Keep

@@ -134,9 +134,11 @@ pub async fn run(
     let has_discovery = args.to.is_none();
     let peers = args.to.map_or(args.peers, |to| Configuration::new(vec![to], Vec::new()));
     let timeout = Duration::from_millis(args.timeout_ms);
+    let protocol = if args.protocol.grpc { " --grpc" } else { "" };
     let hint = Hint {
         text: format!(
-            "run `jraft-admin {peers} -g {group} why` to check whether the group has a leader"
+            "run `jraft-admin {peers} -g {group} why{protocol}` to check whether the group has a \
+             leader"
         ),
         print_after: real_time::now() + timeout / 2,
     };

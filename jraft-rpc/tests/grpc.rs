@@ -175,6 +175,47 @@ fn client_resets_expired_call_and_sends_no_http2_ping() {
 }
 
 #[test]
+fn pings_of_the_server_do_not_keep_an_unresponsive_connection() {
+    run_paused(async {
+        let mut server = RawServer::start().await;
+        // This request exceeds the window, so the heartbeat waits behind it.
+        let request = append_of_size(1, 100_000);
+        let call = server.client.call(&server.endpoint, request, Duration::from_secs(60));
+        let mut socket = server.accept().await;
+        spawn(async move {
+            while socket.write_all(&frame(PING, 0, 0, &[0; 8])).await.is_ok() {
+                while read_frame(&mut socket).await.is_some_and(|ack| ack.kind != PING) {}
+                wait_ms(300).await;
+            }
+        });
+        assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
+    });
+}
+
+#[test]
+fn client_bounds_incomplete_responses() {
+    run_paused(async {
+        let mut server = RawServer::start().await;
+        let calls =
+            [(); 6].map(|()| server.client.call(&server.endpoint, RaftRequest::Ping, TIMEOUT));
+        let socket = server.port.accept().await.unwrap().stream;
+        spawn(async move {
+            let mut connection = h2::server::handshake(socket).await.unwrap();
+            let part = Bytes::from([message_prefix(4 << 20), vec![0; 3 << 20]].concat());
+            let mut open_bodies = Vec::new();
+            while let Some(Ok((_, mut stream))) = connection.accept().await {
+                let mut body = stream.send_response(http::Response::new(()), false).unwrap();
+                body.send_data(part.clone(), false).unwrap();
+                open_bodies.push(body);
+            }
+        });
+        let [.., last_call] = calls;
+        let error = last_call.await.unwrap_err();
+        assert!(error.to_string().contains("too many responses are incomplete"), "{error}");
+    });
+}
+
+#[test]
 fn goaway_is_a_lost_connection() {
     run_paused(async {
         let mut server = RawServer::start().await;

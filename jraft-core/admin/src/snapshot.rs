@@ -83,7 +83,10 @@ impl Admin {
         group.check_same_group().map_err(Rejection::Invalid)?;
         let problem = match required {
             None => "may lack acknowledged writes: no leader with a quorum was found".to_owned(),
-            Some(_) if !is_comparable => "could not be compared with the leader's log".to_owned(),
+            Some(_) if !is_comparable => {
+                "may lack acknowledged writes: SOFAJRaft does not report what its log contains"
+                    .to_owned()
+            }
             Some(required) => {
                 let report = self.cli.node_report(name, peer).await;
                 let saved = report.map_err(|error| Error::Unknown(error.into()))?.full_snapshot;

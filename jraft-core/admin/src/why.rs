@@ -68,8 +68,14 @@ impl Admin {
         let groups = records.groups.into_iter().map(|(name, records)| (name.to_string(), records));
         let mut evidence = Evidence { groups: groups.collect(), ..Evidence::default() };
         for (address, error) in records.errors {
-            evidence.is_incomplete |= !error.is(RaftError::ENOENT);
-            evidence.missing.push(format!("no records from {address}: {}", error.message()));
+            let has_no_recorder = error.is(RaftError::ENOENT);
+            evidence.is_incomplete |= !has_no_recorder;
+            let reason = if has_no_recorder {
+                "it runs SOFAJRaft, or its node has stopped"
+            } else {
+                error.message()
+            };
+            evidence.missing.push(format!("no records from {address}: {reason}"));
         }
         Ok(evidence)
     }

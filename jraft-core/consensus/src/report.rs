@@ -294,7 +294,8 @@ pub struct PeerReport {
     pub window_bytes: u64,
     /// The number of failed requests since the member last accepted entries.
     pub errors: u64,
-    /// The error of the last request, if it failed.
+    /// The error of the last request, if it failed. For a member that lags although it responds to
+    /// heartbeats, this is the error with which it last rejected entries.
     pub error: Option<String>,
 }
 

@@ -128,15 +128,15 @@ impl ClusterHealth {
         let mut text = match (&self.groups[..], selected) {
             ([], Some(group)) => {
                 return format!(
-                    "No node of group {group} found. Check its name and the addresses."
+                    "No node of group {group} found. Check its name, the addresses and the protocol."
                 );
             }
             ([], None)
                 if !self.processes.is_empty()
                     && self.processes.iter().all(|process| !process.reachable) =>
             {
-                return "No process responds. Check that they run, and that these are their Raft \
-                        addresses."
+                return "No process responds. Check that they run, that these are their Raft \
+                        addresses, and that they use the same protocol (bolt or gRPC)."
                     .to_owned();
             }
             ([], None) if self.processes.iter().any(|process| !process.warnings.is_empty()) => {

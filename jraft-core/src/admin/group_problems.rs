@@ -179,12 +179,19 @@ impl<'a> Subject<'a> {
             .or_else(|| process.certificate_problem(address))
     }
 
+    /// Returns the leader's assessment of `member`, with the error of its requests as the detail.
+    fn problem_seen_by_leader(&self, member: &PeerId) -> Option<Problem> {
+        let predicate = self.observed_problem(member)?;
+        let error = self.view.peers[member].error.as_deref().unwrap_or_default();
+        Some(Problem::of_process(ProblemKind::NotReady, member.endpoint(), predicate, error))
+    }
+
     fn problem_of_unlisted(&self, member: &PeerId) -> Option<Problem> {
         let address = member.endpoint();
         let (kind, predicate) = match self.inventory.processes.get(address) {
             // Only the leader can assess a process that cannot list its groups.
             Some(Listing::Unsupported(_)) => {
-                (ProblemKind::NotReady, self.observed_problem(member)?)
+                return self.problem_seen_by_leader(member);
             }
             Some(listing) if !listing.is_reachable() => (ProblemKind::Down, "is unreachable"),
             Some(Listing::Failed(error)) if !error.is(RaftError::ENOENT) => {
@@ -225,7 +232,7 @@ impl<'a> Subject<'a> {
                 &format!("fails the check `{check}`"),
                 reason,
             ),
-            None => problem(ProblemKind::NotReady, observed?, ""),
+            None => self.problem_seen_by_leader(member),
         }
     }
 }

@@ -38,7 +38,7 @@ use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, UserProcessor};
 use jraft_spi::storage::LogReader;
-use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
+use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, RpcProtocol, Status};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::event_loop::EventLoop;
@@ -246,8 +246,15 @@ impl NodeImpl {
         if payload.len() <= limit {
             return Ok(());
         }
+        let condition = match self.options.runtime.rpc_protocol {
+            RpcProtocol::Bolt => "",
+            RpcProtocol::Grpc => {
+                ", which must not exceed `jraft.grpc.max_inbound_message_size.bytes` of any Java \
+                 member"
+            }
+        };
         let text = format!(
-            "command is too large: {} bytes, limit {limit} (half of `max_frame_bytes`)",
+            "command is too large: {} bytes, limit {limit} (half of `max_frame_bytes`{condition})",
             payload.len()
         );
         Err(Rejection::TooLarge(Status::new(RaftError::EINVAL, text)))

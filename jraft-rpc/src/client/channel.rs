@@ -3,19 +3,16 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use bytes::{Bytes, BytesMut};
-use jraft_spi::{Endpoint, RpcProtocol, pb};
-use prost::Message;
+use bytes::BytesMut;
+use jraft_spi::{Endpoint, RpcProtocol};
 use tokio::io::{AsyncRead, AsyncWriteExt, split};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::connection::Connection;
 #[cfg(feature = "grpc")]
 use super::grpc::GrpcChannel;
-use crate::bolt::{
-    Accepts, BoltCodec, CODEC_HESSIAN, Class, Frame, FrameError, RequestFrame, ResponseFrame,
-};
-use crate::convert::{Expected, ResponseError, decode_response};
+use crate::bolt::{Accepts, BoltCodec, Frame, FrameError, RequestFrame, ResponseFrame};
+use crate::convert::{Expected, ResponseError, decode_response, ping_frame};
 use crate::io::Stream;
 use crate::member_names::WRONG_MEMBER;
 use crate::stream_io::{read_some, write_loop};
@@ -52,7 +49,7 @@ impl Channel {
         member: &Endpoint,
         request_id: i32,
     ) -> io::Result<()> {
-        let request = ping(request_id, member.to_string().into());
+        let request = ping_frame(request_id, member.to_string().into());
         let response = match self {
             Self::Bolt(stream) => call_over_bolt(stream, request).await?,
             #[cfg(feature = "grpc")]
@@ -83,19 +80,6 @@ impl Channel {
                 error
             }
         }
-    }
-}
-
-/// Returns a `PingRequest`. `member` is the address that the server must have, or empty.
-pub(super) fn ping(id: i32, member: Bytes) -> RequestFrame {
-    RequestFrame {
-        id,
-        one_way: false,
-        codec: CODEC_HESSIAN,
-        timeout_ms: 0,
-        class: Bytes::from_static(Class::PingRequest.name().as_bytes()),
-        header: member,
-        content: pb::PingRequest { send_timestamp: Some(0) }.encode_to_vec().into(),
     }
 }
 

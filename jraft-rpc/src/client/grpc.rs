@@ -12,12 +12,12 @@ use http::uri::Authority;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, RaftError};
 
-use super::channel::ping;
 use super::connection::Connection;
 use crate::bolt::{Accepts, Frame, RequestFrame, ResponseFrame, guess_protocol, is_http2_settings};
+use crate::convert::ping_frame;
 use crate::grpc::{
-    BodyReader, Buffers, CallError, MAX_HEADER_BYTES, MAX_READ_BYTES, Outgoing, Socket, Transfer,
-    WINDOW_BYTES, poll_now, request, response,
+    BodyReader, Buffers, CallError, FRAME_HEADER_LEN, MAX_HEADER_BYTES, MAX_READ_BYTES, Outgoing,
+    Socket, Transfer, WINDOW_BYTES, max_incomplete_bytes, poll_now, request, response,
 };
 use crate::io::Stream;
 use crate::stream_io::Outbound;
@@ -26,8 +26,8 @@ use crate::stream_io::Outbound;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the stream of a ping stays open. Every other request has its own timeout.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
-/// The length of the header of an HTTP/2 frame.
-const FRAME_HEADER_LEN: usize = 9;
+/// After a read of this size, other tasks run first, so that one server cannot delay the others.
+const YIELD_BYTES: usize = 2 << 10;
 
 /// An HTTP/2 connection to a server.
 pub(super) struct GrpcChannel {
@@ -95,7 +95,7 @@ impl GrpcChannel {
                      `rpc_protocol`, or `--grpc`): {error}"
                 ))
             })?;
-            input = self.socket.peek_input();
+            input = self.socket.with_input(<[u8]>::to_vec);
         }
         if !is_http2_settings(&input) {
             let message = format!("not a gRPC server: received {}", guess_protocol(&input));
@@ -109,7 +109,7 @@ impl GrpcChannel {
         let mut call = self.start_call(request, MonoTime::ZERO)?;
         loop {
             self.poll_http2()?;
-            if let Some(response) = call.response(self.max_message_len)? {
+            if let Some(response) = call.response(self.max_message_len, usize::MAX)? {
                 return Ok(response);
             }
             self.transfer().await?;
@@ -130,14 +130,7 @@ impl GrpcChannel {
                     self.poll_http2()?;
                     expiry.set(env.sleep(EXPIRY_INTERVAL));
                 }
-                transfer = self.transfer() => {
-                    let transfer = transfer?;
-                    connection.record_written(transfer.written);
-                    if transfer.read > 0 {
-                        connection.record_read(transfer.read);
-                        self.receive_responses(connection)?;
-                    }
-                }
+                transfer = self.transfer() => self.handle_transfer(transfer?, connection).await?,
                 () = connection.writer_wakeup().notified() => {}
             }
         }
@@ -151,13 +144,29 @@ impl GrpcChannel {
         self.socket.transfer(max_read).await
     }
 
+    async fn handle_transfer(
+        &mut self,
+        transfer: Transfer,
+        connection: &Connection,
+    ) -> io::Result<()> {
+        connection.record_written(transfer.written);
+        if transfer.read > 0 {
+            connection.received_bytes.add(transfer.read as u64);
+            self.receive_responses(connection)?;
+        }
+        if transfer.read >= YIELD_BYTES {
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
     fn send_requests(&mut self, connection: &Connection) -> io::Result<()> {
         while self.can_open_stream()?
             && let Some(frame) = self.outgoing.next(connection, &self.socket)
         {
             let request = match frame {
                 Frame::Request(request) => request,
-                Frame::Heartbeat { id } => ping(id, Bytes::new()),
+                Frame::Heartbeat { id } => ping_frame(id, Bytes::new()),
                 _ => unreachable!("a client queues only requests and heartbeats"),
             };
             let call = self.start_call(&request, connection.now())?;
@@ -191,16 +200,30 @@ impl GrpcChannel {
     fn receive_responses(&mut self, connection: &Connection) -> io::Result<()> {
         // Responses that precede the end of the connection are still delivered.
         let mut result = self.poll_http2();
+        let mut room = max_incomplete_bytes(self.max_message_len);
+        let mut has_progress = false;
         self.calls.retain_mut(|call| {
-            match call.response(self.max_message_len) {
-                Ok(None) => return true,
-                Ok(Some(response)) => connection.handle_frame(&Frame::Response(response)),
+            let bytes_before = call.received_bytes();
+            match call.response(self.max_message_len, room) {
+                Ok(None) => {
+                    room -= call.received_bytes();
+                    has_progress |= call.received_bytes() > bytes_before;
+                    return true;
+                }
+                Ok(Some(response)) => {
+                    has_progress |= call.body.is_some();
+                    connection.handle_frame(&Frame::Response(response));
+                }
                 Err(error) => result = Err(error),
             }
             false
         });
         result?;
-        connection.restart_suspect_timeout();
+        // Other frames, such as the PINGs of a proxy, do not show that the server handles calls.
+        if has_progress {
+            connection.record_data_received(connection.now());
+            connection.restart_suspect_timeout();
+        }
         self.poll_http2()
     }
 
@@ -215,9 +238,17 @@ impl GrpcChannel {
 }
 
 impl Call {
+    fn received_bytes(&self) -> usize {
+        self.body.as_ref().map_or(0, BodyReader::received_bytes)
+    }
+
     /// Returns the response once the stream has ended. Fails if the whole connection has ended.
-    fn response(&mut self, max_len: usize) -> io::Result<Option<ResponseFrame>> {
+    /// An incomplete response of more than `room` bytes becomes an error.
+    fn response(&mut self, max_len: usize, room: usize) -> io::Result<Option<ResponseFrame>> {
         let (code, message) = match self.read(max_len) {
+            Ok(None) if self.received_bytes() > room => {
+                (RaftError::EINTERNAL, "too many responses are incomplete".to_owned())
+            }
             Ok(response) => return Ok(response),
             Err(CallError::Invalid { message, .. }) => {
                 (RaftError::EINTERNAL, format!("invalid gRPC response: {message}"))
@@ -241,6 +272,12 @@ impl Call {
     }
 
     fn read(&mut self, max_len: usize) -> Result<Option<ResponseFrame>, CallError> {
+        // `h2` would keep any number of these.
+        if self.body.is_none()
+            && let Some(Some(Ok(head))) = poll_now(|context| self.head.poll_informational(context))
+        {
+            return Err(CallError::malformed(format!("HTTP status {}", head.status())));
+        }
         if self.body.is_none()
             && let Some(response) = poll_now(|context| Pin::new(&mut self.head).poll(context))
         {

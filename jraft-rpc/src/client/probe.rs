@@ -43,8 +43,8 @@ async fn connect_until_refused(shared: &Shared, to: &Endpoint) -> MonoTime {
     loop {
         let attempted_at = shared.env.clock.now();
         match shared.net.connect(to).await {
-            // If the connection is accepted, wait until the peer closes it. A gRPC server first sends
-            // its settings.
+            // If the connection is accepted, wait until the peer closes it. A gRPC server first
+            // sends its settings.
             Ok(mut stream) => drop(copy(&mut stream, &mut sink()).await),
             Err(error) if error.kind() == ErrorKind::ConnectionRefused => return attempted_at,
             Err(_) => {}

@@ -214,9 +214,9 @@ impl Connection {
     }
 
     pub(super) fn handle_frame(&self, frame: &Frame) {
-        // The first response shows that the endpoint is reachable. Signal that to the sibling before
-        // delivering the response, because the caller may send a request on the sibling right
-        // afterwards.
+        // The first response shows that the endpoint is reachable. Signal that to the sibling
+        // before delivering the response, because the caller may send a request on the sibling
+        // right afterwards.
         if !self.has_received_frame.swap(true, Ordering::Relaxed) {
             self.report_reachable();
         }
@@ -397,7 +397,9 @@ impl Connection {
                 return true;
             }
             // Keep waiting while a large request ahead of the heartbeat is making progress.
-            if !has_data_ahead || self.written_bytes() == written_bytes {
+            let min_bytes =
+                if self.written_bytes() < heartbeat_end { MIN_PROGRESS_BYTES } else { 1 };
+            if !has_data_ahead || self.written_bytes() < written_bytes + min_bytes {
                 return false;
             }
             has_data_ahead = self.written_bytes() < heartbeat_end;
@@ -431,6 +433,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 const SUSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a heartbeat ack, if no data is ahead of the heartbeat.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Writing less than this within an [`ACK_TIMEOUT`] is no progress of a request, because HTTP/2
+/// also writes acknowledgements.
+const MIN_PROGRESS_BYTES: u64 = 1024;
 /// Missed acks after which the connection is closed (Java: `bolt.tcp.heartbeat.maxtimes`).
 const MAX_MISSED_ACKS: u32 = 3;
 /// Maximum size of the kernel's send buffer (Linux: `tcp_wmem`).

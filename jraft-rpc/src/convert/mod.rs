@@ -18,6 +18,7 @@ use jraft_spi::{RaftError, Status};
 pub(crate) use append::append_header_len;
 pub use append::{MAX_ENTRIES, MAX_PEERS, encode_batch};
 pub use encoded::EncodedRequest;
+pub(crate) use request::ping_frame;
 pub use request::{decode_request, encode_request, encode_user_request};
 pub use response::{
     Expected, ResponseError, decode_response, decode_user_response, encode_error, encode_response,

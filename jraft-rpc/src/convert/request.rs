@@ -7,13 +7,14 @@ use bytes::Bytes;
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RequestVoteRequest, TimeoutNowRequest};
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{Cause, ClusterId, Configuration, LogId, PeerId, pb};
+use prost::Message;
 
 use super::encoded::EncodedRequest;
 use super::fields::{
     parse_group, parse_index, parse_message, parse_optional_peer, parse_peer, parse_term, required,
 };
 use super::{DecodeError, append, cli, read_index, snapshot};
-use crate::bolt::Class;
+use crate::bolt::{CODEC_HESSIAN, Class, RequestFrame};
 
 /// Encodes a request. `wall_ms` is the Unix time in milliseconds, which only pings carry.
 pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
@@ -61,6 +62,19 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
         RaftRequest::InstallSnapshot(install) => snapshot::encode_install(install),
         RaftRequest::GetFile(message) => snapshot::encode_get_file(message),
         RaftRequest::Cli(request) => cli::encode(request),
+    }
+}
+
+/// Returns a `PingRequest`. `member` is the address that the server must have, or empty.
+pub(crate) fn ping_frame(id: i32, member: Bytes) -> RequestFrame {
+    RequestFrame {
+        id,
+        one_way: false,
+        codec: CODEC_HESSIAN,
+        timeout_ms: 0,
+        class: Bytes::from_static(Class::PingRequest.name().as_bytes()),
+        header: member,
+        content: pb::PingRequest { send_timestamp: Some(0) }.encode_to_vec().into(),
     }
 }
 

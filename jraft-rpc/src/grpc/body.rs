@@ -51,13 +51,18 @@ impl BodyReader {
         drop(window.release_capacity(used));
     }
 
+    pub(crate) const fn received_bytes(&self) -> usize {
+        self.received.len()
+    }
+
     /// Returns the length that the body declares for its message, once the prefix has arrived.
     pub(crate) fn message_len(&self) -> Option<usize> {
         let [_flag, len @ ..] = *self.received.first_chunk::<PREFIX_LEN>()?;
         Some(u32::from_be_bytes(len) as usize)
     }
 
-    /// Allocates the memory for the declared length. A buffer that doubles could take twice as much.
+    /// Allocates the memory for the declared length. A buffer that doubles could take twice as
+    /// much.
     pub(crate) fn reserve_message(&mut self, len: usize) {
         self.received.reserve_exact(PREFIX_LEN + len - self.received.len());
     }

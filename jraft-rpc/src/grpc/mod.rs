@@ -1,8 +1,9 @@
 //! SOFAJRaft's gRPC protocol (`rpc-grpc-impl`): unary calls over plaintext HTTP/2.
 //!
-//! gRPC carries the same protobuf messages as bolt. The client and the server therefore keep working
-//! with bolt frames, and translate them at the socket, in `client::grpc` and `server::grpc`.
-//! Timeouts, reconnection, the order of responses, limits and metrics exist only once.
+//! gRPC carries the same protobuf messages as bolt. The client and the server therefore keep
+//! working with bolt frames, and translate them at the socket, in `client::grpc` and
+//! `server::grpc`. Timeouts, reconnection, the order of responses, limits and metrics exist only
+//! once.
 //!
 //! | bolt | gRPC |
 //! | - | - |
@@ -18,6 +19,7 @@
 
 mod body;
 mod error;
+mod frame_limits;
 mod outgoing;
 pub(crate) mod request;
 pub(crate) mod response;
@@ -25,6 +27,7 @@ mod socket;
 
 pub(crate) use body::BodyReader;
 pub(crate) use error::{CallError, Code};
+pub(crate) use frame_limits::{FRAME_HEADER_LEN, FrameLimits};
 pub(crate) use outgoing::Outgoing;
 pub(crate) use socket::{Buffers, Socket, Transfer, poll_now};
 
@@ -37,3 +40,9 @@ pub(crate) const MAX_HEADER_BYTES: u32 = 8 << 10;
 pub(crate) const MAX_READ_BYTES: usize = 64 << 10;
 
 const GRPC_CONTENT_TYPE: &str = "application/grpc";
+
+/// Returns the most bytes that the incomplete messages of one connection may have. A peer that
+/// sends one body after the other stays below this, because of its window.
+pub(crate) const fn max_incomplete_bytes(max_message_len: usize) -> usize {
+    2 * (max_message_len + WINDOW_BYTES as usize)
+}

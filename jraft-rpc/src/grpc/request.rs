@@ -55,9 +55,9 @@ pub(crate) fn decode_head<Body>(
     // Any other path is looked up as it is, so that the log shows it as an unknown class.
     let path = request.uri().path();
     let service = path.strip_prefix('/').and_then(|rest| rest.strip_suffix(METHOD));
-    let class: Bytes = percent_decode_str(service.unwrap_or(path)).collect();
-    let member = Bytes::copy_from_slice(header(MEMBER));
-    if class.len() + member.len() > MAX_NAME_BYTES {
+    let service = service.unwrap_or(path);
+    let member = header(MEMBER);
+    if service.len() + member.len() > MAX_NAME_BYTES {
         let message = format!("the name of the request is longer than {MAX_NAME_BYTES} bytes");
         return Err(CallError::malformed(message));
     }
@@ -71,8 +71,8 @@ pub(crate) fn decode_head<Body>(
         one_way: false,
         codec: CODEC_HESSIAN,
         timeout_ms,
-        class,
-        header: member,
+        class: percent_decode_str(service).collect(),
+        header: Bytes::copy_from_slice(member),
         content: Bytes::new(),
     })
 }

@@ -65,7 +65,8 @@ impl Outcome {
     }
 
     fn of_user_request(frame: ResponseFrame) -> Self {
-        // The required fields of an application's response are unknown, so it cannot hold the error.
+        // The required fields of an application's response are unknown, so it cannot hold the
+        // error.
         if frame.class == Class::ErrorResponse.name()
             && let Ok(error) = pb::ErrorResponse::decode(&frame.content[..])
             && error.error_code() != 0

@@ -1,9 +1,9 @@
 //! Connects `h2` to a socket through two buffers.
 //!
-//! `h2` never sees the socket, and never wakes a task. The connection's task reads some bytes, polls
-//! `h2` with [`poll_now`], and writes the result. It thereby decides how much input is processed at
-//! once, which bounds the streams that a flood can open. It can also serialize messages strictly one
-//! after the other, and still write many of them with one system call.
+//! `h2` never sees the socket, and never wakes a task. The connection's task reads some bytes,
+//! polls `h2` with [`poll_now`], and writes the result. It thereby decides how much input is
+//! processed at once, which bounds the streams that a flood can open. It can also serialize
+//! messages strictly one after the other, and still write many of them with one system call.
 
 use std::future::poll_fn;
 use std::io;
@@ -52,9 +52,9 @@ impl Socket {
         self.buffers.output.lock().len()
     }
 
-    /// Returns a copy of the bytes that `h2` has not consumed yet.
-    pub(crate) fn peek_input(&self) -> Vec<u8> {
-        self.buffers.input.lock().to_vec()
+    /// Calls `inspect` with the bytes that `h2` has not consumed yet.
+    pub(crate) fn with_input<T>(&self, inspect: impl FnOnce(&[u8]) -> T) -> T {
+        inspect(&self.buffers.input.lock())
     }
 
     /// Waits until it has written some output or read some input.
@@ -80,7 +80,9 @@ impl Socket {
     }
 
     /// Writes the last output of a connection, such as a GOAWAY frame, if that does not block.
-    pub(crate) fn try_flush(&mut self) {
+    pub(crate) fn try_close(mut self) {
+        // Unread input would make TCP reset the connection, and the peer could miss that output.
+        drop(poll_now(|context| self.poll_read(context, super::MAX_READ_BYTES)));
         drop(poll_now(|context| self.poll_write(context)));
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jraft_spi::RuntimeOptions;
+use jraft_spi::{RpcProtocol, RuntimeOptions};
 
 use super::guests::{GUEST_MEMORY_BYTES, Guests};
 use super::memory::MemoryBudget;
@@ -32,6 +32,9 @@ pub(crate) struct PortLimits {
     /// The memory budget for the HTTP/2 streams of those connections.
     #[cfg(feature = "grpc")]
     pub(super) stream_memory: Arc<MemoryBudget>,
+    /// Lets those connections continue to read one at a time, in the order in which they wait.
+    #[cfg(feature = "grpc")]
+    pub(super) read_turn: tokio::sync::Mutex<()>,
 }
 
 impl PortLimits {
@@ -41,7 +44,12 @@ impl PortLimits {
         let max_pending = PendingConnections::capacity_for(connection_limit);
         let max_admitted = connection_limit.saturating_sub(max_pending);
         let max_clients = max_admitted.min(options.max_connections as usize).max(1);
-        let trusted_bytes = MEMORY_BUDGET_FRAMES * options.frame_limit();
+        let total_bytes = (MEMORY_BUDGET_FRAMES * options.frame_limit()).max(GUEST_MEMORY_BYTES);
+        let trusted_bytes = match options.rpc_protocol {
+            RpcProtocol::Bolt => total_bytes,
+            // With the default options, `stream_memory` is the other quarter.
+            RpcProtocol::Grpc => total_bytes / 4 * 3,
+        };
         Self {
             max_clients,
             max_admitted: max_admitted.max(1),
@@ -49,9 +57,11 @@ impl PortLimits {
             max_busy_connections: (max_clients - max_clients.div_ceil(8)).max(1),
             busy_connections: AtomicUsize::new(0),
             guests: Guests::new(),
-            trusted_memory: MemoryBudget::new(trusted_bytes.max(GUEST_MEMORY_BYTES)),
+            trusted_memory: MemoryBudget::new(trusted_bytes),
             #[cfg(feature = "grpc")]
-            stream_memory: MemoryBudget::new(super::grpc::STREAM_MEMORY_BYTES),
+            stream_memory: MemoryBudget::new(STREAM_MEMORY_BYTES),
+            #[cfg(feature = "grpc")]
+            read_turn: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -72,3 +82,6 @@ impl PortLimits {
 
 /// The size of `trusted_memory`, in multiples of `max_frame_bytes`.
 const MEMORY_BUDGET_FRAMES: usize = 8;
+/// The size of `stream_memory`. One client gets half of it, which is 2,048 streams.
+#[cfg(feature = "grpc")]
+const STREAM_MEMORY_BYTES: usize = 8 << 20;

@@ -72,39 +72,30 @@ impl Connection {
         stream: Box<dyn Stream>,
         admission: impl Future<Output = ()>,
     ) {
-        let stopped = async {
-            tokio::select! {
-                biased;
-                () = self.stop_signal.notified() => self.stop_reason().to_owned(),
-                reason = self.enforce_timeouts() => reason,
-            }
-        };
         let reason = match self.context.options.rpc_protocol {
-            RpcProtocol::Bolt => self.serve_bolt(stream, admission, stopped).await,
+            RpcProtocol::Bolt => self.serve_bolt(stream, admission).await,
             #[cfg(feature = "grpc")]
-            RpcProtocol::Grpc => {
-                Box::pin(super::grpc::serve(self, stream, admission, stopped)).await
-            }
+            RpcProtocol::Grpc => Box::pin(super::grpc::serve(self, stream, admission)).await,
             #[cfg(not(feature = "grpc"))]
             RpcProtocol::Grpc => "the feature `grpc` is not enabled".to_owned(),
         };
         self.log_close(&reason);
     }
 
-    /// Serves requests until `stopped` completes or an error occurs, and returns the reason.
+    /// Serves requests until the connection ends, and returns the reason.
     async fn serve_bolt(
         self: &Arc<Self>,
         stream: Box<dyn Stream>,
         admission: impl Future<Output = ()>,
-        stopped: impl Future<Output = String>,
     ) -> String {
         let (read_half, write_half) = split(stream);
         let mut writer = std::pin::pin!(write_loop(&**self, write_half));
         let reason = tokio::select! {
             biased;
-            reason = stopped => reason,
+            () = self.stop_signal.notified() => self.stop_reason().to_owned(),
             error = self.read_requests(read_half, admission) => error,
             error = &mut writer => return error.to_string(),
+            reason = self.enforce_timeouts() => reason,
         };
         // Flush the queued responses if that does not block.
         poll_fn(|context| {
@@ -120,7 +111,7 @@ impl Connection {
             "from" => &self.client_addr, "reason" => reason);
     }
 
-    fn stop_reason(&self) -> &'static str {
+    pub(super) fn stop_reason(&self) -> &'static str {
         let state = self.state.lock();
         if state.is_evicted {
             "evicted for a new connection"
@@ -231,7 +222,7 @@ impl Connection {
 
     /// Periodically expires requests that have timed out. Returns when the connection is idle or a
     /// frame has stalled, with the reason for closing the connection.
-    async fn enforce_timeouts(&self) -> String {
+    pub(super) async fn enforce_timeouts(&self) -> String {
         let env = &self.context.env;
         loop {
             env.sleep(TIMEOUT_CHECK_INTERVAL).await;

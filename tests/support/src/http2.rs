@@ -71,11 +71,14 @@ pub fn floods() -> Vec<(&'static str, Vec<u8>)> {
         let streams = (0..count).map(|number| 2 * number + 1);
         client_handshake().into_iter().chain(streams.flat_map(frames)).collect()
     };
+    // The start of a header whose name has about 2 MiB.
+    let long_header = [&[0, 0x7f, 0xff, 0xff, 0x7f][..], &[b'a'; 16_000]].concat();
     vec![
-        ("opened streams", repeat(2000, &open)),
-        ("reset streams", repeat(2000, &|stream| [open(stream), reset(stream)].concat())),
+        ("opened streams", repeat(1100, &open)),
+        ("reset streams", repeat(1100, &|stream| [open(stream), reset(stream)].concat())),
         ("incomplete messages", repeat(50, &|stream| declare(stream, 4 << 20))),
         ("oversized messages", repeat(50, &|stream| declare(stream, u32::MAX as usize))),
+        ("incomplete headers", repeat(1, &|stream| frame(HEADERS, 0, stream, &long_header))),
         ("malformed frames", repeat(50, &|stream| frame(HEADERS, END_HEADERS, stream, &[255; 9]))),
     ]
 }

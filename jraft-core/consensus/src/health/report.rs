@@ -135,6 +135,7 @@ fn peer_report(
     timing: &Timing,
     now: MonoTime,
 ) -> PeerReport {
+    let lasting_error = || replicator.lasting_error(timing, now).cloned();
     PeerReport {
         state: replicator.replication_state(),
         lag: replicator.position().map(|position| last.0.saturating_sub(position.0)),
@@ -146,7 +147,11 @@ fn peer_report(
         inflight_bytes: replicator.inflight_bytes() as u64,
         window_bytes: replicator.flow_control().window() as u64,
         errors: replicator.error_count().into(),
-        error: replicator.contact.last_error().map(|error| error.to_string()),
+        error: replicator
+            .contact
+            .last_error()
+            .or_else(lasting_error)
+            .map(|error| error.to_string()),
     }
 }
 

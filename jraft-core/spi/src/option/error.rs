@@ -27,7 +27,7 @@ pub enum OptionError {
     },
     /// The option cannot be set here: it is one of SOFAJRaft that this library lacks or configures
     /// in another way, or it belongs to a shared runtime.
-    #[error("option `{name}` is not supported: {reason}")]
+    #[error("option `{name}` cannot be set here: {reason}")]
     Unsupported {
         /// The name of the option.
         name: String,

@@ -60,8 +60,8 @@ impl RuntimeOptions {
         self.check()
     }
 
-    /// Returns the maximum size of a request or response in bytes: `max_frame_bytes`, or the default
-    /// of `rpc_protocol` if that is -1.
+    /// Returns the maximum size of a request or response in bytes: `max_frame_bytes`, or the
+    /// default of `rpc_protocol` if that is -1.
     pub const fn frame_limit(&self) -> usize {
         match (self.max_frame_bytes, self.rpc_protocol) {
             (0.., _) => self.max_frame_bytes as usize,

@@ -76,7 +76,7 @@ impl Node {
     /// # Errors
     /// Returns the task, without running its callback, with one of these reasons:
     /// - [`Rejection::Busy`] if the queue is full (backpressure).
-    /// - [`Rejection::TooLarge`] if the payload does not fit into an RPC frame.
+    /// - [`Rejection::TooLarge`] if the payload exceeds half of `max_frame_bytes`.
     /// - [`Rejection::ShuttingDown`] if the node is shutting down.
     /// - [`Rejection::Invalid`] if the group was started with `start_app` or `start_stored`.
     ///   Propose through the group's handle instead.

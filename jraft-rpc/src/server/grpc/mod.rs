@@ -13,7 +13,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use self::session::{MAX_CONSECUTIVE_RESETS, Session};
-pub(super) use self::stream_limit::STREAM_MEMORY_BYTES;
 use super::connection::Connection;
 use super::metrics::BadRequest;
 use crate::bolt::guess_protocol;
@@ -21,18 +20,17 @@ use crate::grpc::{Buffers, MAX_HEADER_BYTES, Socket, WINDOW_BYTES, poll_now};
 use crate::io::Stream;
 
 /// How many streams `h2` remembers after it has reset them.
-const REMEMBERED_RESETS: usize = 16;
+const REMEMBERED_RESETS: usize = 4;
 /// The memory that `h2` may need for tiny DATA frames of one read.
 const DATA_FRAME_BYTES: usize = 32 << 10;
-/// The limit for a read during the handshake.
-const HANDSHAKE_READ_BYTES: usize = 256;
+/// The length of the text that precedes the first frame of a client.
+const PREFACE_LEN: usize = 24;
 
-/// Serves requests until `stopped` completes or an error occurs, and returns the reason.
+/// Serves requests until the connection ends, and returns the reason.
 pub(super) async fn serve(
     connection: &Arc<Connection>,
     stream: Box<dyn Stream>,
     admission: impl Future<Output = ()>,
-    stopped: impl Future<Output = String>,
 ) -> String {
     let mut socket = Socket::new(stream);
     let mut session = None;
@@ -43,7 +41,7 @@ pub(super) async fn serve(
     };
     let reason = tokio::select! {
         biased;
-        reason = stopped => reason,
+        () = connection.stop_signal.notified() => connection.stop_reason().to_owned(),
         result = run => {
             let Err(error) = result;
             let reason = error.to_string();
@@ -52,12 +50,13 @@ pub(super) async fn serve(
             }
             reason
         }
+        reason = connection.enforce_timeouts() => reason,
     };
     // Flush the queued responses if that does not block.
     if let Some(session) = &mut session {
         drop(session.send_responses(&socket));
     }
-    socket.try_flush();
+    socket.try_close();
     reason
 }
 
@@ -78,8 +77,9 @@ async fn handshake(
         .max_local_error_reset_streams(None)
         .data_frame_budget(DATA_FRAME_BYTES)
         .handshake(socket.buffers());
+    let mut missing_bytes = PREFACE_LEN;
     loop {
-        let input = socket.peek_input();
+        let input = socket.with_input(<[u8]>::to_vec);
         match poll_now(|context| Pin::new(&mut handshake).poll(context)) {
             Some(Ok(http2)) => return Ok(http2),
             Some(Err(_)) => {
@@ -89,7 +89,7 @@ async fn handshake(
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            None => socket.transfer(|_| HANDSHAKE_READ_BYTES).await?,
-        };
+            None => missing_bytes -= socket.transfer(|_| missing_bytes).await?.read,
+        }
     }
 }

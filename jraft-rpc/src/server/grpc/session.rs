@@ -23,8 +23,8 @@ use super::stream_limit::StreamLimit;
 use crate::bolt::{Accepts, Class, Frame, RequestFrame};
 use crate::grpc::response::{self, Outcome};
 use crate::grpc::{
-    BodyReader, Buffers, CallError, Code, Outgoing, Socket, Transfer, WINDOW_BYTES, poll_now,
-    request,
+    BodyReader, Buffers, CallError, Code, FrameLimits, Outgoing, Socket, Transfer,
+    max_incomplete_bytes, poll_now, request,
 };
 use crate::server::connection::Connection;
 use crate::server::dispatch::{RequestHead, Route, dispatch, reject, route};
@@ -36,11 +36,18 @@ use crate::stream_io::Outbound;
 /// A client also resets the calls that time out while this process is paused, so the limit is high.
 pub(super) const MAX_CONSECUTIVE_RESETS: usize = 1024;
 
+/// The bytes that a client may send in one turn. The first turn needs no wait, and suffices for a
+/// member to be recognized by its vote requests.
+const TURN_BYTES: usize = 2 << 10;
+
 /// The HTTP/2 state of a connection.
 pub(super) struct Session<'a> {
     connection: &'a Arc<Connection>,
     http2: h2::server::Connection<Buffers, Bytes>,
+    frame_limits: FrameLimits,
     stream_limit: StreamLimit,
+    /// The bytes that have been read since the connection last waited for its turn.
+    turn_bytes: usize,
     /// The calls that are not dispatched yet, in the order of their streams.
     incoming: VecDeque<Incoming>,
     /// The sum of their declared lengths.
@@ -95,6 +102,8 @@ impl<'a> Session<'a> {
             connection,
             http2,
             stream_limit: StreamLimit::new(&connection.context.limits.stream_memory),
+            frame_limits: FrameLimits::default(),
+            turn_bytes: 0,
             incoming: VecDeque::new(),
             incoming_bytes: 0,
             progress_bytes: 0,
@@ -107,8 +116,7 @@ impl<'a> Session<'a> {
     /// Serves the connection until an error occurs. A protocol error has the kind `InvalidData`.
     pub(super) async fn run(&mut self, socket: &mut Socket) -> io::Result<Infallible> {
         let connection = self.connection;
-        self.stream_limit.start_read(/* is_member */ false);
-        self.receive_requests()?;
+        self.poll_http2()?;
         loop {
             self.send_responses(socket)?;
             let stream_limit = &mut self.stream_limit;
@@ -122,25 +130,47 @@ impl<'a> Session<'a> {
             tokio::select! {
                 biased;
                 () = connection.capacity_available.notified() => self.receive_requests()?,
-                transfer = socket.transfer(max_read) => self.handle_transfer(transfer?).await?,
+                transfer = socket.transfer(max_read) => self.handle_transfer(transfer?, socket).await?,
                 () = connection.writer_wakeup().notified(), if self.outgoing.is_ready() => {}
             }
         }
     }
 
-    async fn handle_transfer(&mut self, transfer: Transfer) -> io::Result<()> {
+    async fn handle_transfer(&mut self, transfer: Transfer, socket: &mut Socket) -> io::Result<()> {
         self.connection.record_written(transfer.written);
         if transfer.read == 0 {
             return Ok(());
         }
         self.connection.context.metrics.received_bytes.add(transfer.read as u64);
         self.progress_bytes += transfer.read;
+        if let Err(error) = socket.with_input(|input| self.frame_limits.check(input)) {
+            self.go_away();
+            return Err(error);
+        }
         self.receive_requests()?;
         if !self.connection.state.lock().is_member() {
-            // A flood must not keep the event loop from the heartbeats on other connections.
-            tokio::task::yield_now().await;
+            self.wait_for_turn(transfer.read).await;
         }
         Ok(())
+    }
+
+    /// Lets the other tasks run after a client's read. Only one of the clients that send much
+    /// continues in each iteration of the event loop, so their number does not delay the members.
+    async fn wait_for_turn(&mut self, read_bytes: usize) {
+        self.turn_bytes += read_bytes;
+        let mut turn = None;
+        if self.turn_bytes >= TURN_BYTES {
+            self.turn_bytes = 0;
+            turn = Some(self.connection.context.limits.read_turn.lock().await);
+        }
+        tokio::task::yield_now().await;
+        drop(turn);
+    }
+
+    /// Tells the client that its connection is closed because it has exceeded a limit.
+    fn go_away(&mut self) {
+        self.http2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
+        drop(self.poll_http2());
     }
 
     /// Processes the input, and dispatches the requests that are complete and next in order.
@@ -181,8 +211,7 @@ impl<'a> Session<'a> {
         if self.consecutive_resets <= MAX_CONSECUTIVE_RESETS {
             return Ok(());
         }
-        self.http2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
-        drop(self.poll_http2());
+        self.go_away();
         Err(io::Error::new(io::ErrorKind::InvalidData, "the client has reset too many streams"))
     }
 
@@ -250,8 +279,7 @@ impl<'a> Session<'a> {
     /// Returns the handler of a request with a message of `len` bytes, or rejects the request.
     fn route(&self, request: &RequestFrame, len: usize) -> Option<Route> {
         let reply_to = ReplyTo::for_request(request);
-        // A client that sends one body after the other stays below this, because of its window.
-        let max_bytes = 2 * (self.connection.context.options.frame_limit() + WINDOW_BYTES as usize);
+        let max_bytes = max_incomplete_bytes(self.connection.context.options.frame_limit());
         if self.incoming_bytes + len > max_bytes {
             let reason = "too many requests are incomplete on this connection; retry later";
             let status = Status::new(RaftError::EBUSY, reason);

@@ -1,6 +1,6 @@
 //! Bounds the memory that the HTTP/2 streams of all clients of a port take.
 //!
-//! 13 bytes open a stream that takes a kilobyte, and `h2` keeps most of that until the connection
+//! 13 bytes open a stream that takes up to 2 KiB, and `h2` keeps most of that until the connection
 //! closes. A client is therefore charged for the most streams that it has had at once. When its
 //! share of the budget is used up, it cannot exceed that number. Members have no budget.
 //!
@@ -11,17 +11,15 @@ use std::sync::Arc;
 use crate::grpc::MAX_READ_BYTES;
 use crate::server::memory::{MemoryBudget, MemoryShare};
 
-/// The budget of a port. One client gets half of it, which is 4,096 streams.
-pub(in crate::server) const STREAM_MEMORY_BYTES: usize = 8 << 20;
 /// An estimate of the memory of one stream without its body.
-const STREAM_BYTES: usize = 1 << 10;
+const STREAM_BYTES: usize = 2 << 10;
 /// The streams that each connection may open even if the budget is used up.
-const RESERVED_STREAMS: usize = 8;
+const RESERVED_STREAMS: usize = 4;
 /// The limit for one read from a client, which keeps it from delaying the other connections.
 const CLIENT_READ_BYTES: usize = 4 << 10;
 /// The limit for one read from a client that has used up its share. `h2` allocates all streams of
 /// a read before any can be refused.
-const THROTTLED_READ_BYTES: usize = 256;
+const THROTTLED_READ_BYTES: usize = 96;
 
 /// The streams that one connection may have.
 pub(super) struct StreamLimit {
