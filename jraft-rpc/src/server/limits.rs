@@ -7,6 +7,8 @@ use jraft_spi::{RpcProtocol, RuntimeOptions};
 
 use super::guests::{GUEST_MEMORY_BYTES, Guests};
 use super::memory::MemoryBudget;
+#[cfg(feature = "grpc")]
+use super::read_turns::ReadTurns;
 use crate::io::PendingConnections;
 
 /// The limits of a port, and their current usage.
@@ -32,9 +34,8 @@ pub(crate) struct PortLimits {
     /// The memory budget for the HTTP/2 streams of those connections.
     #[cfg(feature = "grpc")]
     pub(super) stream_memory: Arc<MemoryBudget>,
-    /// Lets those connections continue to read one at a time, in the order in which they wait.
     #[cfg(feature = "grpc")]
-    pub(super) read_turn: tokio::sync::Mutex<()>,
+    pub(super) read_turns: ReadTurns,
 }
 
 impl PortLimits {
@@ -61,7 +62,7 @@ impl PortLimits {
             #[cfg(feature = "grpc")]
             stream_memory: MemoryBudget::new(STREAM_MEMORY_BYTES),
             #[cfg(feature = "grpc")]
-            read_turn: tokio::sync::Mutex::new(()),
+            read_turns: ReadTurns::new(),
         }
     }
 

@@ -17,6 +17,8 @@ mod memory;
 mod metrics;
 mod order;
 mod progress;
+#[cfg(feature = "grpc")]
+mod read_turns;
 mod reader;
 mod response;
 mod serve;

@@ -36,17 +36,13 @@ use crate::stream_io::Outbound;
 /// A client also resets the calls that time out while this process is paused, so the limit is high.
 pub(super) const MAX_CONSECUTIVE_RESETS: usize = 1024;
 
-/// The bytes that a client may send in one turn. The first turn needs no wait, and suffices for a
-/// member to be recognized by its vote requests.
-const TURN_BYTES: usize = 2 << 10;
-
 /// The HTTP/2 state of a connection.
 pub(super) struct Session<'a> {
     connection: &'a Arc<Connection>,
     http2: h2::server::Connection<Buffers, Bytes>,
     frame_limits: FrameLimits,
     stream_limit: StreamLimit,
-    /// The bytes that have been read since the connection last waited for its turn.
+    /// The bytes that have been read since the connection last waited as a bulk sender.
     turn_bytes: usize,
     /// The calls that are not dispatched yet, in the order of their streams.
     incoming: VecDeque<Incoming>,
@@ -149,22 +145,10 @@ impl<'a> Session<'a> {
         }
         self.receive_requests()?;
         if !self.connection.state.lock().is_member() {
-            self.wait_for_turn(transfer.read).await;
+            self.turn_bytes += transfer.read;
+            self.connection.context.limits.read_turns.wait(&mut self.turn_bytes).await;
         }
         Ok(())
-    }
-
-    /// Lets the other tasks run after a client's read. Only one of the clients that send much
-    /// continues in each iteration of the event loop, so their number does not delay the members.
-    async fn wait_for_turn(&mut self, read_bytes: usize) {
-        self.turn_bytes += read_bytes;
-        let mut turn = None;
-        if self.turn_bytes >= TURN_BYTES {
-            self.turn_bytes = 0;
-            turn = Some(self.connection.context.limits.read_turn.lock().await);
-        }
-        tokio::task::yield_now().await;
-        drop(turn);
     }
 
     /// Tells the client that its connection is closed because it has exceeded a limit.

@@ -16,7 +16,7 @@ const STREAM_BYTES: usize = 2 << 10;
 /// The streams that each connection may open even if the budget is used up.
 const RESERVED_STREAMS: usize = 4;
 /// The limit for one read from a client, which keeps it from delaying the other connections.
-const CLIENT_READ_BYTES: usize = 4 << 10;
+const CLIENT_READ_BYTES: usize = 2 << 10;
 /// The limit for one read from a client that has used up its share. `h2` allocates all streams of
 /// a read before any can be refused.
 const THROTTLED_READ_BYTES: usize = 96;
