@@ -14,13 +14,14 @@ options! {
     /// [`NodeOptions`](super::NodeOptions), so that one file can hold all options.
     pub struct RuntimeOptions {
         /// The protocol of all ports and clients of the runtime: `bolt` or `grpc`. The members and
-        /// clients of a group must use the same (SOFAJRaft: selected by the class path).
+        /// clients of a group must use the same (selected by the class path in Java, so not in
+        /// SOFAJRaft).
         rpc_protocol: RpcProtocol = RpcProtocol::Bolt, Any;
         /// The timeout for connecting to a peer (milliseconds; SOFAJRaft: 1000).
         rpc_connect_timeout_ms: u64 = 1000, 1..=JAVA_INT_MAX;
         /// The maximum size of a request or response, sent or received. -1 means 64 MiB with bolt,
-        /// and 4 MiB with gRPC (bytes; SOFAJRaft: no limit with bolt, and
-        /// `jraft.grpc.max_inbound_message_size.bytes` with gRPC).
+        /// and 4 MiB with gRPC, which is the default of Java's system property
+        /// `jraft.grpc.max_inbound_message_size.bytes` (bytes; not in SOFAJRaft).
         max_frame_bytes: i32 = -1, OrMinusOne(1024..=JAVA_INT_MAX);
         /// The maximum number of client connections. At the limit, a new connection replaces the
         /// one that has been idle longest, or else one of the certificate with the most
