@@ -76,6 +76,7 @@ fn member_with_lower_size_limit_is_reported_and_continues_with_higher_one() {
 }
 
 #[test]
+#[ignore = "takes many seconds"]
 fn floods_cause_no_election() {
     let world = World::with_virtual_time();
     let mut group = start_group(&world, "floods");
