@@ -272,7 +272,7 @@ impl Call {
     }
 
     fn read(&mut self, max_len: usize) -> Result<Option<ResponseFrame>, CallError> {
-        // `h2` would keep any number of these.
+        // gRPC has no informational (1xx) responses, and `h2` would buffer them without a limit.
         if self.body.is_none()
             && let Some(Some(Ok(head))) = poll_now(|context| self.head.poll_informational(context))
         {

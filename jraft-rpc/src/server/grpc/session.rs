@@ -151,7 +151,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Tells the client that its connection is closed because it has exceeded a limit.
+    /// Queues a GOAWAY frame for a client that has exceeded a limit.
     fn go_away(&mut self) {
         self.http2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         drop(self.poll_http2());
