@@ -10,7 +10,7 @@ use jraft_rpc::{Accept, Net, Stream};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::RaftRequest;
 use jraft_spi::rpc::RaftRpcFactory;
-use jraft_spi::{Endpoint, RuntimeOptions};
+use jraft_spi::{Endpoint, RpcProtocol, RuntimeOptions};
 use parking_lot::Mutex;
 
 use crate::support::*;
@@ -22,6 +22,7 @@ const ADDRESSES: [&str; 2] = ["127.0.0.1:1", "127.0.0.2:1"];
 #[derive(Clone, Default)]
 struct DnsNet {
     pipes: PipeNet,
+    options: RuntimeOptions,
     /// The duration of a lookup in milliseconds, and its result. `None` makes it fail.
     record: Arc<Mutex<(u64, Option<&'static str>)>>,
     lookups: Arc<AtomicU32>,
@@ -45,13 +46,13 @@ impl DnsNet {
     }
 
     async fn start_server(&self, address: &str) -> Server {
-        Server::start_at(address, Arc::new(self.clone()), Arc::default(), RuntimeOptions::default())
+        Server::start_at(address, Arc::new(self.clone()), Arc::default(), self.options.clone())
             .await
     }
 
     /// Returns a function that pings `MEMBER`, always through the same client.
     fn pinger(&self) -> impl AsyncFn() -> Result<(), String> {
-        let factory = BoltRpcFactory::new(env(), Arc::new(self.clone()), RuntimeOptions::default());
+        let factory = BoltRpcFactory::new(env(), Arc::new(self.clone()), self.options.clone());
         let client = factory.client();
         async move || {
             let result = client.call(&MEMBER.parse().unwrap(), RaftRequest::Ping, TIMEOUT).await;
@@ -135,8 +136,15 @@ fn follows_address_change_while_dns_is_slow() {
 
 #[test]
 fn connection_to_another_member_is_closed_before_any_call() {
+    check_connection_to_another_member(RpcProtocol::Bolt);
+    #[cfg(feature = "grpc")]
+    check_connection_to_another_member(RpcProtocol::Grpc);
+}
+
+fn check_connection_to_another_member(protocol: RpcProtocol) {
     run_paused(async {
-        let net = DnsNet::default();
+        let mut net = DnsNet::default();
+        net.options.rpc_protocol = protocol;
         let other = net.start_server(ADDRESSES[0]).await;
         let member = net.start_server(ADDRESSES[1]).await;
         let client = other.factory.member_client(&"other:1".parse().unwrap());

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
-use jraft_core::members::Endpoint;
+use futures_util::future::try_join_all;
 use jraft_core::option::RpcProtocol;
 use jraft_core::{Error, RuntimeBuilder, TlsFiles};
-use jraft_test_support::http2::floods;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
-use tokio::io::{AsyncWriteExt, copy, sink, split};
 
 fn runtime(world: &World) -> RuntimeBuilder {
     let mut options = cluster::runtime_options();
@@ -72,32 +69,6 @@ fn member_with_lower_size_limit_is_reported_and_continues_with_higher_one() {
     group.stop(follower);
     group.start_node_on(&runtime(&world).build().unwrap(), follower, &options);
     group.await_equal_indexes_at_least(1);
-    group.shutdown();
-}
-
-#[test]
-#[ignore = "takes many seconds"]
-fn floods_cause_no_election() {
-    let world = World::with_virtual_time();
-    let mut group = start_group(&world, "floods");
-    let leader = group.await_leader();
-    let term = group.node(leader).status().term;
-    let members: Vec<Endpoint> =
-        (0..3).map(|index| group.address(index).parse().unwrap()).collect();
-
-    for (name, flood) in floods() {
-        let attack = async |member| {
-            let (mut reader, mut writer) = split(world.net().connect(member).await.unwrap());
-            let mut discarded = sink();
-            drop(tokio::join!(writer.write_all(&flood), copy(&mut reader, &mut discarded)));
-        };
-        // Ten connections use up the budgets of a port.
-        let mut attacks = join_all(members.iter().cycle().take(30).map(attack));
-        world.timeout(Duration::from_secs(3), &mut attacks);
-        group.commit_value(2);
-        assert_eq!(group.leader(), Some(leader), "{name}");
-        assert_eq!(group.node(leader).status().term, term, "{name}");
-    }
     group.shutdown();
 }
 

@@ -95,7 +95,7 @@ impl GrpcChannel {
                      `rpc_protocol`, or `--grpc`): {error}"
                 ))
             })?;
-            input = self.socket.with_input(<[u8]>::to_vec);
+            input = self.socket.with_input(|input| input.to_vec());
         }
         if !is_http2_settings(&input) {
             let message = format!("not a gRPC server: received {}", guess_protocol(&input));

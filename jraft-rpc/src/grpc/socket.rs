@@ -52,9 +52,9 @@ impl Socket {
         self.buffers.output.lock().len()
     }
 
-    /// Calls `inspect` with the bytes that `h2` has not consumed yet.
-    pub(crate) fn with_input<T>(&self, inspect: impl FnOnce(&[u8]) -> T) -> T {
-        inspect(&self.buffers.input.lock())
+    /// Calls `f` with the bytes that `h2` has not consumed yet.
+    pub(crate) fn with_input<T>(&self, f: impl FnOnce(&mut BytesMut) -> T) -> T {
+        f(&mut self.buffers.input.lock())
     }
 
     /// Waits until it has written some output or read some input.

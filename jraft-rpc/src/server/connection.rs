@@ -4,7 +4,7 @@
 //! A listening port limits its client connections. A *slot* is one unit of that limit.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ pub(super) struct Connection {
     pub(super) stop_signal: Notify,
     /// The time of the last read or write, in [`MonoTime`] nanoseconds.
     last_traffic_at: AtomicU64,
+    /// The input that the connection has handled in its current turn. See `turns`.
+    pub(super) turn_bytes: AtomicUsize,
 }
 
 pub(super) struct State {
@@ -112,6 +114,7 @@ impl Connection {
             capacity_available: Notify::new(),
             stop_signal: Notify::new(),
             last_traffic_at: AtomicU64::new(now.as_nanos()),
+            turn_bytes: AtomicUsize::new(0),
         })
     }
 

@@ -7,8 +7,7 @@ use jraft_spi::{RpcProtocol, RuntimeOptions};
 
 use super::guests::{GUEST_MEMORY_BYTES, Guests};
 use super::memory::MemoryBudget;
-#[cfg(feature = "grpc")]
-use super::read_turns::ReadTurns;
+use super::turns::Turns;
 use crate::io::PendingConnections;
 
 /// The limits of a port, and their current usage.
@@ -34,8 +33,7 @@ pub(crate) struct PortLimits {
     /// The memory budget for the HTTP/2 streams of those connections.
     #[cfg(feature = "grpc")]
     pub(super) stream_memory: Arc<MemoryBudget>,
-    #[cfg(feature = "grpc")]
-    pub(super) read_turns: ReadTurns,
+    pub(super) turns: Turns,
 }
 
 impl PortLimits {
@@ -61,8 +59,7 @@ impl PortLimits {
             trusted_memory: MemoryBudget::new(trusted_bytes),
             #[cfg(feature = "grpc")]
             stream_memory: MemoryBudget::new(STREAM_MEMORY_BYTES),
-            #[cfg(feature = "grpc")]
-            read_turns: ReadTurns::new(),
+            turns: Turns::new(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The RPC server (SOFAJRaft's `BoltRpcServer`).
 //!
 //! `listener` accepts and admits connections, `serve` runs each of them, and `dispatch` routes
-//! their requests. `guests` and `memory` keep one client from starving the others.
+//! their requests. `guests`, `memory` and `turns` keep one client from starving the others.
 
 mod access;
 mod connection;
@@ -17,12 +17,11 @@ mod memory;
 mod metrics;
 mod order;
 mod progress;
-#[cfg(feature = "grpc")]
-mod read_turns;
 mod reader;
 mod response;
 mod serve;
 mod slots;
+mod turns;
 
 pub(crate) use context::Context;
 pub(crate) use limits::PortLimits;

@@ -12,7 +12,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, split};
 
 use super::connection::{Connection, MAX_UNSENT_BYTES};
 use super::dispatch::dispatch;
-use super::guests::{STEP_BYTES, end_step};
 use super::metrics::BadRequest;
 use super::progress::{FrameProgress, PROGRESS_WINDOW};
 use super::reader::{FrameReader, Input};
@@ -36,16 +35,9 @@ impl Connection {
             () = self.stop_signal.notified() => Err(io::Error::other(self.stop_reason())),
             result = self.handshake(stream) => result,
         };
-        let io = match result {
-            Ok(stream) => self.serve_frames(stream, admission),
-            Err(error) => {
-                self.log_close(&error.to_string());
-                return;
-            }
-        };
-        match self.guest.get() {
-            Some(guest) => self.context.limits.guests.run(guest, io).await,
-            None => io.await,
+        match result {
+            Ok(stream) => self.take_turns(self.serve_frames(stream, admission)).await,
+            Err(error) => self.log_close(&error.to_string()),
         }
     }
 
@@ -137,7 +129,7 @@ impl Connection {
         }
 
         let mut frames = FrameReader::default();
-        let mut step_bytes = 0;
+        let mut read_bytes = 0;
         loop {
             let mut has_completed_frame = false;
             loop {
@@ -163,15 +155,12 @@ impl Connection {
                 }
             }
             self.record_buffered(&frames, has_completed_frame);
-            if step_bytes >= STEP_BYTES && self.guest.get().is_some() {
-                step_bytes = 0;
-                end_step().await;
-            }
+            self.charge_turn(read_bytes).await;
             let mut limited_reader = (&mut reader).take(frames.max_read_bytes());
             match read_some(&mut limited_reader, &mut frames.buffer).await {
                 Ok(bytes) => {
                     self.context.metrics.received_bytes.add(bytes as u64);
-                    step_bytes = bytes.saturating_add(step_bytes);
+                    read_bytes = bytes;
                 }
                 Err(error)
                     if error.kind() == io::ErrorKind::UnexpectedEof

@@ -79,7 +79,7 @@ async fn handshake(
         .handshake(socket.buffers());
     let mut missing_bytes = PREFACE_LEN;
     loop {
-        let input = socket.with_input(<[u8]>::to_vec);
+        let input = socket.with_input(|input| input.to_vec());
         match poll_now(|context| Pin::new(&mut handshake).poll(context)) {
             Some(Ok(http2)) => return Ok(http2),
             Some(Err(_)) => {

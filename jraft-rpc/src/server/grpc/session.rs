@@ -42,8 +42,6 @@ pub(super) struct Session<'a> {
     http2: h2::server::Connection<Buffers, Bytes>,
     frame_limits: FrameLimits,
     stream_limit: StreamLimit,
-    /// The bytes that have been read since the connection last waited as a bulk sender.
-    turn_bytes: usize,
     /// The calls that are not dispatched yet, in the order of their streams.
     incoming: VecDeque<Incoming>,
     /// The sum of their declared lengths.
@@ -99,7 +97,6 @@ impl<'a> Session<'a> {
             http2,
             stream_limit: StreamLimit::new(&connection.context.limits.stream_memory),
             frame_limits: FrameLimits::default(),
-            turn_bytes: 0,
             incoming: VecDeque::new(),
             incoming_bytes: 0,
             progress_bytes: 0,
@@ -139,15 +136,12 @@ impl<'a> Session<'a> {
         }
         self.connection.context.metrics.received_bytes.add(transfer.read as u64);
         self.progress_bytes += transfer.read;
-        if let Err(error) = socket.with_input(|input| self.frame_limits.check(input)) {
+        if let Err(error) = socket.with_input(|input| self.frame_limits.apply(input)) {
             self.go_away();
             return Err(error);
         }
         self.receive_requests()?;
-        if !self.connection.state.lock().is_member() {
-            self.turn_bytes += transfer.read;
-            self.connection.context.limits.read_turns.wait(&mut self.turn_bytes).await;
-        }
+        self.connection.charge_turn(transfer.read).await;
         Ok(())
     }
 
