@@ -6,11 +6,12 @@ The parts, which all run by default:
            leader waits for its own fsync.
   callers  Three members of the counter example, which reads a row and inserts one: the writes per
            second of 1, 64 and 1,024 remote callers, and the leader's CPU time per write.
+  random   One member: random overwrites at full speed, and the longest of them, in five rounds.
   restart  One member with four times the state: a restart after SIGKILL.
   group    Three members: writes, checkpoints, a restart after SIGKILL, a new member under
            load, and the disk use at rest.
 
-Requires Linux, and disk space for 12 times the state. Takes 10 minutes; keep the machine idle.
+Requires Linux, and disk space for 12 times the state. Takes 15 minutes; keep the machine idle.
 """
 
 import argparse
@@ -63,10 +64,10 @@ def proc_field(path, name):
 class Member:
     """A `disk-store` process."""
 
-    def __init__(self, data, index, peers):
+    def __init__(self, data, index, peers, programs=None):
         self.index = index
         self.dir, self.address = data / str(index), ADDRESSES[index]
-        self.command = [args.programs / "disk-store", "--store", store, self.dir, self.address]
+        self.command = [(programs or args.programs) / "disk-store", "--store", store, self.dir, self.address]
         self.command += [",".join(peers)] * bool(peers) + [f"--set={pair}" for pair in args.set]
         self.start()
 
@@ -199,6 +200,25 @@ def part_restart(data):
     measure_restart(member, rows, measure_checkpoints(member, rows, 128 * CHUNK, with_ids=False))
 
 
+def part_random(data):
+    rows, count = args.mib * 1024, 80 * CHUNK
+    member = Member(data, 0, ADDRESSES[:1])
+    fill(find_leader([member]), rows)
+    samples = collections.defaultdict(list)
+    # The builds take turns on the same database, whose format they must share.
+    for number, (build, programs) in itertools.product(range(1, 6), builds.items()):
+        processes.stop(member.index)
+        member = find_leader([Member(data, 0, ADDRESSES[:1], programs)])
+        started = time.monotonic()
+        longest = max(member.write_random(rows, CHUNK) for _ in range(count // CHUNK))
+        rate = count / (time.monotonic() - started)
+        log(f"round {number} of 5, {build} build: {rate:,.0f}/s, at most {longest * 1000:.0f} ms")
+        samples[build].append((rate, longest))
+    for build, rounds in samples.items():
+        rate, longest = (statistics.median(column) for column in zip(*rounds))
+        result(f"random writes, {build} build", f"{rate:,.0f}/s, at most {longest * 1000:.0f} ms")
+
+
 def part_fsync(data):
     def throughput(flags):
         for index, address in enumerate(ADDRESSES[:3]):
@@ -252,7 +272,6 @@ def measure_callers(data, programs):
 
 
 def part_callers(data):
-    builds = {"new": args.programs} | ({"old": args.compare} if args.compare else {})
     samples = collections.defaultdict(list)
     # The builds take turns, because a machine's speed varies over time.
     for number, (build, programs) in itertools.product(range(1, 4), builds.items()):
@@ -269,18 +288,20 @@ def part_callers(data):
         result(f"writes of {callers:,} callers", text)
 
 
-PARTS = {"fsync": part_fsync, "callers": part_callers, "restart": part_restart, "group": part_group}
+PARTS = {"fsync": part_fsync, "callers": part_callers, "random": part_random,
+         "restart": part_restart, "group": part_group}
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("--only", choices=PARTS, help="run one part")
 parser.add_argument("--store", choices=["rows", "sqlite"], nargs="+", default=["rows"], help="default: rows")
 parser.add_argument("--mib", type=int, default=1024, help="size of the state (default: 1024)")
 parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a node option of the store")
 parser.add_argument("--programs", type=pathlib.Path, help="use the binaries in this directory instead of building them")
-parser.add_argument("--compare", type=pathlib.Path, metavar="DIR", help="in `callers`, alternate with the binaries of an older build")
+parser.add_argument("--compare", type=pathlib.Path, metavar="DIR", help="in `callers` and `random`, alternate with the binaries of an older build")
 args = parser.parse_args()
 if not args.programs:
     subprocess.run("cargo build --release -p jraft-example -p jraft-bench --bins --features sqlite".split(), cwd=ROOT, check=True)
     args.programs = TARGET / "release"
+builds = {"new": args.programs} | ({"old": args.compare} if args.compare else {})
 TARGET.mkdir(exist_ok=True)
 for store, part in itertools.product(args.store, [args.only] if args.only else PARTS):
     # Not in /tmp, which may be a tmpfs, where fsync does nothing.

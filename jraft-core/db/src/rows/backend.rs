@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{io, iter};
 
@@ -26,6 +27,9 @@ const CHECKSUM_BYTES: usize = 4;
 const SEGMENT_BYTES: usize = PAGE_BYTES / CHECKSUM_BYTES * PAGE_BYTES;
 /// The header of redb is padded to this size, so that it fills a sector with its checksum.
 const HEADER_BYTES: usize = 512 - CHECKSUM_BYTES;
+/// An fsync starts in the background after this many bytes. One large fsync at the end of a flush
+/// would delay those of the Raft log, and the disk would be idle until then.
+const WRITEBACK_BYTES: usize = 4 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Offsets and lengths in calls from redb do not count the pages of checksums.
@@ -37,13 +41,56 @@ pub(super) struct Backend {
     /// pages to be durable.
     pending_header: Mutex<Option<Vec<u8>>>,
     has_unsynced_pages: AtomicBool,
+    writeback: Mutex<Writeback>,
+}
+
+/// The fsync that runs while further pages are written.
+#[derive(Debug, Default)]
+struct Writeback {
+    thread: Option<JoinHandle<io::Result<()>>>,
+    /// The size of the pages that were written since it started.
+    later_bytes: usize,
+    /// A later fsync can succeed although data was lost, so a failure is final.
+    failure: Option<String>,
+}
+
+impl Writeback {
+    fn add(&mut self, file: &Arc<File>, bytes: usize) -> io::Result<()> {
+        self.later_bytes += bytes;
+        if self.later_bytes < WRITEBACK_BYTES {
+            return Ok(());
+        }
+        self.wait()?;
+        let file = Arc::clone(file);
+        let builder = thread::Builder::new().name("jraft-rows-sync".to_owned());
+        // Without a thread, the next fsync persists these pages.
+        self.thread = builder.spawn(move || file.sync_data()).ok();
+        Ok(())
+    }
+
+    /// Must precede each other fsync, because only one of them would report an error.
+    fn wait(&mut self) -> io::Result<()> {
+        self.later_bytes = 0;
+        if let Some(thread) = self.thread.take()
+            && let Err(error) = thread.join().expect("an fsync does not panic")
+        {
+            self.failure = Some(error.to_string());
+        }
+        self.failure.clone().map_or(Ok(()), |message| Err(io::Error::other(message)))
+    }
 }
 
 impl Backend {
     pub(super) fn new(file: Arc<File>, access: Arc<FileAccess>) -> Self {
         // A previous process may have left some.
         let has_unsynced_pages = AtomicBool::new(true);
-        Self { file, access, pending_header: Mutex::default(), has_unsynced_pages }
+        Self {
+            file,
+            access,
+            pending_header: Mutex::default(),
+            has_unsynced_pages,
+            writeback: Mutex::default(),
+        }
     }
 
     fn read_header(&self) -> io::Result<Vec<u8>> {
@@ -77,7 +124,7 @@ impl Backend {
         })?;
         self.has_unsynced_pages.store(true, Ordering::Relaxed);
         self.access.written_bytes.fetch_add(pages.len() as u64, Ordering::Relaxed);
-        Ok(())
+        self.writeback.lock().add(&self.file, pages.len())
     }
 }
 
@@ -105,6 +152,8 @@ impl redb::StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
+        let mut writeback = self.writeback.lock();
+        writeback.wait()?;
         let pending_header = self.pending_header.lock().take();
         if let Some(mut sector) = pending_header {
             if self.has_unsynced_pages.swap(false, Ordering::Relaxed) {
@@ -188,6 +237,8 @@ pub(super) struct FileAccess {
     /// The size of all pages that were written, and of all files that were replaced. Its increase
     /// during the life of a view estimates the space that the view holds.
     pub(super) written_bytes: AtomicU64,
+    /// The number of all rows that were written or deleted. It shows the progress of a flush.
+    pub(super) written_rows: AtomicU64,
 }
 
 impl FileAccess {
@@ -203,7 +254,7 @@ impl FileAccess {
             if !is_transient || !self.is_running.load(Ordering::Relaxed) {
                 return result;
             }
-            std::thread::sleep(RETRY_DELAY);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
@@ -216,7 +267,7 @@ impl FileAccess {
             if !is_full || !self.is_running.load(Ordering::Relaxed) {
                 return result;
             }
-            std::thread::sleep(RETRY_DELAY);
+            thread::sleep(RETRY_DELAY);
         }
     }
 
@@ -269,6 +320,18 @@ mod tests {
 
         file.write_all_at(b"N", page_position(0)).unwrap();
         assert_eq!(backend.read_header().unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn header_is_not_written_after_background_fsync_has_failed() {
+        let file = Arc::new(tempfile::tempfile().unwrap());
+        let backend = open(&file);
+        backend.writeback.lock().thread = Some(thread::spawn(|| Err(io::Error::other("lost"))));
+        for _ in 0..2 {
+            backend.write(0, b"header").unwrap();
+            assert!(backend.sync_data().is_err());
+        }
+        assert_eq!(file.metadata().unwrap().len(), 0);
     }
 
     #[test]

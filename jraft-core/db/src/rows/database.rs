@@ -2,8 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
+use std::{fmt, io, mem};
 
 use jraft_core::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -12,6 +13,7 @@ use super::backend::FileAccess;
 use super::buffer::{Buffer, Buffers};
 use super::file::FileView;
 use super::interrupt::Reads;
+use super::pacing::Backlog;
 
 /// The size at which the buffer is flushed. Commits wait at twice this size.
 const FLUSH_BYTES: usize = 16 << 20;
@@ -42,6 +44,12 @@ pub(super) struct State {
     pub(super) file: Option<Arc<FileView>>,
     /// The number of rows at which the buffer is flushed. It shrinks with the free disk space.
     pub(super) flush_rows: usize,
+    /// When the last delayed commit may proceed. All groups share the speed of one disk.
+    delayed_until: Option<Instant>,
+    /// The number of flushes that have started.
+    flushes: u64,
+    /// The value of `FileAccess::written_rows` once the running flush has written all its rows.
+    rows_after_flush: u64,
     pub(super) commits: u64,
     pub(super) durable_commits: u64,
     /// A call of `sync` waits for this many commits.
@@ -54,6 +62,12 @@ impl State {
         self.active.written_bytes >= FLUSH_BYTES
             || self.active.rows >= self.flush_rows
             || self.requested_commits > self.durable_commits
+    }
+
+    /// Returns the fraction of a full buffer that changes of this size take.
+    fn fraction(&self, bytes: usize, rows: usize) -> f64 {
+        let by_rows = rows as f64 / self.flush_rows.max(1) as f64;
+        by_rows.max(bytes as f64 / FLUSH_BYTES as f64) / 2.0
     }
 
     fn has_changes_of(&self, group: &GroupId) -> bool {
@@ -70,6 +84,7 @@ impl Database {
     }
 
     pub(super) fn commit(&self, group: &GroupId, changes: &Buffer) -> io::Result<()> {
+        self.delay_commit(changes);
         let mut state = self.wait_until(|state| {
             // The limit on rows only prevents a full disk, so it must not block deletions on one.
             state.active.written_bytes < 2 * FLUSH_BYTES
@@ -81,6 +96,45 @@ impl Database {
             self.work.notify_one();
         }
         Ok(())
+    }
+
+    /// Waits for as long as the [backlog](super::pacing) requires, or until the next flush starts.
+    fn delay_commit(&self, changes: &Buffer) {
+        let mut state = self.state.lock();
+        let size = state.fraction(changes.written_bytes, changes.rows.size());
+        let delay = self.backlog(&state).delay(size);
+        // On a full disk, a delay would only hold up the deletions.
+        if delay.is_zero() || self.access.is_disk_full() {
+            return;
+        }
+        let now = Instant::now();
+        let deadline = state.delayed_until.map_or(now, |until| until.max(now)) + delay;
+        state.delayed_until = Some(deadline);
+        let flushes = state.flushes;
+        let must_wait = |state: &mut State| state.flushes == flushes && state.failure.is_none();
+        self.progress.wait_while_until(&mut state, must_wait, deadline);
+    }
+
+    fn backlog(&self, state: &State) -> Backlog {
+        let State { active, flushing, .. } = state;
+        let written_rows = self.access.written_rows.load(Ordering::Relaxed);
+        let unwritten_rows = state.rows_after_flush.saturating_sub(written_rows);
+        let flush_size = state.fraction(flushing.written_bytes, flushing.rows);
+        Backlog {
+            buffered: state.fraction(active.written_bytes, active.rows),
+            unwritten: flush_size * unwritten_rows as f64 / flushing.rows.max(1) as f64,
+        }
+    }
+
+    /// Replaces the active buffer with an empty one, and returns its changes.
+    pub(super) fn start_flush(&self, state: &mut State) -> Vec<Buffer> {
+        assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
+        state.flushing = mem::take(&mut state.active);
+        state.flushes += 1;
+        state.delayed_until = None;
+        let written_rows = self.access.written_rows.load(Ordering::Relaxed);
+        state.rows_after_flush = written_rows + state.flushing.rows as u64;
+        state.flushing.by_group.values().cloned().collect()
     }
 
     pub(super) fn sync(&self, group: &GroupId) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use redb::{CompactionMode, ReadableDatabase, ReadableTable, TableDefinition};
@@ -32,6 +33,7 @@ pub(super) fn open_or_create(path: &Path) -> io::Result<Arc<File>> {
 
 pub(super) struct RowFile {
     redb: Arc<redb::Database>,
+    access: Arc<FileAccess>,
     /// The size of all rows.
     pub(super) live_bytes: u64,
     /// The maximum of `live_bytes` since the file was created or compacted.
@@ -50,13 +52,13 @@ impl RowFile {
         with_redb(|| {
             let redb = redb::Builder::new()
                 .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-                .create_with_backend(Backend::new(file, access))?;
+                .create_with_backend(Backend::new(file, Arc::clone(&access)))?;
             let sizes = match redb.begin_read()?.open_table(SIZES) {
                 Err(redb::TableError::TableDoesNotExist(_)) => None,
                 table => table?.get(())?.map(|sizes| sizes.value()),
             };
             let (live_bytes, peak_bytes, spare_bytes) = sizes.unwrap_or_default();
-            Ok(Self { redb: Arc::new(redb), live_bytes, peak_bytes, spare_bytes })
+            Ok(Self { redb: Arc::new(redb), access, live_bytes, peak_bytes, spare_bytes })
         })
     }
 
@@ -73,7 +75,8 @@ impl RowFile {
             transaction.set_quick_repair(true);
             let mut table = transaction.open_table(ROWS)?;
             for buffer in changes {
-                let SizeChange { added, removed } = apply(&mut table, buffer)?;
+                let SizeChange { added, removed } =
+                    apply(&mut table, buffer, &self.access.written_rows)?;
                 self.live_bytes = (self.live_bytes + added).saturating_sub(removed);
             }
             drop(table);
@@ -104,7 +107,11 @@ struct SizeChange {
     removed: u64,
 }
 
-fn apply(table: &mut redb::Table<'_, Slice, Slice>, changes: &Buffer) -> redb::Result<SizeChange> {
+fn apply(
+    table: &mut redb::Table<'_, Slice, Slice>,
+    changes: &Buffer,
+    written_rows: &AtomicU64,
+) -> redb::Result<SizeChange> {
     let mut added = 0;
     let mut removed = 0;
     for (start, end) in &changes.cleared {
@@ -120,6 +127,7 @@ fn apply(table: &mut redb::Table<'_, Slice, Slice>, changes: &Buffer) -> redb::R
         };
         removed += old.map_or(0, |old| row_size(key, old.value()));
         added += value.as_ref().map_or(0, |value| row_size(key, value));
+        written_rows.fetch_add(1, Ordering::Relaxed);
     }
     Ok(SizeChange { added, removed })
 }

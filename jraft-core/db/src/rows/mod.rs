@@ -29,7 +29,9 @@
 //!
 //! A commit only adds its changes to a *buffer* in memory, which takes at most about 64 MiB. A
 //! background thread writes the buffer to a B-tree in a [redb](https://www.redb.org) file, after
-//! 16 MiB or five seconds. A commit therefore waits for the disk only if that falls behind.
+//! 16 MiB or five seconds. If the disk falls behind, each commit is delayed a little, so that
+//! writes slow down to its speed instead of pausing. Commits stop only if the buffer fills
+//! nevertheless, as on a stalled disk.
 //!
 //! Each page has a checksum, which is verified whenever the page is read from the disk. Corruption
 //! therefore causes an error, never a wrong or missing row. Like any failed read or write, it stops
@@ -55,6 +57,7 @@ mod change;
 mod database;
 mod file;
 mod interrupt;
+mod pacing;
 #[cfg(test)]
 mod tests;
 mod transaction;

@@ -161,3 +161,19 @@ fn read_that_holds_too_much_space_is_interrupted_but_not_an_export() {
     Rows::export(&exported, &mut io::sink()).unwrap();
     store.maintain().unwrap();
 }
+
+#[test]
+fn commit_is_delayed_before_the_buffer_is_full() {
+    // Without a writer thread, nothing is flushed.
+    let database = Database::default();
+    database.state.lock().flush_rows = 50;
+    let commit = |numbers: Range<u16>| {
+        let mut changes = Buffer::default();
+        numbers.map(row).for_each(|(key, value)| changes.set(key, Some(value)));
+        database.commit(&"g".parse().unwrap(), &changes).unwrap();
+    };
+    commit(0..80);
+    let started_at = Instant::now();
+    commit(80..82);
+    assert!(started_at.elapsed() >= Duration::from_millis(90));
+}

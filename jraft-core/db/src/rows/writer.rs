@@ -161,9 +161,7 @@ impl Writer {
             return Ok(Vec::new());
         }
 
-        assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
-        state.flushing = mem::take(&mut state.active);
-        let changes: Vec<_> = state.flushing.by_group.values().cloned().collect();
+        let changes = self.database.start_flush(&mut state);
         let commits = state.commits;
         drop(state);
 
