@@ -30,10 +30,11 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 57] = [
+const FAULTS: [&str; 58] = [
     "command failed",
     "migration failed",
     "round ended early",
+    "uncommitted entry repeated",
     "round on full disk",
     "stall in evaluate",
     "remote client on bolt",

@@ -34,9 +34,10 @@ pub trait Fixture: 'static {
 /// Panics with the rule that the store has violated, or with its error.
 pub fn check<F: Fixture>(dir: &Path) {
     type Test<F> = fn(Subject<F>, &Path) -> io::Result<()>;
-    let tests: [(&str, Test<F>); 12] = [
+    let tests: [(&str, Test<F>); 13] = [
         ("transactions", transactions),
         ("replays", replays),
+        ("rounds", rounds),
         ("failed calls", failed_calls),
         ("size limits", size_limits),
         ("conversions", conversions),
@@ -152,6 +153,34 @@ fn transactions<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     subject.store.clear()?;
     assert_eq!(subject.store.header()?, None, "`clear` must delete the header");
     assert_eq!(subject.read()?, ["", ""], "`clear` must delete the data");
+    Ok(())
+}
+
+/// The log may have any prefix of what a leader has recorded. It may continue with writes that this
+/// or another leader has recorded after a replay of that prefix.
+fn rounds<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
+    let follower = subject.other_group("follower")?;
+    for prefix_len in [3, 2, 0] {
+        for (case, next_leader) in [None, Some(&subject), Some(&follower)].into_iter().enumerate() {
+            let value = format!("{prefix_len} {case}");
+            let transaction = subject.store.begin()?;
+            let record = |key| subject.record_rows(&transaction, key..key + 1, &value);
+            let mut log = (0..3).map(record).collect::<io::Result<Vec<_>>>()?;
+            drop(transaction);
+            assert!(subject.export()? == follower.export()?, "a view must show only commits");
+
+            log.truncate(prefix_len);
+            if let Some(leader) = next_leader {
+                let transaction = leader.store.begin()?;
+                log.iter().try_for_each(|writes| leader.store.replay(&transaction, writes))?;
+                log.push(leader.record_rows(&transaction, 3..4, &value)?);
+            }
+            subject.replay(&log, "header")?;
+            follower.replay(&log, "header")?;
+            let rule = "a leader must commit exactly the recordings that it replays";
+            assert!(subject.export()? == follower.export()?, "{rule}");
+        }
+    }
     Ok(())
 }
 

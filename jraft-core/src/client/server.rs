@@ -286,7 +286,8 @@ where
         retry_until: MonoTime,
     ) -> Vec<Started<P::Query>> {
         let owner = Owner::of(sender);
-        let disk_full = self.member.node().status().disk_full;
+        let disk_full =
+            self.member.node().inner().view.with_status(|status| status.disk_full.clone());
         // A member with a full disk could forward a command, but would not learn its result.
         let submit = |key, command: &[u8]| match &disk_full {
             Some(status) => Started::Done(CommandResult::Rejected(status.clone())),
@@ -412,7 +413,7 @@ where
     fn check_cluster_id(&self, expected: Option<NonZeroU64>) -> Result<(), Status> {
         let Some(expected) = expected else { return Ok(()) };
         let node = self.member.node();
-        let own = node.status().cluster_id;
+        let own = node.inner().view.with_status(|status| status.cluster_id);
         if [own.current, own.parent].contains(&expected.get()) {
             return Ok(());
         }
@@ -508,18 +509,19 @@ where
     }
 
     fn group_info(&self) -> GroupInfo {
-        let status = self.member.node().status();
-        GroupInfo {
+        let session = self.new_request_id();
+        self.member.node().inner().view.with_status(|status| GroupInfo {
             cluster_id: NonZeroU64::new(status.cluster_id.current),
             max_bytes: self.max_call_bytes(),
-            session: if status.leader.is_some() { self.new_request_id() } else { None },
+            session: session.filter(|_| status.leader.is_some()),
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
-            leader: status.leader.map(|leader| leader.to_string().into()),
+            leader: status.leader.as_ref().map(|leader| leader.to_string().into()),
             members: status.conf.to_string().into(),
             halt_reason: status
                 .halted
+                .as_ref()
                 .map(|halted| Bytes::copy_from_slice(truncated_message(&halted.reason))),
-        }
+        })
     }
 }
 

@@ -220,6 +220,11 @@ impl ViewCell {
         self.complete_status(&self.data.lock())
     }
 
+    /// Reads a part of the status without copying the rest. It lacks the applied index.
+    pub(crate) fn with_status<T>(&self, read: impl FnOnce(&NodeStatus) -> T) -> T {
+        read(&self.data.lock().status)
+    }
+
     /// Returns the status in `data`, with the fields that are published through atomics filled in.
     fn complete_status(&self, data: &ViewData) -> NodeStatus {
         let mut status = data.status.clone();

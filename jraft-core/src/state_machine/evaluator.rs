@@ -48,6 +48,10 @@ pub trait Evaluator {
 /// discards the whole round. It halts this member, unless it is a full disk or a busy resource.
 #[allow(clippy::missing_errors_doc, reason = "the trait describes the errors")]
 pub trait RoundEvaluator {
+    /// Repeats the writes of an entry that this leader has appended, but not applied yet. These
+    /// calls precede all others, and `writes` is never empty or a migration.
+    fn repeat(&mut self, context: &ApplyContext, writes: &Bytes) -> io::Result<()>;
+
     /// Evaluates an encoded command.
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation>;
 

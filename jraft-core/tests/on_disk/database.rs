@@ -8,7 +8,7 @@ use jraft_core::sim::{
     EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RoundEvaluator,
 };
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, GroupTime, Position, StateMachine, SyncState};
+use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, Position, StateMachine, SyncState};
 use tokio::sync::oneshot;
 
 use crate::support::{FAIL, block, encode_number};
@@ -220,6 +220,11 @@ struct Round {
 }
 
 impl RoundEvaluator for Round {
+    fn repeat(&mut self, _: &ApplyContext, writes: &Bytes) -> io::Result<()> {
+        self.sum += i64::from_be_bytes(writes[..].try_into().map_err(io::Error::other)?);
+        Ok(())
+    }
+
     fn command(&mut self, _: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         self.sum += i64::from_be_bytes(command.try_into().map_err(io::Error::other)?);
         let reply = encode_number(self.sum).into();

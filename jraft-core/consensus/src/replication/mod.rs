@@ -64,6 +64,7 @@ pub(crate) mod contact;
 pub(crate) mod deferred;
 pub(crate) mod flow_control;
 pub mod hold;
+mod overlap;
 pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;

@@ -369,7 +369,8 @@ impl NodeState {
         }
 
         let quorum_index = leadership.ballot_box.committed();
-        let committed = self.committable(quorum_index);
+        let committable = self.committable(quorum_index);
+        let committed = self.leadership.required().rounds.without_partial_round(committable);
         if committed > self.committed() {
             self.commit(committed, step);
         }

@@ -3,14 +3,15 @@
 //!
 //! In such a group only the leader runs the application. It *evaluates* each command against its
 //! state, and appends the resulting writes and the reply. Writes are valid only on the state from
-//! which they were computed, so the leader works in *rounds*, one at a time:
+//! which they were computed, so the leader evaluates one *round* at a time:
 //!
 //! 1. Admitted proposals wait in a queue. Fences and control entries wait in the same queue,
 //!    because a fence that overtook a batch would make its sender resend commands that are still to
 //!    come.
-//! 2. Once its whole log is committed, the leader passes the head of the queue to the state
-//!    machine's worker ([`Effect::Evaluate`]). The last entry of the log is the round's *base*. The
-//!    worker handles effects in order, so it has applied exactly the entries up to the base.
+//! 2. The leader passes the head of the queue to the state machine's worker ([`Effect::Evaluate`]).
+//!    The last entry of the log is the round's *base*. The worker handles effects in order, so it
+//!    has applied exactly the committed entries. A round usually waits until those include its
+//!    base. Otherwise it carries the remaining ones, whose writes the worker repeats first.
 //! 3. The worker returns one payload for each proposal in a prefix of the round, and discards its
 //!    changes ([`Event::Evaluated`](crate::event::Event::Evaluated)).
 //! 4. The leader appends those payloads if its log still ends at the base. Otherwise, as after a
@@ -23,6 +24,7 @@
 //! The design is that of CockroachDB's proposer-evaluated commands. SOFAJRaft has no equivalent.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,9 +33,11 @@ use jraft_spi::sim::threshold;
 use jraft_spi::{Cause, LogEntry, LogId, LogIndex, Status};
 
 use super::batch::{AppendedBatch, BatchError, BatchResponder, CommandBatch};
+use super::overlap::Overlap;
 use crate::completion::ProposedTask;
 use crate::effect::{Effect, Step};
 use crate::leadership::LeaderOnly;
+use crate::log::EntrySlices;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
 
@@ -51,6 +55,10 @@ const MAX_FAILING_TIME: Duration = Duration::from_secs(3);
 pub struct Round {
     /// The last entry of the log. The first payload gets the next index, in the same term.
     pub base: LogId,
+    /// The commit index when the round started. This entry has the term of `base` too.
+    pub committed: LogIndex,
+    /// The commands and fences after `committed`, up to `base`.
+    pub uncommitted: EntrySlices,
     /// The payloads, as they were proposed. Never empty.
     pub payloads: Vec<Bytes>,
 }
@@ -76,6 +84,9 @@ pub(crate) struct RoundQueue {
     /// The estimated memory of `payloads`.
     bytes: usize,
     evaluation: Evaluation,
+    /// From the base of the round that was appended last, to its last entry.
+    latest_round: Range<LogIndex>,
+    overlap: Overlap,
 }
 
 /// What the state machine is evaluating.
@@ -128,6 +139,32 @@ impl RoundQueue {
     fn push_payload(&mut self, payload: Bytes) {
         self.bytes += PROPOSAL_OVERHEAD_BYTES + payload.len();
         self.payloads.push_back(payload);
+    }
+
+    /// Lowers a new commit index that is in the middle of the latest round. A store can skip the
+    /// leader's replay only if it gets the whole round at once.
+    pub(super) fn without_partial_round(&self, index: LogIndex) -> LogIndex {
+        if self.latest_round.contains(&index) { self.latest_round.start } else { index }
+    }
+
+    /// Returns how many of the first `limit` payloads precede the first control entry.
+    fn len_before_control_entry(&self, limit: usize) -> usize {
+        let batches = self.callers.iter().take_while(|caller| !matches!(caller, Caller::Task));
+        let len: u64 = batches.take(limit).map(Caller::len).sum();
+        limit.min((len - self.appended_of_first) as usize)
+    }
+
+    /// Returns the length of the round that can start on a log that ends at `last`, if any.
+    fn next_round_len(&self, committed: LogIndex, last: LogIndex) -> Option<usize> {
+        let max_len = threshold("proposals_per_round", MAX_ROUND_LEN).min(self.payloads.len());
+        if self.evaluation != Evaluation::Idle {
+            return None;
+        }
+        if committed == last {
+            return Some(max_len);
+        }
+        let min_len = self.overlap.min_round_len(committed, last)?;
+        Some(self.len_before_control_entry(max_len)).filter(|len| *len >= min_len)
     }
 
     /// Removes the `count` payloads whose entries follow `base`. Passes each caller whose last
@@ -225,6 +262,10 @@ impl NodeState {
 
     /// Starts the next round if it is due, or rejects the queue if no round can be appended.
     pub(crate) fn advance_rounds(&mut self, step: &mut Step) {
+        let committed = self.committed();
+        if let Some(leadership) = &mut self.leadership {
+            leadership.rounds.overlap.on_committed(committed, step.now);
+        }
         if self.queued_bytes() == 0 {
             return;
         }
@@ -235,13 +276,15 @@ impl NodeState {
 
         let base = self.log.last();
         let can_append = !self.is_log_full() && !self.is_holding_commands();
-        let can_start = self.committed() == base.index && can_append;
         let rounds = &mut self.leadership.required_mut().rounds;
-        if can_start && rounds.evaluation == Evaluation::Idle {
+        if can_append && let Some(len) = rounds.next_round_len(committed, base.index) {
             rounds.evaluation = Evaluation::Running(base);
-            let max_len = threshold("proposals_per_round", MAX_ROUND_LEN);
-            let payloads = rounds.payloads.iter().take(max_len).cloned().collect();
-            step.push(Effect::Evaluate(Round { base, payloads }));
+            rounds.overlap.on_round_started(step.now);
+            let payloads = rounds.payloads.iter().take(len).cloned().collect();
+            let is_in_memory = self.log.first_in_memory() <= committed.next();
+            assert!(is_in_memory, "a leader must keep its uncommitted entries in memory");
+            let uncommitted = self.log.slices(committed.next(), base.index);
+            step.push(Effect::Evaluate(Round { base, committed, uncommitted, payloads }));
         }
     }
 
@@ -273,6 +316,11 @@ impl NodeState {
 
         let count = payloads.len();
         assert!(count > 0, "a round must evaluate at least one proposal");
+        let rounds = &mut self.leadership.required_mut().rounds;
+        let has_control_entry = rounds.len_before_control_entry(count) < count;
+        let last = LogIndex(base.index.0 + count as u64);
+        rounds.latest_round = base.index..last;
+        rounds.overlap.on_round_appended(last, has_control_entry, step.now);
         self.append_payloads(payloads, step);
         self.leadership.required_mut().rounds.remove_appended(base, count, step);
     }

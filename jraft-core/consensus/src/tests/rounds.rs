@@ -4,6 +4,7 @@
 //! that the leader has started, and `finish` returns payloads for it, which are in upper case.
 
 mod holds;
+mod overlap;
 
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;

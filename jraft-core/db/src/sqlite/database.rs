@@ -80,7 +80,15 @@ impl Database {
         }))
     }
 
+    /// Starts a transaction whose connection can be used directly.
     pub(super) fn begin(&self) -> io::Result<Transaction> {
+        let transaction = self.begin_with_retained()?;
+        transaction.writer().discard_unclaimed()?;
+        Ok(transaction)
+    }
+
+    /// Starts a transaction that can claim the [retained](super::retained) changes.
+    pub(super) fn begin_with_retained(&self) -> io::Result<Transaction> {
         let idle = self.idle_writer.lock().take();
         let writer = match idle {
             Some(writer) => writer,
@@ -139,7 +147,9 @@ impl Database {
     }
 
     pub(super) fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {
-        let result = transaction.writer().commit(header).map_err(io_error);
+        let writer = transaction.writer();
+        let result =
+            writer.discard_unclaimed().and_then(|()| writer.commit(header).map_err(io_error));
         drop(transaction);
         self.needs_compaction.store(true, Ordering::Relaxed);
         if result.is_err() {

@@ -92,6 +92,7 @@ mod files;
 mod functions;
 mod recorder;
 mod recording;
+mod retained;
 mod rules;
 mod sql;
 mod statement;
@@ -206,7 +207,7 @@ impl Store for Sqlite {
     }
 
     fn begin(&self) -> io::Result<Transaction> {
-        self.database().begin().map_err(retry_if_transient)
+        self.database().begin_with_retained().map_err(retry_if_transient)
     }
 
     fn record(
@@ -228,10 +229,7 @@ impl Store for Sqlite {
     }
 
     fn replay(&self, transaction: &Transaction, writes: &[u8]) -> io::Result<()> {
-        let writer = transaction.writer();
-        recording::replay(writer, writes)
-            .inspect_err(|_| writer.abort())
-            .map_err(retry_if_transient)
+        transaction.writer().replay(writes).map_err(retry_if_transient)
     }
 
     fn commit(&self, transaction: Transaction, header: &[u8]) -> io::Result<()> {

@@ -117,10 +117,15 @@ impl Transaction {
     ) -> io::Result<Recording> {
         let writer = self.writer();
         writer.check_not_aborted().map_err(io_error)?;
+        writer.discard_unclaimed()?;
         *self.recorder.borrow_mut() = Some(Recorder::new(call, writer));
         let result = run();
         let recorder = self.recorder.take().expect("calls of `record` must not be nested");
-        recorder.finish(writer, result).map_err(io_error)
+        let recording = recorder.finish(writer, result).map_err(io_error)?;
+        if let Recording::Writes(writes) = &recording {
+            writer.retained.borrow_mut().add(writes);
+        }
+        Ok(recording)
     }
 
     pub(super) const fn writer(&self) -> &Writer {
@@ -148,8 +153,12 @@ impl Transaction {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
+        if std::thread::panicking() || self.recorder.get_mut().is_some() {
+            // A call may have changes that are in no recording.
+            self.writer().abort();
+        }
         // A statement that the application has leaked makes the connection unusable.
-        let writer = self.writer.take().filter(|writer| writer.reset().is_ok());
+        let writer = self.writer.take().filter(|writer| writer.retain_or_reset().is_ok());
         if let Some(writer) = writer
             && !writer.db.is_busy()
             && let Some(idle_writer) = self.idle_writer.upgrade()

@@ -3,7 +3,7 @@
 //! A replay must find the connection as the leader's call did. Each call therefore starts from the
 //! same state, whatever ran on the connection before.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use rusqlite::{Connection, ErrorCode, Result, Rows, StatementStatus};
 
 use super::connection::{pragma, sql_error};
 use super::functions::{DateFunctions, Inputs, mix};
+use super::retained::Retained;
 use super::rules::{Rules, internal, refused};
 use super::{dump, sql};
 
@@ -44,6 +45,7 @@ pub(super) struct Writer {
     pub(super) db: Connection,
     pub(super) rules: Arc<Rules>,
     pub(super) inputs: Arc<Mutex<Inputs>>,
+    pub(super) retained: RefCell<Retained>,
     changed_rows: Arc<Mutex<ChangedRows>>,
     deadline: Arc<Mutex<Option<Instant>>>,
     state: Cell<State>,
@@ -116,6 +118,7 @@ impl Writer {
             db,
             rules,
             inputs,
+            retained: RefCell::default(),
             changed_rows,
             deadline,
             state: Cell::new(State::Idle),
@@ -278,6 +281,7 @@ impl Writer {
 
     pub(super) fn commit(&self, header: &[u8]) -> Result<()> {
         self.begin()?;
+        self.retained.borrow_mut().mark_other_changes();
         let put = internal("REPLACE INTO jraft_header VALUES(0, ?1)");
         self.unrestricted(|db| db.prepare_cached(&put)?.execute([header]))?;
         self.control("COMMIT")
@@ -297,9 +301,19 @@ impl Writer {
         }
     }
 
+    /// Like [`Self::reset`], but [retains](super::retained) the changes of ordinary commands.
+    pub(super) fn retain_or_reset(&self) -> Result<()> {
+        let can_retain = self.retained.borrow_mut().release()
+            && self.state.get() == State::Open
+            && !self.has_changed_settings.get()
+            && !self.has_changed_schema.get();
+        if can_retain { Ok(()) } else { self.reset() }
+    }
+
     /// Rolls the transaction back, unless it is committed, and prepares for the next one.
     pub(super) fn reset(&self) -> Result<()> {
         self.set_deadline(None);
+        self.retained.take();
         if !self.db.is_autocommit() {
             self.control("ROLLBACK")?;
         }

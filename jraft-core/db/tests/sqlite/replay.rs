@@ -1,5 +1,8 @@
 //! A replay has the effect of the call that was recorded.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jraft_core::ApplyError;
@@ -237,4 +240,32 @@ fn format_of_recordings_is_stable() {
     );
     let db = member.store.begin().unwrap();
     assert_contains(member.store.replay(&db, b"\x02\0").unwrap_err(), "found format 2");
+}
+
+#[test]
+fn leader_executes_statement_again_only_after_other_use_of_its_connection() {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&calls);
+    let leader = Member::prepared(move |db| {
+        let counter = Arc::clone(&counter);
+        let flags = rusqlite::functions::FunctionFlags::SQLITE_DETERMINISTIC;
+        db.create_scalar_function("counted", 0, flags, move |_| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Ok(1)
+        })
+    });
+    leader.migrate("CREATE TABLE t(x)").unwrap();
+
+    for (is_maintained, expected_calls) in [(false, 1), (true, 2)] {
+        let db = leader.store.begin().unwrap();
+        let insert = |db: &Transaction| Ok(db.execute_batch("INSERT INTO t VALUES(counted())")?);
+        let recording = writes(leader.record(&db, &command(), insert)).unwrap();
+        drop(db);
+        if is_maintained {
+            leader.store.maintain().unwrap();
+        }
+        leader.replay(&[recording]);
+        assert_eq!(calls.swap(0, Ordering::Relaxed), expected_calls);
+    }
+    assert_eq!(leader.text("SELECT count(*) FROM t"), "2");
 }

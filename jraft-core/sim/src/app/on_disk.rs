@@ -13,8 +13,8 @@ use jraft_core::sim::{
 };
 use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
 use jraft_core::{
-    App, AppHandle, ApplyError, Entries, Node, Position, RaftGroupBuilder, RaftGroupService,
-    StateMachine, SyncState,
+    App, AppHandle, ApplyContext, ApplyError, Entries, Node, Position, RaftGroupBuilder,
+    RaftGroupService, StateMachine, SyncState,
 };
 
 use crate::storage::database::{Connection, Contents};
@@ -145,6 +145,11 @@ impl<A: App> Evaluator for OnDiskApp<A> {
 struct AppRound<A: App>(StandaloneApp<A>);
 
 impl<A: App> RoundEvaluator for AppRound<A> {
+    fn repeat(&mut self, context: &ApplyContext, writes: &Bytes) -> io::Result<()> {
+        let result = apply_standalone(self.0.machine(), *context, writes.clone(), Position::NONE);
+        result.map(drop).map_err(|error| io::Error::other(error.to_string()))
+    }
+
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let bytes = Bytes::copy_from_slice(command);
         let reply = apply_standalone(self.0.machine(), context.entry, bytes, Position::NONE)

@@ -37,8 +37,11 @@ pub(super) const THRESHOLDS: [(&str, &[u64]); 25] = [
 ];
 
 /// The thresholds that limit a round of a leader that evaluates commands.
-pub(super) const ROUND_THRESHOLDS: [(&str, &[u64]); 2] =
-    [("proposals_per_round", &[1, 3, 16]), ("round_bytes", &[300, 2_000])];
+pub(super) const ROUND_THRESHOLDS: [(&str, &[u64]); 3] = [
+    ("proposals_per_round", &[1, 3, 16]),
+    ("round_bytes", &[300, 2_000]),
+    ("overlap_commit_us", &[1]),
+];
 
 /// The threshold that limits the queue of such a leader.
 pub(super) const QUEUE_THRESHOLD: (&str, &[u64]) = ("queued_proposal_bytes", &[1_000, 20_000]);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::backoff::AbortBackoff;
-use super::machine::DynStore;
+use super::machine::{DynStore, replay_entry};
 use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
 use crate::app::codec::{decode_committed, encode_failure, encode_reply};
 use crate::command::wire::put_bytes;
@@ -136,6 +136,10 @@ impl<'a, A: StoredApp> StoredRound<'a, A> {
 }
 
 impl<A: StoredApp> RoundEvaluator for StoredRound<'_, A> {
+    fn repeat(&mut self, _: &ApplyContext, writes: &Bytes) -> io::Result<()> {
+        replay_entry::<A>(self.store, &self.transaction, writes)
+    }
+
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let mut writes = Vec::new();
         Ok(match self.run_command(context, command, &mut writes)? {

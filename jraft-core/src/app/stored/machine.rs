@@ -259,7 +259,7 @@ fn header(version: u32, position: Position) -> Vec<u8> {
 }
 
 /// Replays the recordings of one entry, each of which is a string.
-fn replay_entry<A: StoredApp>(
+pub(super) fn replay_entry<A: StoredApp>(
     store: &DynStore<A>,
     transaction: &TransactionOf<A>,
     mut recordings: &[u8],

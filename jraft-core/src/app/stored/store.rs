@@ -84,6 +84,8 @@ pub trait Store: Send + Sync + 'static {
     /// Repeats the writes of one [`record`](Self::record), on the data on which they were recorded.
     /// The result must be the same, however the recordings are divided into transactions.
     ///
+    /// A leader may go on to record calls in the same transaction, which must see these writes.
+    ///
     /// # Errors
     /// Fails on an I/O error, or if `writes` is malformed or has another effect than on the leader.
     /// The library then drops the transaction.

@@ -1,9 +1,9 @@
 //! Decides on the leader whether a command is evaluated, before its round is in the log.
 //!
 //! The dedup and session tables change only when entries are applied, so they lack the keys of the
-//! current round. [`RoundKeys`] adds those. It ignores the evictions that the round will cause: a
-//! key that is not in the tables and above their horizons has never been applied, so evaluating its
-//! command is safe even if the key is evicted at once.
+//! current round and of the uncommitted entries before it. [`RoundKeys`] adds those. It ignores the
+//! evictions that the round will cause: a key that is not in the tables and above their horizons
+//! has never been applied, so evaluating its command is safe even if the key is evicted at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::command::evaluated::Verdict;
 use crate::command::result::CommandResult;
 use crate::state_machine::GroupTime;
 
-/// The tables at the base of a round, and the keys of the commands that it has evaluated.
+/// The tables at the applied index, and the keys of the commands that were evaluated since.
 pub(in crate::command) struct RoundKeys<'a> {
     dedup: &'a DedupTable,
     sessions: &'a SessionTable,

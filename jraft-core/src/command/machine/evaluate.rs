@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_consensus::log::EntrySlice;
 use jraft_consensus::replication::rounds::Round;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
@@ -16,7 +17,7 @@ use super::EnvelopeMachine;
 use crate::command::dedup::request_table::{Fingerprint, fingerprint};
 use crate::command::dedup::round_keys::RoundKeys;
 use crate::command::envelope::{Content, Envelope};
-use crate::command::evaluated::{self, Verdict};
+use crate::command::evaluated::{self, EvaluatedEntry, Verdict};
 use crate::command::member::Member;
 use crate::command::versions::confirmed_app_version;
 use crate::node::NodeImpl;
@@ -37,7 +38,9 @@ impl EnvelopeMachine {
     ) -> io::Result<Vec<(Bytes, Option<u64>)>> {
         let member = self.forwarding.member().expect("a leader must be attached to its node");
         let node = member.node.inner();
-        let time = self.time.max(node.group_time().unwrap_or_default());
+        let uncommitted = decode_uncommitted(round);
+        let entry_times = uncommitted.iter().filter_map(|(_, entry)| entry.envelope.time);
+        let time = entry_times.chain(node.group_time()).fold(self.time, GroupTime::max);
         let seeds = self.seeds.get_or_insert_with(|| {
             node.env.rng.stream(&format!("evaluations of {}", self.forwarding.tracker.origin()))
         });
@@ -56,6 +59,9 @@ impl EnvelopeMachine {
             entry_lens: Vec::with_capacity(round.payloads.len()),
             has_ended: false,
         };
+        for (id, entry) in &uncommitted {
+            builder.repeat(*id, entry)?;
+        }
         let deadline = node.env.clock.now() + MAX_ROUND_TIME;
         for payload in &round.payloads {
             builder.add(payload)?;
@@ -66,6 +72,13 @@ impl EnvelopeMachine {
         }
         Ok(builder.finish())
     }
+}
+
+fn decode_uncommitted(round: &Round) -> Vec<(LogId, EvaluatedEntry)> {
+    let decode = |entry: &LogEntry| {
+        (entry.id, EvaluatedEntry::decode(&entry.data).expect("this leader has encoded the entry"))
+    };
+    round.uncommitted.iter().flat_map(EntrySlice::entries).map(decode).collect()
 }
 
 /// A round that is being evaluated.
@@ -88,6 +101,19 @@ struct RoundBuilder<'a> {
 }
 
 impl RoundBuilder<'_> {
+    /// Adds the key and the writes of an entry that precedes the round, but is not applied yet.
+    fn repeat(&mut self, id: LogId, entry: &EvaluatedEntry) -> io::Result<()> {
+        let Envelope { content, key, owner, time, .. } = entry.envelope;
+        let can_overlap = matches!(content, Content::Command(_) | Content::Fence(_));
+        assert!(can_overlap, "a control entry must be applied before the next round");
+        if let (Some(key), Verdict::Applied { .. }) = (key, &entry.verdict) {
+            self.keys.insert(key, owner);
+        }
+        let Some(writes) = entry.writes() else { return Ok(()) };
+        let time = time.expect("a command must have a timestamp");
+        self.evaluator.repeat(&ApplyContext::new(id, time, self.version), writes)
+    }
+
     /// Evaluates the next proposal and adds its entry, unless it must wait for the next round.
     fn add(&mut self, payload: &[u8]) -> io::Result<()> {
         let envelope = Envelope::decode(payload).expect("the leader has validated the envelope");

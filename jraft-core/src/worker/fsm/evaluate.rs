@@ -6,7 +6,7 @@ use jraft_consensus::Halted;
 use jraft_consensus::event::Event;
 use jraft_consensus::health::EVALUATION_METHOD;
 use jraft_consensus::replication::rounds::{EvaluatedRound, Round};
-use jraft_spi::{LogId, RaftError, Status, sim_point};
+use jraft_spi::{RaftError, Status, sim_point};
 
 use super::FsmWorker;
 use crate::state_machine::can_retry;
@@ -25,8 +25,8 @@ impl FsmWorker {
             return Err(status);
         }
         // This node may have been deposed since, and have replaced its log with a snapshot.
-        if LogId::new(self.applied, self.term) != round.base {
-            let message = format!("the state machine is not at entry {}", round.base.index);
+        if self.applied != round.committed || self.term != round.base.term {
+            let message = format!("the state machine is not at entry {}", round.committed);
             return Err(Status::new(RaftError::EBUSY, message));
         }
 

@@ -197,6 +197,16 @@ impl<'a> SimRound<'a> {
 }
 
 impl RoundEvaluator for SimRound<'_> {
+    fn repeat(&mut self, context: &ApplyContext, writes: &Bytes) -> io::Result<()> {
+        self.group.fault_counts.lock().increment("uncommitted entry repeated");
+        let (own_writes, app_writes) = Writes::decode(writes).map_err(io::Error::other)?;
+        own_writes.apply(&mut self.state, context, writes.clone());
+        match &mut self.app {
+            Some(app) if !app_writes.is_empty() => app.repeat(context, &app_writes),
+            _ => Ok(()),
+        }
+    }
+
     fn command(&mut self, context: &EvaluationContext, bytes: &[u8]) -> io::Result<Evaluation> {
         self.begin_call(context, context.entry.version)?;
         let command = Command::decode(bytes)
