@@ -26,6 +26,11 @@ const MAX_ATTEMPTS: u32 = 4;
 /// The number of connections whose cost a worker remembers, and the cost of all others.
 const MAX_CONNECTIONS: usize = 16_384;
 const UNKNOWN_COST: Duration = Duration::from_millis(30);
+/// How long a worker waits for the clients of the last batch. See [`Backlog::linger`].
+const LINGER_TIME: Duration = Duration::from_millis(1);
+/// It waits only if the next batch can reach the lower of these lengths, and not beyond the higher.
+const MIN_LINGER_LEN: usize = 8;
+const MAX_LINGER_LEN: usize = 64;
 
 /// The reply to an operation, with the memory that it occupies.
 pub(crate) type Response = oneshot::Receiver<(Reply, Charge)>;
@@ -110,6 +115,7 @@ async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
     cleanups.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     while let Some(batch) = backlog.next_batch(max_len).await {
+        let sent_at = Instant::now();
         let result = {
             let mut send = pin!(sender.send(&batch, &mut costs));
             loop {
@@ -123,6 +129,7 @@ async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
         let replies = result.unwrap_or_else(|error| vec![error; batch.len()]);
 
         let executed = replies.len();
+        let expected_len = executed + backlog.waiting.len() + backlog.receiver.len();
         let is_partial = executed < batch.len();
         let mut rest = batch.into_iter();
         for (reply, queued) in replies.into_iter().zip(&mut rest) {
@@ -139,6 +146,10 @@ async fn run<O>(mut sender: impl Sender<O>, mut backlog: Backlog<O>) {
         if is_partial && failed_attempts == 0 {
             is_sorted_by_cost = !is_sorted_by_cost;
             backlog.sort(is_sorted_by_cost.then_some(&costs));
+        }
+        // Waiting pays only if it takes less time than another batch would.
+        if !is_partial && sent_at.elapsed() >= 2 * LINGER_TIME {
+            backlog.linger(expected_len).await;
         }
     }
 }
@@ -163,6 +174,24 @@ impl<O> Backlog<O> {
             let rounded_cost = costs.map(|costs| costs.get(queued).as_millis() / 10);
             (rounded_cost, queued.queued_at)
         });
+    }
+
+    /// Waits briefly until `expected_len` operations are queued, like PostgreSQL's `commit_delay`.
+    ///
+    /// Busy clients send their next commands as soon as they have their replies. The first of those
+    /// would otherwise take a log entry and an fsync for itself, while the others wait.
+    async fn linger(&mut self, expected_len: usize) {
+        if expected_len < MIN_LINGER_LEN {
+            return;
+        }
+        let receive = async {
+            while self.waiting.len() < expected_len.min(MAX_LINGER_LEN)
+                && let Some(queued) = self.receiver.recv().await
+            {
+                self.waiting.push_back(queued);
+            }
+        };
+        drop(tokio::time::timeout(LINGER_TIME, receive).await);
     }
 
     /// Waits for a batch, and rejects the operations that have waited too long.
