@@ -91,7 +91,7 @@ fn count(writes_per_caller: usize) -> [u64; 4] {
 /// `tests/bench/groups.sh` prints the output of this test.
 #[test]
 fn cost_of_one_write_does_not_grow() {
-    let limits = [("steps", 7.2), ("requests", 2.7), ("bytes", 600.0), ("allocations", 46.0)];
+    let limits = [("steps", 7.2), ("requests", 2.7), ("bytes", 595.0), ("allocations", 43.0)];
     // The difference between two runs excludes the start and the elections.
     let (short, long) = (count(10), count(50));
     let per_write = |i: usize| (long[i] - short[i]) as f64 / (40 * CALLERS) as f64;

@@ -124,7 +124,8 @@ impl StartPlan {
             files: Arc::clone(&self.runtime.inner().manager.files),
             machine,
         };
-        let node = match NodeImpl::open(parts).await {
+        // Boxed, so that the groups which start at the same time reuse the memory of this future.
+        let node = match Box::pin(NodeImpl::open(parts)).await {
             Ok(inner) => Node::new(inner),
             Err(error) => {
                 engine.release().await;

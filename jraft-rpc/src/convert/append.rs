@@ -212,7 +212,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         range => Bytes::copy_from_slice(&content[range.unwrap_or_default()]),
     };
     let mut entries = raw_request.entries;
-    assign_indexes_and_data(&mut entries, &raw_request.data_lens, prev, &data)?;
+    assign_indexes_and_data(&mut entries, &raw_request.data_lens, prev, data)?;
     Ok(AppendEntriesRequest {
         group,
         server,
@@ -241,25 +241,22 @@ fn assign_indexes_and_data(
     entries: &mut [LogEntry],
     data_lens: &[usize],
     prev: LogId,
-    data: &Bytes,
+    mut data: Bytes,
 ) -> Result<(), DecodeError> {
     if prev.index.0 + entries.len() as u64 > i64::MAX as u64 {
         return Err(DecodeError::invalid("entry indexes exceed the maximum log index"));
     }
-    let mut offset = 0_usize;
     let mut index = prev.index;
     for (entry, len) in entries.iter_mut().zip(data_lens) {
         index = index.next();
         entry.id.index = index;
-        if *len > 0 {
-            let end = offset.checked_add(*len).filter(|end| *end <= data.len());
-            let end = end
-                .ok_or_else(|| DecodeError::invalid("data is shorter than the sum of data_len"))?;
-            entry.data = data.slice(offset..end);
-            offset = end;
+        if *len > data.len() {
+            return Err(DecodeError::invalid("data is shorter than the sum of data_len"));
         }
+        // Unlike a slice, this allocates nothing for the only entry of a request.
+        entry.data = data.split_to(*len);
     }
-    if offset != data.len() {
+    if !data.is_empty() {
         return Err(DecodeError::invalid("data is longer than the sum of data_len"));
     }
     Ok(())

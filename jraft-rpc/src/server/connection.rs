@@ -253,7 +253,7 @@ impl Connection {
         let reply_to = ReplyTo::for_request(request);
         let bytes = request.size();
         // Copy the name, because a slice would keep the whole read buffer in memory.
-        let name = (handler == Handler::Application).then(|| Box::<[u8]>::from(&request.class[..]));
+        let name = (handler == Handler::Application).then(|| Arc::<[u8]>::from(&request.class[..]));
         self.with_state(|state| {
             state.accepted_bytes = 0;
             if let Some(name) = &name {

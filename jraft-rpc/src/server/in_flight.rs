@@ -9,6 +9,7 @@
 //! `stalled_processors_do_not_block_other_requests_of_connection` check these rules.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use jraft_spi::RuntimeOptions;
 use jraft_spi::env::MonoTime;
@@ -25,7 +26,7 @@ pub(super) struct InFlight {
     /// The total size of the requests in bytes.
     pub(super) bytes: usize,
     /// The application requests, by name. A name without requests has no entry.
-    by_name: BTreeMap<Box<[u8]>, Usage>,
+    by_name: BTreeMap<Arc<[u8]>, Usage>,
 }
 
 /// The number and the total size of some requests.
@@ -53,7 +54,7 @@ pub(super) struct Request {
     pub(super) position: Option<Position>,
     pub(super) bytes: usize,
     /// The name of an application request. `None` for a Raft request.
-    pub(super) name: Option<Box<[u8]>>,
+    pub(super) name: Option<Arc<[u8]>>,
     /// When the sender's timeout expires.
     pub(super) deadline: MonoTime,
     /// Set if the handler watches for the end of the request, which drops this.
@@ -97,7 +98,7 @@ impl InFlight {
         self.last_sequence += 1;
         self.bytes += request.bytes;
         if let Some(name) = &request.name {
-            let usage = self.by_name.entry(name.clone()).or_default();
+            let usage = self.by_name.entry(Arc::clone(name)).or_default();
             usage.requests += 1;
             usage.bytes += request.bytes;
         }

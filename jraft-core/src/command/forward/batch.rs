@@ -53,15 +53,22 @@ pub(crate) struct BatchCommand<'a> {
     pub(crate) requirements: Option<Requirements>,
 }
 
+/// With many groups, most batches are short.
+pub(crate) type BatchCommands<'a> = smallvec::SmallVec<[BatchCommand<'a>; 4]>;
+
 pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]) -> Vec<u8> {
     let len: usize = commands.iter().map(|command| COMMAND_OVERHEAD + command.envelope.len()).sum();
-    let mut bytes = Vec::with_capacity(128 + len);
-    bytes.put_u8(VERSION);
     let BatchHeader { term, cluster_id, sender, origin, epoch, sequence } = header;
-    for number in [term.0, cluster_id.current, *origin, *epoch, *sequence] {
+    let numbers = [term.0, cluster_id.current, *origin, *epoch, *sequence];
+    let sender = sender.to_smolstr();
+    // With spare capacity, the conversion to `Bytes` would allocate again.
+    let header_len = 1 + size_of_val(&numbers) + size_of::<u32>() + sender.len();
+    let mut bytes = Vec::with_capacity(header_len + len);
+    bytes.put_u8(VERSION);
+    for number in numbers {
         bytes.put_u64(number);
     }
-    put_bytes(&mut bytes, sender.to_smolstr().as_bytes());
+    put_bytes(&mut bytes, sender.as_bytes());
     for command in commands {
         bytes.put_u64(command.number);
         bytes.put_u32(command.age_ms);
@@ -72,7 +79,7 @@ pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]
 
 pub(crate) fn decode_request(
     mut bytes: &[u8],
-) -> Result<(BatchHeader, Vec<BatchCommand<'_>>), MalformedMessage> {
+) -> Result<(BatchHeader, BatchCommands<'_>), MalformedMessage> {
     get_version(&mut bytes, VERSION)?;
     let header = BatchHeader {
         term: Term(bytes.try_get_u64()?),
@@ -82,7 +89,7 @@ pub(crate) fn decode_request(
         sequence: bytes.try_get_u64()?,
         sender: String::from_utf8_lossy(get_bytes(&mut bytes)?).parse()?,
     };
-    let mut commands = Vec::new();
+    let mut commands = BatchCommands::new();
     while !bytes.is_empty() {
         if commands.len() == MAX_COMMANDS {
             return Err(MalformedMessage::TooManyItems(MAX_COMMANDS));
@@ -190,7 +197,7 @@ mod tests {
         let rest = b"\0\0\0\x03a:1\0\0\0\0\0\0\0\x06\0\0\0\x07\0\0\0\x06\x01\x00body";
         let bytes = [&[1][..], &numbers, rest].concat();
         assert_eq!(encode_request(&header(), &[COMMAND]), bytes);
-        assert_eq!(decode_request(&bytes).unwrap(), (header(), vec![COMMAND]));
+        assert_eq!(decode_request(&bytes).unwrap(), (header(), smallvec::smallvec![COMMAND]));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
         assert_eq!(valid_prefixes.collect::<Vec<_>>(), [encode_request(&header(), &[]).len()]);
     }

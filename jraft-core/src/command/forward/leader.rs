@@ -1,8 +1,6 @@
 //! Validates batches of commands on the leader, and submits them to its node. The leader's own
 //! batches take the same path as those of other members.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use jraft_consensus::replication::batch::{BatchHeader, BatchResponder, CommandBatch};
 use jraft_spi::identity::Access;
@@ -17,16 +15,17 @@ use crate::state_machine::GroupTime;
 
 /// An upper bound on the encoded size of one invalid command in a response.
 const MAX_INVALID_COMMAND_BYTES: usize = 1024;
+const RESPONSE_NAME: &str = "jraft.Batch";
 
 /// Serves the batches of other members.
 pub(crate) struct BatchProcessor {
-    name: Arc<str>,
+    name: String,
     member: Member,
 }
 
 impl BatchProcessor {
     pub(crate) fn new(member: Member) -> Self {
-        Self { name: batch::request_name(member.node.group(), member.node.id()).into(), member }
+        Self { name: batch::request_name(member.node.group(), member.node.id()), member }
     }
 }
 
@@ -46,9 +45,8 @@ impl UserProcessor for BatchProcessor {
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
-        let name = Arc::clone(&self.name);
         let respond = move |response: BatchResponse| {
-            reply.send(Ok(UserMessage::new(&*name, response.encode())));
+            reply.send(Ok(UserMessage::new(RESPONSE_NAME, response.encode())));
         };
 
         let (header, commands) = match batch::decode_request(&request.body) {

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{ApplyTaskMode, RaftError, Status};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::command::envelope;
@@ -29,6 +30,8 @@ pub(crate) const MAX_PENDING_BYTES: usize = 64 << 20;
 const COMMAND_OVERHEAD_BYTES: usize = 256;
 
 pub(crate) type ProposeResult = Result<AppliedReply, Error>;
+/// With many groups, most commands complete alone.
+pub(crate) type CommandResults = SmallVec<[(Command, ProposeResult); 1]>;
 
 /// A command whose caller has no result yet.
 pub(crate) struct Command {
@@ -204,7 +207,7 @@ impl CommandQueue {
 
     /// Frees the capacity of the commands, and then delivers their results, so that a caller that
     /// proposes again finds room. The timeout of a blocked command starts once it has room.
-    pub(crate) fn complete(&self, results: Vec<(Command, ProposeResult)>, node: &NodeImpl) {
+    pub(crate) fn complete(&self, results: CommandResults, node: &NodeImpl) {
         let bytes: usize = results.iter().map(|(command, _)| command.bytes()).sum();
         self.update(|state| {
             state.pending_commands -= results.len();

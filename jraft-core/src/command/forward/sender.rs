@@ -21,7 +21,7 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::batch::{BatchResponse, InvalidCommand};
-use super::queue::Command;
+use super::queue::{Command, CommandResults};
 use super::request::{REQUEST_TIMEOUT, Sent};
 use super::stream::Stream;
 use super::tracker::Progress;
@@ -447,7 +447,7 @@ impl Sender {
 
     fn fail(&self, commands: Vec<Command>, to_error: impl Fn(&Command) -> Error) {
         let node = self.member.node.inner();
-        let mut results = Vec::with_capacity(commands.len());
+        let mut results = CommandResults::with_capacity(commands.len());
         for command in commands {
             let error = to_error(&command);
             node.record_failed_command(&error);

@@ -12,9 +12,8 @@ use jraft_consensus::replication::batch::BatchHeader;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, PeerId, Term};
-use smallvec::SmallVec;
 
-use super::batch::{BatchCommand, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
+use super::batch::{BatchCommand, BatchCommands, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
 use super::queue::Command;
 use super::request::{Responses, Route, Sent};
 use super::tracker::Progress;
@@ -145,7 +144,7 @@ impl Stream {
         assert!(self.is_open(), "a closed stream must send no batch");
 
         let len = self.batch_len(member, unsent);
-        let commands: SmallVec<[_; 4]> = unsent
+        let commands: BatchCommands<'_> = unsent
             .range(..len)
             .map(|command| BatchCommand {
                 number: command.number,

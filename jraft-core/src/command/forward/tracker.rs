@@ -16,7 +16,7 @@ use std::task::{Context, Poll, Waker};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Status, Term};
 
-use super::queue::{Command, CommandQueue, ProposeResult};
+use super::queue::{Command, CommandQueue, CommandResults};
 use crate::command::result::CommandResult;
 use crate::node::NodeImpl;
 use crate::sync::Mutex;
@@ -85,7 +85,7 @@ impl Tracker {
 
     /// Delivers the results of applied commands to their callers.
     pub(crate) fn complete(&self, applied: &mut Applied, queue: &CommandQueue, node: &NodeImpl) {
-        let mut results: Vec<(Command, ProposeResult)> = Vec::with_capacity(applied.commands.len());
+        let mut results = CommandResults::with_capacity(applied.commands.len());
         self.update(|state| {
             for AppliedCommand { number, result } in applied.commands.drain(..) {
                 // A command is missing if its caller has timed out.

@@ -355,11 +355,12 @@ impl Worker for SnapshotWorker {
                 let write = self.prepare_save(last, save);
                 self.store_draft(job_id, write());
             }
+            // Boxed, because these futures would be a part of every idle worker.
             SnapshotCommand::Export(job_id, last, save) => {
-                self.start_export(job_id, last, save).await
+                Box::pin(self.start_export(job_id, last, save)).await
             }
             SnapshotCommand::Exported(job_id, draft) => self.store_draft(job_id, draft),
-            SnapshotCommand::Work(job_id, work) => self.run_step(job_id, work).await,
+            SnapshotCommand::Work(job_id, work) => Box::pin(self.run_step(job_id, work)).await,
             SnapshotCommand::Prune => self.prune(),
             SnapshotCommand::GetBackup(reply) => drop(reply.send(self.backup.clone())),
         }
