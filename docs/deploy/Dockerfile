@@ -3,12 +3,13 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /jraft
 COPY . .
-RUN cargo build --release --locked --bins -p jraft-example -p jraft-kv -p jraft-admin \
+RUN cargo build --profile deploy --locked -p jraft-example -p jraft-kv -p jraft-admin \
+    --bin counter-server --bin counter-client --bin jraft-kv --bin jraft-admin \
     --features jraft-example/tls,jraft-example/on-disk
 
 FROM debian:bookworm-slim
-COPY --from=build /jraft/target/release/counter-server /jraft/target/release/counter-client \
-    /jraft/target/release/jraft-kv /jraft/target/release/jraft-admin /usr/local/bin/
+COPY --from=build /jraft/target/deploy/counter-server /jraft/target/deploy/counter-client \
+    /jraft/target/deploy/jraft-kv /jraft/target/deploy/jraft-admin /usr/local/bin/
 RUN install -d -o 10001 -g 10001 /data
 USER 10001
 CMD ["jraft-kv", "--help"]

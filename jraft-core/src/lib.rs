@@ -183,7 +183,7 @@ pub mod rpc {
     pub use crate::service::UserClient;
     #[cfg(feature = "bolt")]
     #[doc(inline)]
-    pub use jraft_rpc::{Accept, Accepted, Net, Stream};
+    pub use jraft_rpc::{Accept, Accepted, Net, Stream, TcpNet};
     #[doc(inline)]
     pub use jraft_spi::identity::{Access, Identity};
     #[doc(inline)]

@@ -39,7 +39,7 @@ mod stream_io;
 
 #[cfg(feature = "tls")]
 pub use io::tls::{PlaintextPolicy, TlsFiles};
-pub use io::{Accept, Accepted, Net, Stream};
+pub use io::{Accept, Accepted, Net, Stream, TcpNet};
 
 /// What the other jraft crates and their tests need. Not a stable API.
 #[doc(hidden)]
@@ -49,7 +49,6 @@ pub mod internal {
     pub use crate::io::tls::{TlsError, TlsNet};
     pub use crate::io::{
         Acceptor, Authenticated, HostCheck, PeerIdentity, PendingConnections, PendingSlot, PipeNet,
-        TcpNet,
     };
     pub use crate::member_names::MemberNames;
     pub use crate::observed_addrs::ObservedAddrs;

@@ -12,6 +12,7 @@
 # Environment variables, with their defaults:
 #   ROUNDS (5)        runs of each case
 #   LOAD_SECONDS (1)  measured duration of each run
+#   PROFILE (deploy)  the Cargo profile
 #   JRAFT_BENCH       path of a prebuilt jraft-bench; built from source if unset
 set -u
 cd "$(dirname "$0")/../.." || exit 2
@@ -29,12 +30,12 @@ cases=(
 
 require go Go golang-go
 require python3 "Python 3" python3
-[ -n "${JRAFT_BENCH:-}" ] || build_rust
+build_benchmark
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat || exit 2
 
 data=$(new_dir app)
 trap 'rm -rf "$data"' EXIT
-PATH=$target/peers:$PATH TMPDIR=$data "${JRAFT_BENCH:-$programs/jraft-bench}" app "${cases[@]}" \
+PATH=$target/peers:$PATH TMPDIR=$data "$JRAFT_BENCH" app "${cases[@]}" \
   --rounds "$rounds" --seconds "${LOAD_SECONDS:-1}" --warmup 0.25 --csv "$data/results.csv" \
   --compare "dragonboat=dragonboat --worker" \
   --compare "dragonboat tuned=dragonboat --worker --tuned" || exit

@@ -16,7 +16,8 @@
 #   LOAD_SECONDS (2)   measured duration of each load
 #   IDLE_SECONDS (12)  idle time before the load, long enough for idle worker threads to exit
 #   JRAFT_ONLY_FROM    skip dragonboat from this number of groups on
-#   JRAFT_BENCH        path of a prebuilt jraft-bench; built from source if unset
+#   PROFILE (deploy)   the Cargo profile of jraft and of the bound
+#   JRAFT_BENCH        path of a jraft-bench that was built with it; built from source if unset
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh
@@ -26,9 +27,9 @@ rounds=${ROUNDS:-3}
 
 require go Go golang-go
 require python3 "Python 3" python3
-[ -n "${JRAFT_BENCH:-}" ] || build_rust
+build_benchmark
 go build -C tests/bench/peers -o "$target/peers/" ./dragonboat || exit 2
-cargo build --release --manifest-path tests/bench/peers/raft-rs/Cargo.toml --target-dir "$target/peers" || exit 2
+build_peer raft-rs
 
 data=$(new_dir groups)
 trap 'rm -rf "$data"' EXIT
@@ -38,8 +39,8 @@ for groups in "$@"; do
   timeout=$([ "$groups" = 1 ] && echo 500ms || echo 5s)
   compare=(--compare "dragonboat=dragonboat --worker --tuned --timeout $timeout")
   [ "$groups" -lt "${JRAFT_ONLY_FROM:-1000001}" ] || compare=()
-  compare+=(--compare "raft-rs=$target/peers/release/raft-rs-loop")
-  PATH=$target/peers:$PATH TMPDIR=$data "${JRAFT_BENCH:-$programs/jraft-bench}" app propose:all:63,1023 \
+  compare+=(--compare "raft-rs=$peer_programs/raft-rs-loop")
+  PATH=$target/peers:$PATH TMPDIR=$data "$JRAFT_BENCH" app propose:all:63,1023 \
     --groups "$groups" --kill --rounds "$rounds" --seconds "${LOAD_SECONDS:-2}" --idle "${IDLE_SECONDS:-12}" \
     --csv "$data/load.$groups" --footprint-csv "$data/idle.$groups" "${compare[@]}" || exit
 done

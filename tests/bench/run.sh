@@ -22,3 +22,4 @@ jraft-example/kv/scripts/bench.py --rounds "$ROUNDS" --seconds 2 --keys 200000 -
   set:64 set:512 set:64:16 get:64
 tests/bench/chart.py
 tests/bench/on-disk.py --only restart --mib 256 --store sqlite rows
+tests/bench/sqlite.sh

@@ -45,6 +45,21 @@ build_rust() { # [--with-admin]: builds the Rust binaries, optionally with jraft
   # A separate command keeps Cargo from unifying the features.
   [ $# = 0 ] || cargo build --release --package jraft-admin || exit 2
 }
+
+# A benchmark builds jraft and the other Rust libraries with one profile, and the system's allocator.
+benchmark_profile=${PROFILE:-deploy}
+peer_programs=$target/peers/$benchmark_profile
+build_benchmark() { # builds jraft-bench and sets JRAFT_BENCH to its path, unless that is set
+  [ -z "${JRAFT_BENCH:-}" ] || return 0
+  require cargo "Rust, see README.md" rustup
+  cargo build --profile "$benchmark_profile" --package jraft-bench --bin jraft-bench --features sqlite || exit 2
+  JRAFT_BENCH=$target/$benchmark_profile/jraft-bench
+}
+build_peer() { # NAME: builds tests/bench/peers/NAME into $peer_programs
+  cargo build --profile "$benchmark_profile" --manifest-path "tests/bench/peers/$1/Cargo.toml" \
+    --target-dir "$target/peers" || exit 2
+}
+
 build_maven() { # PROJECT OUTPUT [ARGUMENT...]: builds the project, unless OUTPUT is up to date
   local project=$1 out=$2
   shift 2

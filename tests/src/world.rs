@@ -10,7 +10,8 @@ use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SeededRng};
 use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_example::real_time;
 use jraft_rpc::Net;
-use jraft_rpc::internal::{PipeNet, TcpNet};
+use jraft_rpc::TcpNet;
+use jraft_rpc::internal::PipeNet;
 use jraft_test_support::{pace_clock, tokio_env};
 use tokio::sync::oneshot;
 

@@ -137,7 +137,7 @@ def find_programs(options):
         log("building etcd, which takes a minute the first time")
         programs["etcd"] = options.etcd or go_build("etcd", "go.etcd.io/etcd/server/v3")
         cluster.need(programs["etcd"], "omit --etcd to build it")
-    programs = {system: programs.get(system) or cluster.binary() for system in options.systems}
+    programs = {system: programs.get(system) or cluster.binary("deploy") for system in options.systems}
     if options.compare:
         cluster.need(options.compare, "pass the path of a jraft-kv program to --compare")
         programs["kv-old"] = options.compare.resolve()

@@ -78,15 +78,15 @@ def check_call(command, **options):
 
 
 @functools.cache
-def binary():
+def binary(profile="release"):
     """Returns the path of jraft-kv, which it builds unless JRAFT_KV_BIN is set."""
     if program := os.environ.get("JRAFT_KV_BIN"):
         if not shutil.which(program):
             raise Failure(f"JRAFT_KV_BIN is not an executable file: {program}")
         return Path(shutil.which(program))
     need("cargo", "see https://rustup.rs")
-    check_call("cargo build --locked --release -p jraft-kv -p jraft-admin".split(), cwd=ROOT)
-    return TARGET / "release/jraft-kv"
+    check_call(f"cargo build --locked --profile {profile} -p jraft-kv -p jraft-admin".split(), cwd=ROOT)
+    return TARGET / profile / "jraft-kv"
 
 
 def data_root():

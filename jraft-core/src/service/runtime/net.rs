@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 #[cfg(feature = "bolt")]
 use jraft_rpc::Net;
 #[cfg(feature = "bolt")]
-use jraft_rpc::internal::TcpNet;
+use jraft_rpc::TcpNet;
 use jraft_spi::env::Env;
 use jraft_spi::identity::Identity;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};

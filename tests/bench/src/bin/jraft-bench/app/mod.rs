@@ -4,11 +4,14 @@
 //! runs each [`case`] on them, and verifies the counter.
 
 mod case;
+mod delay;
 mod flood;
 mod footprint;
 mod group;
 mod protocol;
 mod report;
+#[cfg(feature = "sqlite")]
+mod sqlite;
 pub(crate) mod worker;
 
 use std::error::Error;
@@ -64,6 +67,12 @@ pub(crate) struct AppArgs {
     /// that causes an election in the others
     #[arg(long, conflicts_with = "memory")]
     flood: bool,
+    /// Keep the state in SQLite, where each write inserts a row. Needs the Cargo feature `sqlite`
+    #[arg(long, conflicts_with = "memory")]
+    sqlite: bool,
+    /// Add this many milliseconds to each round trip between jraft's members
+    #[arg(long, value_name = "MS")]
+    round_trip_ms: Option<u64>,
     /// Also measure another worker program in each round; may be repeated. COMMAND is split at
     /// spaces
     #[arg(long, value_name = "NAME=COMMAND")]
@@ -135,6 +144,8 @@ async fn run_rounds(args: &AppArgs) -> Result<(Vec<Row>, Vec<Footprint>)> {
     arguments.push(format!("--loops={}", args.loops));
     arguments.extend(args.memory.then(|| "--memory".to_owned()));
     arguments.extend(args.flood.then(|| "--flood".to_owned()));
+    arguments.extend(args.sqlite.then(|| "--sqlite".to_owned()));
+    arguments.extend(args.round_trip_ms.map(|ms| format!("--round-trip-ms={ms}")));
     let programs = [&[Program::jraft(arguments)?], &args.compare[..]].concat();
     let cases: Vec<_> = args.cases.iter().flat_map(|cases| &cases.0).collect();
     let steps = u64::from(args.rounds) * (programs.len() * cases.len()) as u64;

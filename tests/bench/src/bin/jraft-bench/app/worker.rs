@@ -1,5 +1,6 @@
 //! `jraft-bench worker`: a member or a remote client that generates load on request.
 
+use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,12 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use hdrhistogram::Histogram;
 use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{App, AppHandle, Error, NodeOptions, RaftGroupService, Runtime, block_on};
+use jraft_core::{
+    App, AppHandle, Error, NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime, block_on,
+};
 use jraft_example::real_time::{self, Instant};
 use jraft_example::settings::Settings;
 use serde::{Deserialize, Serialize};
@@ -21,8 +25,11 @@ use tokio::sync::Semaphore;
 
 use super::Result;
 use super::case::Call;
+use super::delay::DelayedNet;
 use super::flood::Flood;
 use super::protocol::{Load, LoadResult, Request};
+#[cfg(feature = "sqlite")]
+use super::sqlite;
 use crate::print;
 use crate::schedule::Schedule;
 
@@ -52,6 +59,12 @@ pub(crate) struct WorkerArgs {
     /// During each load, also flood one more group with commands of 1 MiB
     #[arg(long)]
     flood: bool,
+    /// Keep the state in SQLite, where each write inserts a row. Needs the Cargo feature `sqlite`
+    #[arg(long, conflicts_with = "memory")]
+    sqlite: bool,
+    /// Add this many milliseconds to each round trip between jraft's members
+    #[arg(long, value_name = "MS")]
+    round_trip_ms: Option<u64>,
     #[command(flatten)]
     settings: Settings,
 }
@@ -80,12 +93,19 @@ impl Api for Counter {
 #[derive(Clone)]
 enum Target {
     Member(AppHandle<Counter>),
+    #[cfg(feature = "sqlite")]
+    Sqlite(jraft_core::StoredHandle<sqlite::Additions>),
     Client(GroupClient<Counter>),
 }
 
 impl Target {
     fn is_leader(&self) -> bool {
-        matches!(self, Self::Member(app) if app.node().is_leader())
+        match self {
+            Self::Member(app) => app.node().is_leader(),
+            #[cfg(feature = "sqlite")]
+            Self::Sqlite(app) => app.node().is_leader(),
+            Self::Client(_) => false,
+        }
     }
 
     async fn call(&self, call: Call) -> std::result::Result<u64, Error> {
@@ -93,6 +113,8 @@ impl Target {
             (Self::Member(app), Call::Propose) => app.propose(1).await,
             (Self::Member(app), Call::Once) => app.propose_once(app.new_request_id(), 1).await,
             (Self::Member(app), Call::Read) => Ok(app.read(|counter| counter.0).await?),
+            #[cfg(feature = "sqlite")]
+            (Self::Sqlite(app), call) => sqlite::call(app, call).await,
             (Self::Client(client), Call::Propose) => client.propose(1).await,
             (Self::Client(client), Call::Once) => {
                 client.propose_once(client.new_request_id().await?, 1).await
@@ -106,11 +128,14 @@ impl Target {
 /// thread of tokio.
 pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
     let options = args.settings.apply_to(NodeOptions::default())?.runtime;
-    let runtime = Runtime::builder().options(options).loops(args.loops).build()?;
+    let mut runtime = Runtime::builder().options(options).loops(args.loops);
+    if let (Some(ms), Some(_member)) = (args.round_trip_ms, &args.me) {
+        runtime = runtime.transport(Arc::new(DelayedNet(Duration::from_millis(ms))));
+    }
+    let runtime = runtime.build()?;
     let (mut services, mut targets, mut flood) = (Vec::new(), Vec::new(), None);
     if let (Some(me), Some(data)) = (&args.me, &args.data) {
-        services = start_groups(args, &runtime, me, data).await?;
-        targets.extend(services.iter().map(|service| Target::Member(service.handle().clone())));
+        (targets, services) = start_groups(args, &runtime, me, data).await?.into_iter().unzip();
         if args.flood {
             let builder = RaftGroupService::builder("flood", me).initial_conf(args.peers.as_str());
             flood = Some(Flood::start(builder.runtime(&runtime).data_dir(data)).await?);
@@ -146,7 +171,7 @@ async fn start_groups(
     runtime: &Runtime,
     me: &str,
     data: &Path,
-) -> Result<Vec<RaftGroupService<AppHandle<Counter>>>> {
+) -> Result<Vec<(Target, Box<dyn Any>)>> {
     let options = args.settings.apply_to(NodeOptions::default())?;
     let memory_log = SharedLogEngine::new(MemoryLogEngine::new());
     let starts = (0..args.groups).map(|number| {
@@ -159,13 +184,31 @@ async fn start_groups(
         } else {
             builder.data_dir(data)
         };
-        builder.start_app(Counter::default())
+        match args.sqlite {
+            true => start_on_sqlite(builder).boxed_local(),
+            false => start_in_memory(builder).boxed_local(),
+        }
     });
-    let services = try_join_all(starts).await?;
-    for service in &services {
-        service.serve::<Counter>(|_, _| true, |counter, ()| counter.0)?;
-    }
-    Ok(services)
+    try_join_all(starts).await
+}
+
+/// Returns the handle of the new member, and the service that keeps it running.
+async fn start_in_memory(builder: RaftGroupBuilder) -> Result<(Target, Box<dyn Any>)> {
+    let service = builder.start_app(Counter::default()).await?;
+    service.serve::<Counter>(|_, _| true, |counter, ()| counter.0)?;
+    Ok((Target::Member(service.handle().clone()), Box::new(service)))
+}
+
+#[cfg(feature = "sqlite")]
+async fn start_on_sqlite(builder: RaftGroupBuilder) -> Result<(Target, Box<dyn Any>)> {
+    let service = builder.start_stored::<sqlite::Additions>().await?;
+    service.serve::<Counter>(|_, _| true, |db, ()| sqlite::sum(db))?;
+    Ok((Target::Sqlite(service.handle().clone()), Box::new(service)))
+}
+
+#[cfg(not(feature = "sqlite"))]
+async fn start_on_sqlite(_: RaftGroupBuilder) -> Result<(Target, Box<dyn Any>)> {
+    Err("`--sqlite` needs a build with `--features sqlite`".into())
 }
 
 async fn sum_of_counters(targets: &[Target]) -> Result<u64> {

@@ -1,0 +1,35 @@
+//! The counter of `--sqlite`. Each write inserts a row, as in `peers/hiqlite`.
+
+use jraft_core::{ApplyContext, ApplyError, Error, StoredApp, StoredHandle};
+use jraft_db::sqlite::{Sqlite, Transaction, View};
+
+use super::case::Call;
+
+pub(super) struct Additions;
+
+impl StoredApp for Additions {
+    type Store = Sqlite;
+    type Command = u64;
+    type Reply = u64;
+
+    fn migrate(db: &Transaction, _version: u32) -> Result<(), ApplyError> {
+        Ok(db.execute_batch("CREATE TABLE additions(id INTEGER PRIMARY KEY, amount INT)")?)
+    }
+
+    fn apply(db: &Transaction, _: &ApplyContext, amount: u64) -> Result<u64, ApplyError> {
+        Ok(db.execute("INSERT INTO additions(amount) VALUES(?1)", [amount.cast_signed()])? as u64)
+    }
+}
+
+pub(super) fn sum(db: &View) -> u64 {
+    let sum = db.query_row("SELECT coalesce(sum(amount), 0) FROM additions", [], |row| row.get(0));
+    i64::cast_unsigned(sum.expect("the database must be readable"))
+}
+
+pub(super) async fn call(app: &StoredHandle<Additions>, call: Call) -> Result<u64, Error> {
+    match call {
+        Call::Propose => app.propose(1).await,
+        Call::Once => app.propose_once(app.new_request_id(), 1).await,
+        Call::Read => Ok(app.read(sum).await?),
+    }
+}
