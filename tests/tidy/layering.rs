@@ -18,7 +18,6 @@ const VALUE_TYPES: &[&str] = &[
     "std::collections::VecDeque",
     "std::fmt",
     "std::sync::Arc",
-    "std::ops::Range",
     "std::time::Duration",
     "bytes::Bytes",
     "serde::",

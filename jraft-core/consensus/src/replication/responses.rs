@@ -369,8 +369,7 @@ impl NodeState {
         }
 
         let quorum_index = leadership.ballot_box.committed();
-        let committable = self.committable(quorum_index);
-        let committed = self.leadership.required().rounds.without_partial_round(committable);
+        let committed = self.committable(quorum_index);
         if committed > self.committed() {
             self.commit(committed, step);
         }

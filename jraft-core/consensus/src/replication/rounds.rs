@@ -24,7 +24,6 @@
 //! The design is that of CockroachDB's proposer-evaluated commands. SOFAJRaft has no equivalent.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,8 +83,6 @@ pub(crate) struct RoundQueue {
     /// The estimated memory of `payloads`.
     bytes: usize,
     evaluation: Evaluation,
-    /// From the base of the round that was appended last, to its last entry.
-    latest_round: Range<LogIndex>,
     overlap: Overlap,
 }
 
@@ -139,12 +136,6 @@ impl RoundQueue {
     fn push_payload(&mut self, payload: Bytes) {
         self.bytes += PROPOSAL_OVERHEAD_BYTES + payload.len();
         self.payloads.push_back(payload);
-    }
-
-    /// Lowers a new commit index that is in the middle of the latest round. A store can skip the
-    /// leader's replay only if it gets the whole round at once.
-    pub(super) fn without_partial_round(&self, index: LogIndex) -> LogIndex {
-        if self.latest_round.contains(&index) { self.latest_round.start } else { index }
     }
 
     /// Returns how many of the first `limit` payloads precede the first control entry.
@@ -319,7 +310,6 @@ impl NodeState {
         let rounds = &mut self.leadership.required_mut().rounds;
         let has_control_entry = rounds.len_before_control_entry(count) < count;
         let last = LogIndex(base.index.0 + count as u64);
-        rounds.latest_round = base.index..last;
         rounds.overlap.on_round_appended(last, has_control_entry, step.now);
         self.append_payloads(payloads, step);
         self.leadership.required_mut().rounds.remove_appended(base, count, step);

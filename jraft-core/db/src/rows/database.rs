@@ -46,8 +46,8 @@ pub(super) struct State {
     pub(super) flush_rows: usize,
     /// When the last delayed commit may proceed. All groups share the speed of one disk.
     delayed_until: Option<Instant>,
-    /// The number of flushes that have started.
-    flushes: u64,
+    /// Increases when all delays are cancelled.
+    delay_epoch: u64,
     /// The value of `FileAccess::written_rows` once the running flush has written all its rows.
     rows_after_flush: u64,
     pub(super) commits: u64,
@@ -62,6 +62,12 @@ impl State {
         self.active.written_bytes >= FLUSH_BYTES
             || self.active.rows >= self.flush_rows
             || self.requested_commits > self.durable_commits
+    }
+
+    /// Lets the delayed commits proceed, because the backlog has shrunk. The caller wakes them.
+    pub(super) const fn cancel_delays(&mut self) {
+        self.delay_epoch += 1;
+        self.delayed_until = None;
     }
 
     /// Returns the fraction of a full buffer that changes of this size take.
@@ -98,7 +104,7 @@ impl Database {
         Ok(())
     }
 
-    /// Waits for as long as the [backlog](super::pacing) requires, or until the next flush starts.
+    /// Waits for as long as the [backlog](super::pacing) requires, or until a flush starts or ends.
     fn delay_commit(&self, changes: &Buffer) {
         let mut state = self.state.lock();
         let size = state.fraction(changes.written_bytes, changes.rows.size());
@@ -110,8 +116,8 @@ impl Database {
         let now = Instant::now();
         let deadline = state.delayed_until.map_or(now, |until| until.max(now)) + delay;
         state.delayed_until = Some(deadline);
-        let flushes = state.flushes;
-        let must_wait = |state: &mut State| state.flushes == flushes && state.failure.is_none();
+        let epoch = state.delay_epoch;
+        let must_wait = |state: &mut State| state.delay_epoch == epoch && state.failure.is_none();
         self.progress.wait_while_until(&mut state, must_wait, deadline);
     }
 
@@ -130,8 +136,7 @@ impl Database {
     pub(super) fn start_flush(&self, state: &mut State) -> Vec<Buffer> {
         assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
         state.flushing = mem::take(&mut state.active);
-        state.flushes += 1;
-        state.delayed_until = None;
+        state.cancel_delays();
         let written_rows = self.access.written_rows.load(Ordering::Relaxed);
         state.rows_after_flush = written_rows + state.flushing.rows as u64;
         state.flushing.by_group.values().cloned().collect()

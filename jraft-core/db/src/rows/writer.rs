@@ -205,6 +205,7 @@ impl Writer {
         // These two are dropped after the lock is released, because that can take long.
         let _old_buffers = mem::take(&mut state.flushing);
         let old_view = state.file.replace(view);
+        state.cancel_delays();
         drop(state);
         self.database.progress.notify_all();
 
