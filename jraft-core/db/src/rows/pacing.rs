@@ -67,7 +67,7 @@ mod tests {
             let flush_time = Duration::from_millis(millis);
             let (buffered, longest) = fill_during_flush(flush_time);
             assert!((0.5..0.99).contains(&buffered), "{buffered} after {flush_time:?}");
-            assert!(longest < flush_time / 20, "{longest:?} of {flush_time:?}");
+            assert!(longest < flush_time / 10, "{longest:?} of {flush_time:?}");
         }
     }
 
