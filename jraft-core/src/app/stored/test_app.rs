@@ -25,8 +25,8 @@ const DATABASE_FAILED: &str = "the database of the test has failed";
 
 /// A [`StoredApp`] on its real store, without a node, for unit tests.
 ///
-/// Create one with `jraft_db::test_app`. Each command takes the same path as in a group: it is
-/// encoded, evaluated and rolled back, and then its writes are replayed. The limits are the
+/// Create one with `jraft_db::test_app`. Each command takes the same path as on a leader: it is
+/// encoded and evaluated, and then its recorded writes are committed. The limits are the
 /// defaults of the options. The group time starts at 2030-01-01 00:00:00 UTC, and changes only in
 /// [`advance`](Self::advance). SQL's random numbers are the same in each run.
 ///
