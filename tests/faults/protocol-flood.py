@@ -15,7 +15,6 @@ import itertools
 import json
 import pathlib
 import random
-import re
 import resource
 import selectors
 import socket
@@ -132,13 +131,8 @@ def flood(port, inputs, args):
             key.fileobj.close()
 
 
-def peak_mib(process):
-    status = pathlib.Path(f"/proc/{process.pid}/status").read_text()
-    return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) // 1024
-
-
 def roles(servers):
-    return [re.findall(r" role changed from .* to (\w+)", servers.log(index)) for index in range(3)]
+    return [servers.roles(index) for index in range(3)]
 
 
 def check(name, inputs, servers, directory, args):
@@ -151,14 +145,14 @@ def check(name, inputs, servers, directory, args):
     roles_before = roles(servers)
     leader = [history[-1:] for history in roles_before].index(["leader"])
     servers.stop((leader + 1) % 3)
-    peak_before = peak_mib(servers[leader])
+    peak_before = servers.peak_mib(leader)
 
     with subprocess.Popen([*load, str(args.seconds)], stdout=subprocess.PIPE) as client:
         flood(args.first_port + leader, inputs, args)
         writes = json.load(client.stdout)
-    growth = peak_mib(servers[leader]) - peak_before
+    growth = servers.peak_mib(leader) - peak_before
     is_stable = roles(servers) == roles_before
-    print(f"{name:13} {growth:4} MiB, {writes['acked']:5} writes, longest pause {writes['longest_gap_ms']:4} ms, "
+    print(f"{name:13} {growth:4.0f} MiB, {writes['acked']:5} writes, longest pause {writes['longest_gap_ms']:4} ms, "
           f"{'no' if is_stable else 'A'} role changed", flush=True)
     return is_stable and writes["acked"] > 0 and (name == "bolt" or growth <= MAX_GROWTH_MIB)
 

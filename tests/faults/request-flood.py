@@ -119,14 +119,12 @@ async def flood_members(group, indexes, connections, started):
 
 
 def peak_mib(group):
-    texts = [pathlib.Path(f"/proc/{server.pid}/status").read_text() for server in group.servers.values()]
-    return [int(re.search(r"VmHWM:\s*(\d+)", text)[1]) / 1024 for text in texts]
+    return [group.servers.peak_mib(name) for name in group.servers]
 
 
 def roles(group):
     """Returns the roles that each member has had so far."""
-    logs = [group.servers.log(index) for index in range(3)]
-    return [re.findall(r" role changed from .* to (\w+)", log) for log in logs]
+    return [group.servers.roles(index) for index in range(3)]
 
 
 def run_load(group, seconds):

@@ -3,6 +3,7 @@
 import collections.abc
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -74,6 +75,15 @@ class Processes(collections.abc.Mapping):
         stat = pathlib.Path(f"/proc/{self[name].pid}/stat").read_text()
         user_ticks, system_ticks = stat.rpartition(")")[2].split()[11:13]
         return (int(user_ticks) + int(system_ticks)) / os.sysconf("SC_CLK_TCK")
+
+    def peak_mib(self, name):
+        """Returns the most resident memory that a process has had so far. Needs Linux."""
+        status = pathlib.Path(f"/proc/{self[name].pid}/status").read_text()
+        return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) / 1024
+
+    def roles(self, name):
+        """Returns the Raft roles that the runs with this name have logged, oldest first."""
+        return re.findall(r" role changed from .* to (\w+)", self.log(name))
 
     def log_file(self, name):
         return self._log_dir / f"{self._log_prefix}{name}.log"

@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 
 use crate::Member;
 
+/// Returns the value of the option `name`, which follows it after a space or `=`.
 pub fn argument(name: &str) -> Option<String> {
-    let arguments =
-        std::env::args().flat_map(|it| it.split('=').map(str::to_owned).collect::<Vec<_>>());
-    arguments.skip_while(|argument| argument != name).nth(1)
+    let arguments: Vec<String> = std::env::args().collect();
+    let mut words = arguments.iter().flat_map(|argument| argument.split('='));
+    words.find(|word| *word == name)?;
+    words.next().map(str::to_owned)
 }
 
 pub fn is_supported(load: &Value) -> bool {
@@ -25,7 +27,9 @@ pub async fn generate(member: &Arc<Member>, load: &Value) -> Value {
     let start = Instant::now() + Duration::from_millis(warmup_ms);
     let end = start + Duration::from_millis(measure_ms);
     let call_repeatedly = |caller, member: Arc<Member>| async move {
-        let (mut acknowledged, mut measured, mut latencies) = (0, 0, Vec::new());
+        let mut acknowledged = 0;
+        let mut measured = 0;
+        let mut latencies = Vec::new();
         let mut sent_at = Instant::now();
         while sent_at < end {
             crate::increment(&member).await;
@@ -40,11 +44,16 @@ pub async fn generate(member: &Arc<Member>, load: &Value) -> Value {
         (acknowledged, measured, latencies)
     };
     let spawn = |caller| tokio::spawn(call_repeatedly(caller, Arc::clone(member)));
-    let (mut acknowledged, mut measured, mut latencies) = (0_u64, 0, BTreeMap::<u64, u64>::new());
+    let mut acknowledged = 0_u64;
+    let mut measured = 0;
+    let mut latencies = BTreeMap::<u64, u64>::new();
     for caller in (0..callers).map(spawn).collect::<Vec<_>>() {
-        let result = caller.await.unwrap();
-        (acknowledged, measured) = (acknowledged + result.0, measured + result.1);
-        result.2.into_iter().for_each(|micros| *latencies.entry(micros).or_default() += 1);
+        let (caller_acknowledged, caller_measured, caller_latencies) = caller.await.unwrap();
+        acknowledged += caller_acknowledged;
+        measured += caller_measured;
+        for micros in caller_latencies {
+            *latencies.entry(micros).or_default() += 1;
+        }
     }
     json!({
         "acknowledged": acknowledged,
