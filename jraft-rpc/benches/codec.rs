@@ -11,10 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_rpc::Net;
-use jraft_rpc::TcpNet;
 use jraft_rpc::bolt::{Accepts, Class, Frame};
 use jraft_rpc::convert::{decode_request, encode_batch, encode_request};
+use jraft_rpc::{Net, TcpNet};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{LogEntry, RuntimeOptions};

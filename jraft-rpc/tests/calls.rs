@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use crate::support::*;
-use jraft_rpc::Net;
-use jraft_rpc::TcpNet;
 use jraft_rpc::internal::PipeNet;
+use jraft_rpc::{Net, TcpNet};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{RaftError, RuntimeOptions, Status, Term};

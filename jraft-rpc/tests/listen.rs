@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use crate::support::*;
-use jraft_rpc::Net;
-use jraft_rpc::TcpNet;
+use jraft_rpc::{Net, TcpNet};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, RuntimeOptions};

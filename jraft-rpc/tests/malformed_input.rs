@@ -11,11 +11,10 @@ use std::sync::atomic::Ordering;
 
 use crate::support::*;
 use bytes::Bytes;
-use jraft_rpc::Net;
-use jraft_rpc::TcpNet;
 use jraft_rpc::bolt::{Class, Frame, RequestFrame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::{decode_request, encode_request};
 use jraft_rpc::internal::PipeNet;
+use jraft_rpc::{Net, TcpNet};
 use jraft_spi::RuntimeOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;

@@ -9,9 +9,8 @@ use std::time::{Duration, SystemTime};
 use jraft_core::env::{BoxFuture, Clock, Env, MonoTime, SeededRng};
 use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_example::real_time;
-use jraft_rpc::Net;
-use jraft_rpc::TcpNet;
 use jraft_rpc::internal::PipeNet;
+use jraft_rpc::{Net, TcpNet};
 use jraft_test_support::{pace_clock, tokio_env};
 use tokio::sync::oneshot;
 

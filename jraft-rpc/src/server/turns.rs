@@ -91,3 +91,28 @@ impl Connection {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_in_one_queue_delay_another_by_only_one_turn() {
+        let turns = Turns::new();
+        let order = &RefCell::new(Vec::new());
+        let turn =
+            |queue, name| turns.poll_in_turn(queue, async move { order.borrow_mut().push(name) });
+        let bulk = Some(&turns.bulk_queue);
+        let running_turn = turns.count.lock().await;
+        let _results = tokio::join!(
+            turn(bulk, "bulk"),
+            turn(bulk, "bulk"),
+            turn(bulk, "bulk"),
+            turn(None, "light"),
+            async { drop(running_turn) },
+        );
+        assert_eq!(*order.borrow(), ["bulk", "light", "bulk", "bulk"]);
+    }
+}

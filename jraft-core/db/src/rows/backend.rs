@@ -12,14 +12,15 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{io, iter};
+use std::{io, iter, thread};
 
 use jraft_core::store::is_transient_error;
 use parking_lot::{Mutex, RwLock};
 use redb::BackendError;
+
+use super::fsync::FsyncWorker;
 
 const PAGE_BYTES: usize = 4096;
 const CHECKSUM_BYTES: usize = 4;
@@ -41,56 +42,22 @@ pub(super) struct Backend {
     /// pages to be durable.
     pending_header: Mutex<Option<Vec<u8>>>,
     has_unsynced_pages: AtomicBool,
-    writeback: Mutex<Writeback>,
-}
-
-/// The fsync that runs while further pages are written.
-#[derive(Debug, Default)]
-struct Writeback {
-    thread: Option<JoinHandle<io::Result<()>>>,
-    /// The size of the pages that were written since it started.
-    later_bytes: usize,
-    /// A later fsync can succeed although data was lost, so a failure is final.
-    failure: Option<String>,
-}
-
-impl Writeback {
-    fn add(&mut self, file: &Arc<File>, bytes: usize) -> io::Result<()> {
-        self.later_bytes += bytes;
-        if self.later_bytes < WRITEBACK_BYTES {
-            return Ok(());
-        }
-        self.wait()?;
-        let file = Arc::clone(file);
-        let builder = thread::Builder::new().name("jraft-rows-sync".to_owned());
-        // Without a thread, the next fsync persists these pages.
-        self.thread = builder.spawn(move || file.sync_data()).ok();
-        Ok(())
-    }
-
-    /// Must precede each other fsync, because only one of them would report an error.
-    fn wait(&mut self) -> io::Result<()> {
-        self.later_bytes = 0;
-        if let Some(thread) = self.thread.take()
-            && let Err(error) = thread.join().expect("an fsync does not panic")
-        {
-            self.failure = Some(error.to_string());
-        }
-        self.failure.clone().map_or(Ok(()), |message| Err(io::Error::other(message)))
-    }
+    /// The size of the pages that were written since the last fsync started.
+    bytes_since_fsync: AtomicUsize,
+    fsync: FsyncWorker,
 }
 
 impl Backend {
-    pub(super) fn new(file: Arc<File>, access: Arc<FileAccess>) -> Self {
-        // A previous process may have left some.
-        let has_unsynced_pages = AtomicBool::new(true);
-        Self {
-            file,
+    pub(super) fn new(file: Arc<File>, access: Arc<FileAccess>) -> io::Result<Self> {
+        Ok(Self {
+            file: Arc::clone(&file),
             access,
             pending_header: Mutex::default(),
-            has_unsynced_pages,
-            writeback: Mutex::default(),
-        }
+            // A previous process may have left some.
+            has_unsynced_pages: AtomicBool::new(true),
+            bytes_since_fsync: AtomicUsize::new(0),
+            fsync: FsyncWorker::spawn(move || file.sync_data())?,
+        })
     }
 
     fn read_header(&self) -> io::Result<Vec<u8>> {
@@ -124,7 +91,12 @@ impl Backend {
         })?;
         self.has_unsynced_pages.store(true, Ordering::Relaxed);
         self.access.written_bytes.fetch_add(pages.len() as u64, Ordering::Relaxed);
-        self.writeback.lock().add(&self.file, pages.len())
+        let earlier_bytes = self.bytes_since_fsync.fetch_add(pages.len(), Ordering::Relaxed);
+        if earlier_bytes + pages.len() >= WRITEBACK_BYTES {
+            self.bytes_since_fsync.store(0, Ordering::Relaxed);
+            self.fsync.start();
+        }
+        Ok(())
     }
 }
 
@@ -152,19 +124,18 @@ impl redb::StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        let mut writeback = self.writeback.lock();
-        writeback.wait()?;
+        self.bytes_since_fsync.store(0, Ordering::Relaxed);
         let pending_header = self.pending_header.lock().take();
         if let Some(mut sector) = pending_header {
-            if self.has_unsynced_pages.swap(false, Ordering::Relaxed) {
-                self.file.sync_data()?;
+            if self.has_unsynced_pages.load(Ordering::Relaxed) {
+                self.fsync.sync()?;
+                self.has_unsynced_pages.store(false, Ordering::Relaxed);
             }
             let checksum = checksums(0, &sector);
             sector.extend(checksum);
             self.access.write(|| self.file.write_all_at(&sector, page_position(0)))?;
         }
-        // An fsync is never retried: a second one can succeed although data was lost.
-        Ok(self.file.sync_data()?)
+        Ok(self.fsync.sync()?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
@@ -237,8 +208,8 @@ pub(super) struct FileAccess {
     /// The size of all pages that were written, and of all files that were replaced. Its increase
     /// during the life of a view estimates the space that the view holds.
     pub(super) written_bytes: AtomicU64,
-    /// The number of all rows that were written or deleted. It shows the progress of a flush.
-    pub(super) written_rows: AtomicU64,
+    /// The number of rows that the running flush has written or deleted.
+    pub(super) flushed_rows: AtomicU64,
 }
 
 impl FileAccess {
@@ -286,7 +257,7 @@ mod tests {
     use super::*;
 
     fn open(file: &Arc<File>) -> Backend {
-        Backend::new(Arc::clone(file), Arc::default())
+        Backend::new(Arc::clone(file), Arc::default()).unwrap()
     }
 
     #[test]
@@ -325,8 +296,10 @@ mod tests {
     #[test]
     fn header_is_not_written_after_background_fsync_has_failed() {
         let file = Arc::new(tempfile::tempfile().unwrap());
-        let backend = open(&file);
-        backend.writeback.lock().thread = Some(thread::spawn(|| Err(io::Error::other("lost"))));
+        let mut first_result = Some(Err(io::Error::other("lost")));
+        let fsync = FsyncWorker::spawn(move || first_result.take().unwrap_or(Ok(()))).unwrap();
+        let backend = Backend { fsync, ..open(&file) };
+        backend.fsync.start();
         for _ in 0..2 {
             backend.write(0, b"header").unwrap();
             assert!(backend.sync_data().is_err());

@@ -48,8 +48,6 @@ pub(super) struct State {
     delayed_until: Option<Instant>,
     /// Increases when all delays are cancelled.
     delay_epoch: u64,
-    /// The value of `FileAccess::written_rows` once the running flush has written all its rows.
-    rows_after_flush: u64,
     pub(super) commits: u64,
     pub(super) durable_commits: u64,
     /// A call of `sync` waits for this many commits.
@@ -123,8 +121,8 @@ impl Database {
 
     fn backlog(&self, state: &State) -> Backlog {
         let State { active, flushing, .. } = state;
-        let written_rows = self.access.written_rows.load(Ordering::Relaxed);
-        let unwritten_rows = state.rows_after_flush.saturating_sub(written_rows);
+        let flushed_rows = self.access.flushed_rows.load(Ordering::Relaxed);
+        let unwritten_rows = (flushing.rows as u64).saturating_sub(flushed_rows);
         let flush_size = state.fraction(flushing.written_bytes, flushing.rows);
         Backlog {
             buffered: state.fraction(active.written_bytes, active.rows),
@@ -137,8 +135,7 @@ impl Database {
         assert!(state.flushing.by_group.is_empty(), "the previous flush has been published");
         state.flushing = mem::take(&mut state.active);
         state.cancel_delays();
-        let written_rows = self.access.written_rows.load(Ordering::Relaxed);
-        state.rows_after_flush = written_rows + state.flushing.rows as u64;
+        self.access.flushed_rows.store(0, Ordering::Relaxed);
         state.flushing.by_group.values().cloned().collect()
     }
 

@@ -52,7 +52,7 @@ impl RowFile {
         with_redb(|| {
             let redb = redb::Builder::new()
                 .set_cache_size(usize::try_from(cache_bytes).unwrap_or(usize::MAX))
-                .create_with_backend(Backend::new(file, Arc::clone(&access)))?;
+                .create_with_backend(Backend::new(file, Arc::clone(&access))?)?;
             let sizes = match redb.begin_read()?.open_table(SIZES) {
                 Err(redb::TableError::TableDoesNotExist(_)) => None,
                 table => table?.get(())?.map(|sizes| sizes.value()),
@@ -76,7 +76,7 @@ impl RowFile {
             let mut table = transaction.open_table(ROWS)?;
             for buffer in changes {
                 let SizeChange { added, removed } =
-                    apply(&mut table, buffer, &self.access.written_rows)?;
+                    apply(&mut table, buffer, &self.access.flushed_rows)?;
                 self.live_bytes = (self.live_bytes + added).saturating_sub(removed);
             }
             drop(table);
@@ -110,7 +110,7 @@ struct SizeChange {
 fn apply(
     table: &mut redb::Table<'_, Slice, Slice>,
     changes: &Buffer,
-    written_rows: &AtomicU64,
+    flushed_rows: &AtomicU64,
 ) -> redb::Result<SizeChange> {
     let mut added = 0;
     let mut removed = 0;
@@ -127,7 +127,7 @@ fn apply(
         };
         removed += old.map_or(0, |old| row_size(key, old.value()));
         added += value.as_ref().map_or(0, |value| row_size(key, value));
-        written_rows.fetch_add(1, Ordering::Relaxed);
+        flushed_rows.fetch_add(1, Ordering::Relaxed);
     }
     Ok(SizeChange { added, removed })
 }

@@ -56,6 +56,7 @@ mod buffer;
 mod change;
 mod database;
 mod file;
+mod fsync;
 mod interrupt;
 mod pacing;
 #[cfg(test)]

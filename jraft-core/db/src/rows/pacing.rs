@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn flush_of_any_speed_ends_with_next_one_due_and_room_left() {
+    fn flush_of_up_to_eight_seconds_ends_with_next_one_due_and_room_left() {
         for millis in [100, 1000, 3000, 8000] {
             let flush_time = Duration::from_millis(millis);
             let (buffered, longest) = fill_during_flush(flush_time);

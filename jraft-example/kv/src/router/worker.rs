@@ -233,3 +233,32 @@ impl<O> Queued<O> {
         drop(self.reply.send((reply, self.charge)));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::{Account, Budget};
+
+    /// Returns how long a worker waits for `expected_len` operations, of which some have arrived.
+    async fn linger_time(expected_len: usize, arrived: usize) -> Duration {
+        let account = Account::new(&Budget::new(1 << 20), 1);
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let queue = Queue(sender);
+        let mut backlog = Backlog { receiver, waiting: VecDeque::new(), timeout: Duration::MAX };
+        for _ in 0..arrived {
+            drop(queue.push((), account.charge(1)));
+        }
+        let start = tokio::time::Instant::now();
+        backlog.linger(expected_len).await;
+        assert_eq!(backlog.next_batch(MAX_BATCH_LEN).await.unwrap().len(), arrived);
+        start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn worker_waits_only_for_a_short_batch_of_many_clients() {
+        assert_eq!(linger_time(20, 19).await, LINGER_TIME);
+        assert_eq!(linger_time(20, 20).await, Duration::ZERO, "all have arrived");
+        assert_eq!(linger_time(MIN_LINGER_LEN - 1, 1).await, Duration::ZERO, "few clients");
+        assert_eq!(linger_time(500, MAX_LINGER_LEN).await, Duration::ZERO, "a long batch");
+    }
+}

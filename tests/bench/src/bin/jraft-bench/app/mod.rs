@@ -57,22 +57,8 @@ pub(crate) struct AppArgs {
     /// After the last case, kill the member with the most leaders, and measure the failover
     #[arg(long, requires = "groups")]
     kill: bool,
-    /// Keep jraft's logs and snapshots in memory. The members still communicate over TCP
-    #[arg(long)]
-    memory: bool,
-    /// Number of event loops in each of jraft's processes
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
-    loops: u16,
-    /// Check that groups are isolated: flood one more group with commands of 1 MiB, and fail if
-    /// that causes an election in the others
-    #[arg(long, conflicts_with = "memory")]
-    flood: bool,
-    /// Keep the state in SQLite, where each write inserts a row. Needs the Cargo feature `sqlite`
-    #[arg(long, conflicts_with = "memory")]
-    sqlite: bool,
-    /// Add this many milliseconds to each round trip between jraft's members
-    #[arg(long, value_name = "MS")]
-    round_trip_ms: Option<u64>,
+    #[command(flatten)]
+    setup: worker::Setup,
     /// Also measure another worker program in each round; may be repeated. COMMAND is split at
     /// spaces
     #[arg(long, value_name = "NAME=COMMAND")]
@@ -141,11 +127,7 @@ pub(crate) async fn run(args: &AppArgs) -> Result<ExitCode> {
 
 async fn run_rounds(args: &AppArgs) -> Result<(Vec<Row>, Vec<Footprint>)> {
     let mut arguments = args.settings.to_arguments();
-    arguments.push(format!("--loops={}", args.loops));
-    arguments.extend(args.memory.then(|| "--memory".to_owned()));
-    arguments.extend(args.flood.then(|| "--flood".to_owned()));
-    arguments.extend(args.sqlite.then(|| "--sqlite".to_owned()));
-    arguments.extend(args.round_trip_ms.map(|ms| format!("--round-trip-ms={ms}")));
+    arguments.extend(args.setup.to_arguments());
     let programs = [&[Program::jraft(arguments)?], &args.compare[..]].concat();
     let cases: Vec<_> = args.cases.iter().flat_map(|cases| &cases.0).collect();
     let steps = u64::from(args.rounds) * (programs.len() * cases.len()) as u64;

@@ -50,14 +50,24 @@ pub(crate) struct WorkerArgs {
     /// Number of groups
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     groups: u32,
-    /// Do not use the data directory
+    #[command(flatten)]
+    setup: Setup,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+// The flags that `app` passes on to its workers. A doc comment would replace the text of `--help`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Setup {
+    /// Keep jraft's logs and snapshots in memory. The members still communicate over TCP
     #[arg(long)]
     memory: bool,
-    /// Number of event loops
-    #[arg(long, default_value_t = 1)]
-    loops: usize,
-    /// During each load, also flood one more group with commands of 1 MiB
-    #[arg(long)]
+    /// Number of event loops in each of jraft's processes
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
+    loops: u16,
+    /// Check that groups are isolated: flood one more group with commands of 1 MiB, and fail if
+    /// that causes an election in the others
+    #[arg(long, conflicts_with = "memory")]
     flood: bool,
     /// Keep the state in SQLite, where each write inserts a row. Needs the Cargo feature `sqlite`
     #[arg(long, conflicts_with = "memory")]
@@ -65,8 +75,17 @@ pub(crate) struct WorkerArgs {
     /// Add this many milliseconds to each round trip between jraft's members
     #[arg(long, value_name = "MS")]
     round_trip_ms: Option<u64>,
-    #[command(flatten)]
-    settings: Settings,
+}
+
+impl Setup {
+    pub(super) fn to_arguments(&self) -> Vec<String> {
+        let mut arguments = vec![format!("--loops={}", self.loops)];
+        arguments.extend(self.memory.then(|| "--memory".to_owned()));
+        arguments.extend(self.flood.then(|| "--flood".to_owned()));
+        arguments.extend(self.sqlite.then(|| "--sqlite".to_owned()));
+        arguments.extend(self.round_trip_ms.map(|ms| format!("--round-trip-ms={ms}")));
+        arguments
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -128,15 +147,15 @@ impl Target {
 /// thread of tokio.
 pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
     let options = args.settings.apply_to(NodeOptions::default())?.runtime;
-    let mut runtime = Runtime::builder().options(options).loops(args.loops);
-    if let (Some(ms), Some(_member)) = (args.round_trip_ms, &args.me) {
+    let mut runtime = Runtime::builder().options(options).loops(args.setup.loops.into());
+    if let (Some(ms), Some(_member)) = (args.setup.round_trip_ms, &args.me) {
         runtime = runtime.transport(Arc::new(DelayedNet(Duration::from_millis(ms))));
     }
     let runtime = runtime.build()?;
     let (mut services, mut targets, mut flood) = (Vec::new(), Vec::new(), None);
     if let (Some(me), Some(data)) = (&args.me, &args.data) {
         (targets, services) = start_groups(args, &runtime, me, data).await?.into_iter().unzip();
-        if args.flood {
+        if args.setup.flood {
             let builder = RaftGroupService::builder("flood", me).initial_conf(args.peers.as_str());
             flood = Some(Flood::start(builder.runtime(&runtime).data_dir(data)).await?);
         }
@@ -179,12 +198,12 @@ async fn start_groups(
             .initial_conf(args.peers.as_str())
             .runtime(runtime)
             .options(options.clone());
-        let builder = if args.memory {
+        let builder = if args.setup.memory {
             builder.log_engine(&memory_log).snapshot_storage(MemorySnapshotStorage::new())
         } else {
             builder.data_dir(data)
         };
-        match args.sqlite {
+        match args.setup.sqlite {
             true => start_on_sqlite(builder).boxed_local(),
             false => start_in_memory(builder).boxed_local(),
         }
