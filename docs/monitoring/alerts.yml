@@ -36,8 +36,8 @@ groups:
     for: 2m  # a deposed leader may take a moment to step down
     labels: {severity: page}
     annotations:
-      summary: "{{ $value }} clusters named {{ $labels.group }} each have a leader and accept writes independently."
-      description: "Stop the clients of one cluster. See the entry for JraftSplitBrain in docs/operations.md."
+      summary: "{{ $value }} groups named {{ $labels.group }} each have a leader and accept writes independently."
+      description: "Stop the clients of one side. See the entry for JraftSplitBrain in docs/operations.md."
 
   - alert: JraftStateDiverged
     expr: jraft_state_diverged == 1

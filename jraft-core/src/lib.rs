@@ -161,7 +161,7 @@ pub use jraft_spi::env;
 pub mod members {
     #[doc(inline)]
     pub use jraft_spi::{
-        Ballot, ClusterId, ConfigurationChange, ConfigurationEntry, ConfigurationError, Endpoint,
+        Ballot, ConfigurationChange, ConfigurationEntry, ConfigurationError, Endpoint, HistoryId,
         NodeId, ParseError,
     };
 }

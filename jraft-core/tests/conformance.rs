@@ -160,7 +160,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
         needs_all_votes: false,
         initial_conf: None,
         voter_incarnation: None,
-        cluster_id: Default::default(),
+        history_id: Default::default(),
     })
 }
 

@@ -1,7 +1,7 @@
 //! Readiness, the failure tolerance and `jraft-admin status` agree on which members are healthy.
 
 use jraft_core::admin::CliService;
-use jraft_core::admin::health::{ClusterHealth, Inventory};
+use jraft_core::admin::health::{Inventory, InventoryHealth};
 use jraft_core::status::ReplicationState;
 
 use crate::support::cluster::Cluster;
@@ -35,7 +35,7 @@ impl Signals {
         let cli = CliService::new(&cluster.runtime);
         let seeds = PEERS.map(|peer| peer.parse().unwrap());
         let inventory = cli.discover(Inventory::default(), &seeds, TEST_TIMEOUT).await;
-        let health = ClusterHealth::new(&inventory, cluster.runtime.env().clock.now(), None);
+        let health = InventoryHealth::new(&inventory, cluster.runtime.env().clock.now(), None);
         let reports = [0, 1, 2].map(|i| cluster.node(i).report());
         Self {
             ready: reports.each_ref().map(|report| report.is_ready()),

@@ -207,14 +207,14 @@ fn old_disk_or_backup_without_later_entries_joins() {
 /// The two groups ran the same number of commands, so their backups end at the same index and term.
 #[test]
 fn backup_of_other_group_on_one_member_is_rejected() {
-    for (other_name, has_cluster_ids) in [("sum", true), ("sum", false), ("other", false)] {
+    for (other_name, has_history_ids) in [("sum", true), ("sum", false), ("other", false)] {
         in_virtual_time(async {
             let mut site = Site { group: other_name, ..Site::new() };
             let foreign_backup = site.run_and_back_up("foreign", None, 7).await;
             site.group = "sum";
             let backup = site.run_and_back_up("old", None, 1).await;
-            if !has_cluster_ids {
-                [&foreign_backup, &backup].into_iter().for_each(|path| remove_cluster_id(path));
+            if !has_history_ids {
+                [&foreign_backup, &backup].into_iter().for_each(|path| remove_history_id(path));
             }
             let mut services = site.start_first(2, "restored", Some(&backup)).await;
             services.push(site.start("wrong", 2, Some(&foreign_backup)).await);
@@ -231,13 +231,13 @@ fn backup_of_other_group_on_one_member_is_rejected() {
 }
 
 /// Makes a backup look as if SOFAJRaft had written it.
-fn remove_cluster_id(backup: &Path) {
+fn remove_history_id(backup: &Path) {
     let path = backup.join(TABLE_NAME);
     let bytes = std::fs::read(&path).unwrap();
     // The file holds the message's name and the message, each preceded by its length.
     let table_offset = 4 + usize::from(bytes[3]) + 4;
     let mut table = SnapshotTable::decode(&bytes[table_offset..]).unwrap();
-    (table.last.cluster_id, table.group) = Default::default();
+    (table.last.history_id, table.group) = Default::default();
     let table = table.encode();
     let len = u32::try_from(table.len()).unwrap().to_be_bytes();
     std::fs::write(path, [&bytes[..table_offset - 4], &len, &table].concat()).unwrap();
@@ -292,7 +292,7 @@ fn disks_and_backups_of_other_restores_are_rejected() {
         {
             site.replace_last(&mut services, disks, backup).await;
             assert_eq!(totals(&services).await, [Some(111), Some(111), None], "{disks}");
-            assert_rejected(&services[2], "cluster ID mismatch");
+            assert_rejected(&services[2], "history ID mismatch");
         }
         stop(services).await;
         // In the other direction, the ancestor's leader must not overwrite a descendant.
@@ -300,14 +300,14 @@ fn disks_and_backups_of_other_restores_are_rejected() {
         for disks in ["child", "grandchild"] {
             site.replace_last(&mut services, disks, None).await;
             assert_eq!(totals(&services).await, [Some(3), Some(3), None], "{disks}");
-            assert_rejected(&services[2], "cluster ID mismatch");
+            assert_rejected(&services[2], "history ID mismatch");
         }
     });
 }
 
 /// The backup is a copy of the snapshot that an earlier restore has put into a data directory.
 #[test]
-fn restored_snapshot_keeps_its_cluster_id() {
+fn restored_snapshot_keeps_its_history_id() {
     in_virtual_time(async {
         let site = Site::new();
         let backup = site.run_and_back_up("old", None, 1).await;

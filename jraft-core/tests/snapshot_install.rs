@@ -98,7 +98,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
     };
     let kind = if text.is_some() { AppendKind::Entries } else { AppendKind::Heartbeat };
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "scripted".parse().unwrap(),
         server: leader.parse().unwrap(),
         peer: PEERS[1].parse().unwrap(),

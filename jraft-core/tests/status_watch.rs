@@ -41,7 +41,7 @@ const REAL_VOTE: bool = false;
 /// Returns a RequestVote request from `b`, whose log is empty, to `a`.
 fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "test".try_into().unwrap(),
         server: peer("b:1"),
         peer: peer("a:1"),
@@ -57,7 +57,7 @@ fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
 
 fn heartbeat(term: u64) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "test".try_into().unwrap(),
         server: peer("b:1"),
         peer: peer("a:1"),

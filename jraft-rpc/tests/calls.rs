@@ -52,7 +52,7 @@ fn raft_requests_round_trip() {
             assert_eq!(call(append(5, 0)).await, Ok(append_response(5)));
             assert_eq!(call(append(5, 3)).await, Ok(append_response(5)));
             let timeout_now = RaftRequest::TimeoutNow(TimeoutNowRequest {
-                cluster_id: Default::default(),
+                history_id: Default::default(),
                 cause: Default::default(),
                 group: "counter".parse().unwrap(),
                 server: "127.0.0.1:8081".parse().unwrap(),

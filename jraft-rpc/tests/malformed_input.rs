@@ -453,8 +453,8 @@ fn with_repeated_field(field: &[u8], count: usize) -> Bytes {
 
 #[test]
 fn lists_of_read_index_request_take_no_memory() {
-    let (read_context, cluster_id) = (&b"\x1a\x03abc"[..], &b"\xc8\x06\x01"[..]);
-    for field in [read_context, cluster_id] {
+    let (read_context, history_id) = (&b"\x1a\x03abc"[..], &b"\xc8\x06\x01"[..]);
+    for field in [read_context, history_id] {
         let content = with_repeated_field(field, 400_000);
         let decode = || drop(decode_request(Class::ReadIndexRequest, b"", &content).unwrap());
         let allocated = allocation_counter::measure(decode).bytes_total;

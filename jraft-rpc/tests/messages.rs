@@ -420,7 +420,7 @@ fn read_index_requests_round_trip() {
         server: "a:1".parse().unwrap(),
         peer: Some("b:2".parse().unwrap()),
         option: jraft_spi::ReadOnlyOption::LeaseBased,
-        cluster_id: jraft_spi::ClusterId::from_wire(&[u64::MAX, 3, 4, 5]),
+        history_id: jraft_spi::HistoryId::from_wire(&[u64::MAX, 3, 4, 5]),
         term: Term(6),
         incarnation: u64::MAX - 1,
     });

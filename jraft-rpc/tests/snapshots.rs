@@ -18,7 +18,7 @@ fn install_request() -> InstallSnapshotRequest {
     let conf = |text: &str| text.parse::<Configuration>().unwrap();
     InstallSnapshotRequest {
         is_reservation: false,
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "counter".parse().unwrap(),
         server: "a:1".parse().unwrap(),
         peer: "b:2::50".parse().unwrap(),

@@ -301,7 +301,7 @@ fn app_group_rejects_raw_proposals() {
 /// Encodes a batch that `node` sends to itself, with the encoded command `envelope`.
 fn forward_request(node: &jraft_core::Node, term: u64, envelope: &[u8]) -> UserMessage {
     let string = |bytes: &[u8]| [&(bytes.len() as u32).to_be_bytes()[..], bytes].concat();
-    // After the term: the cluster ID, the origin, the epoch and the sequence number.
+    // After the term: the history ID, the origin, the epoch and the sequence number.
     let header = [term, 0, 2, 1, 0].map(u64::to_be_bytes).concat();
     let (sender, number) = (string(node.id().to_string().as_bytes()), 1_u64.to_be_bytes());
     let age_ms = 0_u32.to_be_bytes();

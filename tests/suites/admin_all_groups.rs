@@ -144,7 +144,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
 
 #[test]
 #[ignore = "builds jraft-admin"]
-fn group_with_conflicting_cluster_ids_fails_instead_of_being_skipped() {
+fn group_with_conflicting_history_ids_fails_instead_of_being_skipped() {
     let world = World::with_tcp();
     let [a, b, new] = world.addresses();
     let processes = [(&a, &*a), (&b, &*b), (&new, "")]

@@ -158,7 +158,7 @@ fn append_request(group: &str, from: &str, to: &str, payloads: &[&'static [u8]])
         LogEntry::data(id, Bytes::from_static(data)).with_checksum()
     };
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: group.parse().unwrap(),
         server: from.parse().unwrap(),
         peer: to.parse().unwrap(),
@@ -177,7 +177,7 @@ fn append_request(group: &str, from: &str, to: &str, payloads: &[&'static [u8]])
 
 fn vote_request(group: &str, from: &str, to: &str) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: group.parse().unwrap(),
         server: from.parse().unwrap(),
         peer: to.parse().unwrap(),
@@ -346,7 +346,7 @@ fn rejects_requests_for_other_group_or_peer() {
         &peer_not_found(),
     );
     let timeout_now = RaftRequest::TimeoutNow(TimeoutNowRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         cause: Default::default(),
         group: "other".parse().unwrap(),
         server: outsider.parse().unwrap(),
@@ -474,7 +474,7 @@ fn append_first_entry() -> RaftRequest {
     let conf = jraft_core::members::ConfigurationEntry::new(LogId::NONE, conf, Default::default())
         .to_peers();
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "vec".parse().unwrap(),
         server: "127.0.0.1:18181".parse().unwrap(),
         peer: "127.0.0.1:18182".parse().unwrap(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_cluster::admin::ClusterStatus;
 use jraft_cluster::placement::Group;
 use jraft_core::admin::CliService;
-use jraft_core::admin::health::{ClusterHealth, Inventory, Listing};
+use jraft_core::admin::health::{Inventory, InventoryHealth, Listing};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Configuration, GroupId, PeerId, Runtime};
 use serde_json::json;
@@ -30,7 +30,7 @@ impl std::str::FromStr for GroupChoice {
     }
 }
 
-/// Runs commands against one group or all groups of a cluster.
+/// Runs commands against one group or all groups of some processes.
 pub(crate) struct Admin {
     pub(crate) cli: CliService,
     pub(crate) runtime: Runtime,
@@ -116,9 +116,9 @@ impl Admin {
     pub(crate) fn assess(
         &self,
         inventory: &Inventory,
-        previous: Option<&ClusterHealth>,
-    ) -> ClusterHealth {
-        ClusterHealth::new(inventory, self.runtime.env().clock.now(), previous)
+        previous: Option<&InventoryHealth>,
+    ) -> InventoryHealth {
+        InventoryHealth::new(inventory, self.runtime.env().clock.now(), previous)
     }
 
     pub(crate) fn is_in_peers(&self, process: &Endpoint) -> bool {
@@ -167,7 +167,7 @@ impl Admin {
         output
     }
 
-    /// Returns whether `process` is still part of the cluster. Any other is known only from the
+    /// Returns whether `process` is still in use. Any other is known only from the
     /// outdated configuration of a removed member.
     fn is_current(&self, inventory: &Inventory, process: &Endpoint) -> bool {
         self.is_in_peers(process) || inventory.has_member_at(process)

@@ -263,7 +263,7 @@ fn may_vote(node: &NodeReport) -> bool {
 /// Returns whether `node` is in the group of `best`, and may have acknowledged writes that `best`
 /// lacks.
 fn may_have_newer_writes(node: &NodeReport, best: &NodeStatus) -> bool {
-    !best.cluster_id.conflicts_with(node.status.cluster_id)
+    !best.history_id.conflicts_with(node.status.history_id)
         && (is_voter(best, &node.status.id)
             || node.is_sofajraft()
             || node.status.last_log > best.last_log)

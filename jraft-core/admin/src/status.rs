@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_core::PeerId;
 use jraft_core::admin::health::{
-    ClusterHealth, GroupHealth, Listing, MemberHealth, SharedProblem, UpgradeState,
+    GroupHealth, InventoryHealth, Listing, MemberHealth, SharedProblem, UpgradeState,
 };
 use jraft_core::members::Endpoint;
 use serde_json::json;
@@ -146,7 +146,7 @@ impl Admin {
     }
 }
 
-pub(crate) fn format_processes(health: &ClusterHealth) -> String {
+pub(crate) fn format_processes(health: &InventoryHealth) -> String {
     let versions = health.app_versions.filter(UpgradeState::is_relevant);
     let mut rows = vec![["PROCESS", "GROUPS", "LEADERS", "UNHEALTHY", ""].map(str::to_owned)];
     for process in &health.processes {

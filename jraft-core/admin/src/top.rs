@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use jraft_core::admin::health::{ClusterHealth, GroupHealth, MemberHealth, format_duration};
+use jraft_core::admin::health::{GroupHealth, InventoryHealth, MemberHealth, format_duration};
 use serde_json::json;
 
 use crate::admin::{Admin, endpoints};
@@ -44,8 +44,8 @@ impl Admin {
     /// Returns one screen of `top`, and the assessment from which the next one computes its rates.
     async fn sample(
         &self,
-        previous: Option<&ClusterHealth>,
-    ) -> Result<(Output, ClusterHealth), Failure> {
+        previous: Option<&InventoryHealth>,
+    ) -> Result<(Output, InventoryHealth), Failure> {
         let inventory = self.try_inventory(&[]).await;
         let health = self.assess(&inventory, previous);
         if let Some(status) = self.cluster_status().await? {
@@ -99,7 +99,7 @@ fn redraw(text: &str) -> bool {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok()
 }
 
-fn format_busiest(health: &ClusterHealth) -> String {
+fn format_busiest(health: &InventoryHealth) -> String {
     let rate = |rate: Option<f64>| or_dash(rate.map(|rate| format!("{rate:.0}")));
     let mut rows = vec![["GROUP", "LEADER", "COMMITS/S", "PROBLEMS"].map(str::to_owned)];
     for group in health.groups.iter().take(TOP_GROUPS) {

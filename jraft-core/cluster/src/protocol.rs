@@ -223,7 +223,7 @@ pub(crate) enum ReplicaState {
 pub(crate) struct ConfirmRemoval {
     pub(crate) group: GroupId,
     pub(crate) machine: Endpoint,
-    /// The cluster ID in the replica's log, and its last entry.
+    /// The history ID in the replica's log, and its last entry.
     pub(crate) history: u64,
     pub(crate) last_log: LogId,
     /// Whether the placement shows that the group has kept this log through several recoveries.

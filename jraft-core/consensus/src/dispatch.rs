@@ -222,9 +222,9 @@ impl NodeState {
         leadership.outbound.state_diverged_at = state_diverged_at;
         leadership.outbound.can_save_snapshot = can_save_snapshot;
 
-        // If a crash lost the entry with a new cluster ID, the next leader would generate another
+        // If a crash lost the entry with a new history ID, the next leader would generate another
         // ID, which a learner that has the entry would reject.
-        let fork = leadership.outbound.cluster_id.fork;
+        let fork = leadership.outbound.history_id.fork;
         let is_id_final = self.log.durable().max(self.log.committed()) > fork.index;
         for replicator in leadership.replicators.values_mut() {
             if is_id_final || !self.conf.is_learner(&replicator.peer) {

@@ -14,7 +14,7 @@ use jraft_spi::rpc::Replier;
 use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::storage::{RaftMeta, ReadLimit};
 use jraft_spi::{
-    ClusterId, Configuration, ConfigurationEntry, Endpoint, LogId, LogIndex, PeerId,
+    Configuration, ConfigurationEntry, Endpoint, HistoryId, LogId, LogIndex, PeerId,
     ReadOnlyOption, Status, Term,
 };
 use tokio::sync::oneshot;
@@ -167,8 +167,8 @@ pub enum Effect {
     SendSnapshot {
         /// Names the peer and identifies the transfer. Is returned with the response.
         sent: SentRequest,
-        /// The leader's cluster ID, for the InstallSnapshot request.
-        cluster_id: ClusterId,
+        /// The leader's history ID, for the InstallSnapshot request.
+        history_id: HistoryId,
         /// Whether to ask the peer for a download slot first. `false` for a peer that may run
         /// SOFAJRaft, which does not support reservations.
         reserves_slot: bool,

@@ -72,8 +72,8 @@
 //! - [`health`] handles full and stalled disks, and state machines that have *halted* because they
 //!   cannot apply an entry. It also decides whether a member is ready.
 //! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and
-//!   detects members of another cluster. The handlers of the core use two of its IDs: an
-//!   *incarnation* identifies a member's data, and a *cluster ID* the history of a group.
+//!   detects members of another history. The handlers of the core use two of its IDs: an
+//!   *incarnation* identifies a member's data, and a *history ID* the history of a group.
 //! - [`peer_reports`] adds application versions and a shared clock to heartbeats and votes.
 //!
 //! The remaining modules contain plain data. [`setup`] has the settings that the protocol derives

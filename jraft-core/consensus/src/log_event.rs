@@ -16,7 +16,7 @@ use super::election::trace::ElectionEvent;
 use super::health::PeerHealthSummary;
 use super::health::log_hash_check::HashMismatch;
 use super::reason::{Reason, error_suffix};
-use super::recovery::cluster_id::HistoryMismatch;
+use super::recovery::history_id::HistoryMismatch;
 use crate::node_status::{Halted, Role};
 
 /// An entry for the flight recorder and the log.
@@ -102,10 +102,10 @@ pub enum LogEvent {
     LogCorrupt(LogIndex),
     /// This node rejected a request from a node with an incompatible log history.
     #[error(
-        "cluster ID mismatch: rejected a request, because this node {1}. Keep both data \
+        "history ID mismatch: rejected a request, because this node {1}. Keep both data \
          directories until you have chosen one, and see \"Split brain\" in docs/operations.md"
     )]
-    ClusterIdMismatch(PeerId, HistoryMismatch),
+    HistoryIdMismatch(PeerId, HistoryMismatch),
     #[error("voter caught up after data loss, readmitting it to the quorum")]
     VoterReadmitted(PeerId),
     /// A quorum follows this leader, but too few members grant it the lease that it needs to serve
@@ -249,7 +249,7 @@ impl LogEvent {
                 ("error", error.as_ref().map_or_else(|| text("unexpected response"), text)),
             ],
             Self::DataLoss(peer)
-            | Self::ClusterIdMismatch(peer, _)
+            | Self::HistoryIdMismatch(peer, _)
             | Self::VoterReadmitted(peer) => {
                 vec![("peer", text(peer))]
             }

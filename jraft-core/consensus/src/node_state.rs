@@ -175,7 +175,7 @@ impl NodeState {
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);
-            self.update_cluster_version();
+            self.update_common_version();
         }
     }
 
@@ -430,7 +430,7 @@ impl NodeState {
         self.commit_range(from, upto, step);
 
         if commits_conf {
-            self.adopt_committed_cluster_id();
+            self.adopt_committed_history_id();
             self.clear_lost_data_if_readmitted(step);
             self.on_conf_committed(step);
         }

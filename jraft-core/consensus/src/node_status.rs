@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jraft_spi::{ClusterId, Configuration, GroupId, LogId, LogIndex, PeerId, Status, Term};
+use jraft_spi::{Configuration, GroupId, HistoryId, LogId, LogIndex, PeerId, Status, Term};
 use serde::{Deserialize, Serialize};
 
 /// The Raft role or lifecycle state of a node.
@@ -84,8 +84,8 @@ pub struct NodeStatus {
     /// The old members of a joint configuration, of whose voters the group also needs a majority.
     /// Empty unless a membership change is in progress.
     pub old_conf: Configuration,
-    /// The cluster ID stored in the log, which distinguishes groups with the same name.
-    pub cluster_id: ClusterId,
+    /// The history ID stored in the log, which distinguishes groups with the same name.
+    pub history_id: HistoryId,
     /// The minimum election priority that a member currently needs to campaign, or -1 if the
     /// configuration has no priorities.
     pub target_priority: i32,
@@ -129,7 +129,7 @@ impl NodeStatus {
             leader: None,
             conf: Configuration::default(),
             old_conf: Configuration::default(),
-            cluster_id: ClusterId::UNKNOWN,
+            history_id: HistoryId::UNKNOWN,
             target_priority: PeerId::PRIORITY_DISABLED,
             last_log: LogId::NONE,
             committed: LogIndex::ZERO,

@@ -14,13 +14,13 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
 
-use super::recovery::cluster_id::HistoryMismatch;
+use super::recovery::history_id::HistoryMismatch;
 use super::replication::batch::BatchError;
 use crate::node_status::Role;
 
-/// The error code for a request whose cluster ID differs from the receiver's. No other rejection of
+/// The error code for a request whose history ID differs from the receiver's. No other rejection of
 /// a vote request uses this code, so a candidate can recognize the mismatch.
-pub(super) const CLUSTER_ID_MISMATCH: RaftError = RaftError::ESTALE;
+pub(super) const HISTORY_ID_MISMATCH: RaftError = RaftError::ESTALE;
 
 /// Why a role changed, or why an operation failed.
 ///
@@ -169,8 +169,8 @@ pub enum Reason {
     CommittedConflict(LogDivergence),
     #[error("{0} is inactive because its log has diverged; see its log output")]
     LogDiverged(NodeId),
-    #[error("cluster ID mismatch: {0} {1}")]
-    ClusterIdMismatch(NodeId, HistoryMismatch),
+    #[error("history ID mismatch: {0} {1}")]
+    HistoryIdMismatch(NodeId, HistoryMismatch),
     #[error(
         "{node} was started with {own}, but according to its leader the group was started with \
          {leader}: start all members with the same method"
@@ -308,7 +308,7 @@ impl Reason {
             | Self::InvalidChange(_)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
             Self::ConditionFailed(_) => RaftError::ESTALE,
-            Self::ClusterIdMismatch(..) => CLUSTER_ID_MISMATCH,
+            Self::HistoryIdMismatch(..) => HISTORY_ID_MISMATCH,
             Self::HeldForOtherBackup | Self::HoldExpired => RaftError::EBUSY,
             Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress

@@ -36,7 +36,7 @@ pub mod storage;
 
 pub use cause::Cause;
 pub use conf::{
-    ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationError,
+    Configuration, ConfigurationChange, ConfigurationEntry, ConfigurationError, HistoryId,
 };
 pub use entity::{
     Ballot, Endpoint, EntryPeers, EntryType, GroupId, LogEntry, LogId, LogIndex, NodeId,

@@ -1,5 +1,4 @@
-//! What the processes of a cluster report about their groups. A single group is a cluster that has
-//! one group.
+//! What some processes report about their groups, whether they run one group or many.
 
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden from the documentation")]
 
@@ -17,7 +16,7 @@ pub(super) const SOFAJRAFT: &str = "SOFAJRaft";
 
 pub(super) const SPLIT_BRAIN_ADVICE: &str = "see \"Split brain\" in docs/operations.md";
 
-/// The nodes of all groups in a cluster, or of a selected one.
+/// The nodes of all groups on some processes, or of a selected one.
 #[derive(Clone, Debug, Default)]
 pub struct Inventory {
     /// The group to which the inventory is limited.
@@ -137,7 +136,7 @@ impl Group {
     /// Returns the node with the best knowledge of the group: the one with the highest term, and
     /// among those the leader, or else the one with the longest log. Nodes without a log come last.
     ///
-    /// Terms are not comparable across cluster IDs, so an ID that has a leader takes precedence.
+    /// Terms are not comparable across history IDs, so an ID that has a leader takes precedence.
     /// Call [`check_same_group`](Self::check_same_group) before relying on the result.
     #[expect(clippy::missing_panics_doc, reason = "`Inventory::add` creates groups with a node")]
     pub fn view(&self) -> &NodeReport {
@@ -145,7 +144,7 @@ impl Group {
             let status = &node.status;
             let has_leader = self.current_nodes().any(|other| {
                 other.status.is_leader()
-                    && !other.status.cluster_id.conflicts_with(status.cluster_id)
+                    && !other.status.history_id.conflicts_with(status.history_id)
             });
             // The term of a SOFAJRaft leader is unknown, so assume that it is the highest.
             let is_sofajraft_leader = node.is_sofajraft() && status.is_leader();
@@ -156,7 +155,7 @@ impl Group {
     }
 
     /// Returns the nodes, except those that were removed before the group was recovered. They keep
-    /// the old cluster ID, but can never lead or vote.
+    /// the old history ID, but can never lead or vote.
     pub(super) fn current_nodes(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.values().filter(|node| {
             let mut members = self.nodes.values().filter(|other| !other.removed);
@@ -225,9 +224,9 @@ fn check_same_group(nodes: &[&NodeReport]) -> Result<(), Status> {
 
 pub(super) fn are_in_different_groups(one: &NodeReport, other: &NodeReport) -> bool {
     if !one.is_sofajraft() && !other.is_sofajraft() {
-        return one.status.cluster_id.conflicts_with(other.status.cluster_id);
+        return one.status.history_id.conflicts_with(other.status.history_id);
     }
-    // SOFAJRaft has no cluster ID. Assume different groups for two leaders without a common member.
+    // SOFAJRaft has no history ID. Assume different groups for two leaders without a common member.
     let one = &one.status;
     let other = &other.status;
     let are_disjoint = one.members().all(|peer| other.members().all(|member| member != peer));

@@ -3,12 +3,12 @@
 //! [`CliService`] and [`RouteTable`] correspond to the classes of SOFAJRaft.
 
 mod cli_service;
-mod cluster_health;
 mod discovery;
 mod group_health;
 mod group_problems;
 mod hash_check;
 mod inventory;
+mod inventory_health;
 mod leader;
 pub(crate) mod problem;
 mod rebalance;
@@ -30,9 +30,9 @@ pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline
 /// What the status page, `jraft-cluster` and `jraft-admin` share. Not a stable API.
 #[doc(hidden)]
 pub mod health {
-    pub use super::cluster_health::{ClusterHealth, ProcessHealth, SharedProblem};
     pub use super::group_health::{GroupHealth, Load, MemberHealth, MemberRole, Membership};
     pub use super::inventory::{Group, Inventory, Listing, NodeReportExt};
+    pub use super::inventory_health::{InventoryHealth, ProcessHealth, SharedProblem};
     pub use super::problem::{DISK_STALL_LIMIT, Problem, format_duration};
     pub use super::records::ClusterRecords;
     pub use super::upgrade_state::UpgradeState;

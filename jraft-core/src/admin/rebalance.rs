@@ -97,7 +97,7 @@ impl CliService {
     /// Returns the result for each group whose leadership had to move.
     ///
     /// The groups are found with [`list_groups`](Self::list_groups), starting from `seeds`, the
-    /// addresses of any processes of the cluster. They may have different members. Leadership moves
+    /// addresses of any processes with groups. They may have different members. Leadership moves
     /// only to healthy voters, and never to a lower election priority. Groups without a leader are
     /// skipped. Up to 32 transfers run at a time, and each pauses the writes of its group briefly.
     ///
@@ -110,7 +110,7 @@ impl CliService {
     /// # Errors
     /// Fails if no process lists its groups. The result for a group is that of
     /// [`transfer_leader`](Self::transfer_leader), or a rejection with `EINVAL` if its nodes have
-    /// different cluster IDs.
+    /// different history IDs.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.

@@ -29,7 +29,7 @@ impl CliService {
     ///
     /// First start the groups on `new`, without an initial configuration. `old` may be down, and
     /// may be a leader. The groups are found with [`list_groups`](Self::list_groups), starting from
-    /// `old` and `seeds`, the addresses of any other processes of the cluster.
+    /// `old` and `seeds`, the addresses of any other processes with groups.
     ///
     /// Up to 16 groups change at a time. A voter is replaced in one membership change, after the
     /// new voter has caught up. A group that fails does not stop the others, and a second call
@@ -47,7 +47,7 @@ impl CliService {
     ///
     /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and
     /// with `EINVAL` if `new` is already a voter, because the group would lose a member, if nodes
-    /// of the group have different cluster IDs, or if `new` is the only node found. The errors of
+    /// of the group have different history IDs, or if `new` is the only node found. The errors of
     /// [`change_peers`](Self::change_peers) are also possible, and `ESTALE` if the members have
     /// changed concurrently in the last attempt.
     ///

@@ -3,9 +3,9 @@
 use jraft_consensus::health::report::new_report;
 use jraft_consensus::{Check, Halted, NodeReport, NodeStatus, PeerReport};
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ClusterId, LogIndex, RaftError, Status};
+use jraft_spi::{HistoryId, LogIndex, RaftError, Status};
 
-use super::health::{ClusterHealth, Group, GroupHealth, Inventory, Listing, Membership};
+use super::health::{Group, GroupHealth, Inventory, InventoryHealth, Listing, Membership};
 use super::inventory::SOFAJRAFT;
 use super::problem::Verdict;
 
@@ -23,7 +23,7 @@ fn healthy_inventory() -> Inventory {
             status.group = format!("g{number}").parse().unwrap();
             status.leader = Some("a:1".parse().unwrap());
             status.conf = "a:1,b:1,c:1".parse().unwrap();
-            (status.cluster_id, status.committed) = (ClusterId::new(1), LogIndex(1));
+            (status.history_id, status.committed) = (HistoryId::new(1), LogIndex(1));
             status.last_log.index = LogIndex(1);
             node.failure_tolerance = node.status.is_leader().then_some(1);
             inventory.add(node, /* metrics */ None);
@@ -58,8 +58,8 @@ fn failed(code: RaftError) -> Listing {
     Listing::Failed(Status::new(code, "reason"))
 }
 
-fn assess(inventory: &Inventory) -> ClusterHealth {
-    ClusterHealth::new(inventory, MonoTime::ZERO, None)
+fn assess(inventory: &Inventory) -> InventoryHealth {
+    InventoryHealth::new(inventory, MonoTime::ZERO, None)
 }
 
 fn assess_g0(inventory: &Inventory) -> GroupHealth {
@@ -84,7 +84,7 @@ fn reports_shared_cause_once_and_worst_groups_first() {
     for peer in ["a:1", "b:1"] {
         node(&mut inventory, "g2", peer).status.leader = None;
     }
-    node(&mut inventory, "g3", "b:1").status.cluster_id = ClusterId::new(2);
+    node(&mut inventory, "g3", "b:1").status.history_id = HistoryId::new(2);
     node(&mut inventory, "g1", "b:1").failed_checks.insert(Check::Disk, "full".into());
     let expected = [
         "1 x split brain",
@@ -216,7 +216,7 @@ fn stale_member_of_earlier_group_does_not_hide_live_group() {
     let mut inventory = healthy_inventory();
     node(&mut inventory, "g0", "a:1").status.conf = "a:1,b:1".parse().unwrap();
     let stale = &mut node(&mut inventory, "g0", "c:1").status;
-    (stale.cluster_id, stale.term.0, stale.leader) = (ClusterId::new(2), 9, None);
+    (stale.history_id, stale.term.0, stale.leader) = (HistoryId::new(2), 9, None);
     assert_eq!(problems(&inventory), ["1 x split brain"]);
     let health = assess_g0(&inventory);
     assert_eq!(health.members[2].kind, Membership::OtherGroup);
@@ -227,11 +227,11 @@ fn stale_member_of_earlier_group_does_not_hide_live_group() {
 }
 
 #[test]
-fn only_a_different_known_cluster_id_is_another_group() {
-    for (cluster_id, is_same_group) in [(1, true), (0, true), (2, false)] {
+fn only_a_different_known_history_id_is_another_group() {
+    for (history_id, is_same_group) in [(1, true), (0, true), (2, false)] {
         let mut inventory = healthy_inventory();
         let survivor = node(&mut inventory, "g0", "c:1");
-        (survivor.status.leader, survivor.status.cluster_id) = (None, ClusterId::new(cluster_id));
+        (survivor.status.leader, survivor.status.history_id) = (None, HistoryId::new(history_id));
         let survivor = survivor.clone();
         let group = group(&mut inventory, "g0");
         assert_eq!(group.check_same_group().is_ok(), is_same_group);
@@ -322,7 +322,7 @@ fn busiest_healthy_group_comes_first() {
     let previous = assess(&inventory);
     node(&mut inventory, "g2", "a:1").status.committed = LogIndex(101);
     let now = MonoTime::from_nanos(2_000_000_000);
-    let health = ClusterHealth::new(&inventory, now, Some(&previous));
+    let health = InventoryHealth::new(&inventory, now, Some(&previous));
     assert_eq!((health.commits_per_s, health.groups[0].group.as_str()), (Some(50.0), "g2"));
 }
 

@@ -123,7 +123,7 @@ impl StoppedDirectory {
         }
         let newest = replicas.iter().map(|(_, replica)| &replica.last).max_by_key(|last| last.id);
         let newest = newest.cloned().unwrap_or_default();
-        if replicas.iter().any(|(_, other)| other.last.cluster_id.conflicts_with(newest.cluster_id))
+        if replicas.iter().any(|(_, other)| other.last.history_id.conflicts_with(newest.history_id))
         {
             let message = format!("the directories have different histories of {group}");
             return Err(io::Error::other(message).into());

@@ -1,12 +1,12 @@
 //! The RPC between a client and a member. One request carries a batch of calls.
 //!
 //! ```text
-//! request:  01, cluster ID u64 (zero if unknown), maximum wait u8 (ms), then for each call:
+//! request:  01, history ID u64 (zero if unknown), maximum wait u8 (ms), then for each call:
 //!           00, query string
 //!           01, request ID (16 bytes), command string
 //!           02, session ID (16 bytes), sequence u64, first pending u64, command string
 //!           03                                          asks for a new request ID
-//! response: 01, cluster ID u64, size limit u32, session ID (16 bytes, zero if none),
+//! response: 01, history ID u64, size limit u32, session ID (16 bytes, zero if none),
 //!           01 if the member is a leader with a full disk or else 00,
 //!           leader string, members string, halt reason string (empty if none),
 //!           then for each call: result string
@@ -53,8 +53,8 @@ pub(super) fn too_large_message(len: usize, limit: usize) -> String {
 /// The fields at the start of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RequestHeader {
-    /// The ID of the cluster that the client calls, or `None` for any.
-    pub(super) cluster_id: Option<NonZeroU64>,
+    /// The history ID of the group that the client calls, or `None` for any.
+    pub(super) history_id: Option<NonZeroU64>,
     /// How long the member may wait for a leader and retry, before it rejects the calls. The client
     /// waits longer, so it learns the reason and that the calls had no effect.
     pub(super) max_wait_ms: u8,
@@ -81,7 +81,7 @@ pub(super) fn encode_request<'a>(
     let (min_calls, _) = calls.size_hint();
     let mut bytes = Vec::with_capacity(64 * (min_calls + 1));
     bytes.put_u8(VERSION);
-    bytes.put_u64(header.cluster_id.map_or(0, NonZeroU64::get));
+    bytes.put_u64(header.history_id.map_or(0, NonZeroU64::get));
     bytes.put_u8(header.max_wait_ms);
     for call in calls {
         match call {
@@ -110,7 +110,7 @@ pub(super) fn decode_request(
 ) -> Result<(RequestHeader, Vec<Call<'_>>), MalformedMessage> {
     get_version(&mut bytes, VERSION)?;
     let header = RequestHeader {
-        cluster_id: NonZeroU64::new(bytes.try_get_u64()?),
+        history_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_wait_ms: bytes.try_get_u8()?,
     };
     let mut calls = Vec::new();
@@ -142,8 +142,8 @@ pub(super) fn decode_request(
 /// What a member knows about its group. Every response starts with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GroupInfo {
-    /// The current cluster ID, if the member has one.
-    pub(super) cluster_id: Option<NonZeroU64>,
+    /// The current history ID, if the member has one.
+    pub(super) history_id: Option<NonZeroU64>,
     /// The maximum size of one call, and of all calls in a request with their overhead.
     pub(super) max_bytes: u32,
     /// An unused ID for the client's next session. `None` unless the member knows the leader and
@@ -163,7 +163,7 @@ pub(super) struct GroupInfo {
 pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128 + 24 * results.len());
     bytes.put_u8(VERSION);
-    bytes.put_u64(info.cluster_id.map_or(0, NonZeroU64::get));
+    bytes.put_u64(info.history_id.map_or(0, NonZeroU64::get));
     bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
     bytes.put_u8(info.is_leader_disk_full.into());
@@ -187,7 +187,7 @@ pub(super) fn decode_response(
     let mut bytes = &body[..];
     get_version(&mut bytes, VERSION)?;
     let info = GroupInfo {
-        cluster_id: NonZeroU64::new(bytes.try_get_u64()?),
+        history_id: NonZeroU64::new(bytes.try_get_u64()?),
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
         is_leader_disk_full: bytes.try_get_u8()? != 0,
@@ -232,7 +232,7 @@ mod tests {
         let parts = [&b"\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
         let bytes =
             [&b"\x01\0\0\0\0\0\0\0\x09\x64"[..], &parts.concat(), b"\0\0\0\x01b\x03"].concat();
-        let header = RequestHeader { cluster_id: NonZeroU64::new(9), max_wait_ms: 100 };
+        let header = RequestHeader { history_id: NonZeroU64::new(9), max_wait_ms: 100 };
         assert_eq!(encode_request(header, calls.into_iter()), bytes);
         assert_eq!(decode_request(&bytes).unwrap(), (header, calls.to_vec()));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn responses_round_trip() {
         let info = GroupInfo {
-            cluster_id: NonZeroU64::new(9),
+            history_id: NonZeroU64::new(9),
             max_bytes: 512,
             session: Some(id()),
             is_leader_disk_full: true,

@@ -23,8 +23,8 @@ pub(super) struct Route {
     leader: Option<Endpoint>,
     /// The member in the client's own runtime, if it was ready at the latest response.
     local_member: Option<Endpoint>,
-    /// The cluster of the last member without a leader that added addresses.
-    hinted_cluster_id: Option<NonZeroU64>,
+    /// The history of the last member without a leader that added addresses.
+    hinted_history_id: Option<NonZeroU64>,
     /// The texts in the latest response, kept so that they are parsed only when they change.
     leader_text: Bytes,
     members_text: Bytes,
@@ -40,7 +40,7 @@ impl Route {
             has_discovery,
             leader: None,
             local_member: None,
-            hinted_cluster_id: None,
+            hinted_history_id: None,
             leader_text: Bytes::new(),
             members_text: Bytes::new(),
         }
@@ -77,12 +77,12 @@ impl Route {
             return;
         }
         // A member without a leader may have been removed long ago, so its list only adds
-        // addresses. Without a cluster, it has only its initial list, which is unconfirmed.
+        // addresses. Without a history, it has only its initial list, which is unconfirmed.
         let Some(leader_text) = &info.leader else {
-            if info.cluster_id.is_some() {
+            if info.history_id.is_some() {
                 let members = parse::<Configuration>(&info.members).unwrap_or_default();
                 self.add_addresses(endpoints(&members));
-                self.hinted_cluster_id = info.cluster_id;
+                self.hinted_history_id = info.history_id;
             }
             self.members_text.clear();
             return;
@@ -102,7 +102,7 @@ impl Route {
             self.members_text = Bytes::copy_from_slice(&info.members);
         }
 
-        // A local group of the same name may belong to another cluster.
+        // A local group of the same name may belong to another history.
         self.local_member = local_member.filter(|member| self.addresses.contains(member));
         if self.preferred() == Some(from) {
             self.target = from.clone();
@@ -117,10 +117,10 @@ impl Route {
         }
     }
 
-    /// Returns the cluster to which `address` must belong, or `None` for any, as long as the client
-    /// has not reached one. The address of a former member may now belong to another cluster.
-    pub(super) fn expected_cluster_id(&self, address: &Endpoint) -> Option<NonZeroU64> {
-        if self.seeds.contains(address) { None } else { self.hinted_cluster_id }
+    /// Returns the history to which `address` must belong, or `None` for any, as long as the client
+    /// has not reached one. The address of a former member may now belong to another history.
+    pub(super) fn expected_history_id(&self, address: &Endpoint) -> Option<NonZeroU64> {
+        if self.seeds.contains(address) { None } else { self.hinted_history_id }
     }
 
     pub(super) fn address_count(&self) -> usize {

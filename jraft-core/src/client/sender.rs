@@ -49,8 +49,8 @@ const MAX_MEMBER_WAIT_MS: u8 = 100;
 struct Attempt {
     to: Endpoint,
     sent_at: MonoTime,
-    /// The sender's cluster ID at that time.
-    cluster_id: Option<NonZeroU64>,
+    /// The sender's history ID at that time.
+    history_id: Option<NonZeroU64>,
     calls: Vec<PendingCall>,
     first_sequence: Option<u64>,
 }
@@ -149,8 +149,8 @@ pub(super) struct Sender {
     /// One for each of the `attempts`.
     responses: FuturesUnordered<BoxFuture<'static, Response>>,
     session: Option<Session>,
-    /// The ID of the cluster that this client calls, once a member has named it.
-    cluster_id: Option<NonZeroU64>,
+    /// The history ID of the group that this client calls, once a member has named it.
+    history_id: Option<NonZeroU64>,
     /// The maximum size of the calls in a request, once a member has named it.
     max_bytes: Option<usize>,
     /// The last member that did not respond to calls.
@@ -193,7 +193,7 @@ impl Sender {
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
-            cluster_id: None,
+            history_id: None,
             max_bytes: None,
             unresponsive: None,
             next_sequence: 0,
@@ -457,16 +457,16 @@ impl Sender {
         self.responses
             .push(response.map(move |result| Response { attempt_number, result }).boxed());
         let attempt =
-            Attempt { to, sent_at: now, cluster_id: self.cluster_id, calls, first_sequence };
+            Attempt { to, sent_at: now, history_id: self.history_id, calls, first_sequence };
         self.attempts.insert(attempt_number, attempt);
         assert_eq!(self.attempts.len(), self.responses.len(), "each attempt awaits one response");
     }
 
     fn request_header(&self, to: &Endpoint) -> RequestHeader {
-        let cluster_id = self.cluster_id.or_else(|| self.route.expected_cluster_id(to));
+        let history_id = self.history_id.or_else(|| self.route.expected_history_id(to));
         // A call is sent only while a tenth of its timeout remains.
         let max_wait_ms = u8::try_from((self.timeout / 20).as_millis()).unwrap_or(u8::MAX);
-        RequestHeader { cluster_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
+        RequestHeader { history_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
     }
 
     fn min_attempt_timeout(&self) -> Duration {
@@ -484,7 +484,7 @@ impl Sender {
 
     fn on_response(&mut self, attempt: Attempt, response: Result<UserMessage, RpcError>) {
         let category = attempt.category();
-        let Attempt { to, sent_at, cluster_id, calls, .. } = attempt;
+        let Attempt { to, sent_at, history_id, calls, .. } = attempt;
         if matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty() {
             let avoid_until = self.env.clock.now() + AVOID_MEMBER_FOR;
             self.unresponsive = Some(Unresponsive { member: to.clone(), avoid_until });
@@ -493,8 +493,8 @@ impl Sender {
         let decoded = self.decode_response(&to, response, calls.len());
         let is_leader_disk_full = decoded.as_ref().is_ok_and(|(info, _)| info.is_leader_disk_full);
         let (request_failure, results) = match decoded {
-            // The cluster ID has changed since the request was sent, so ignore its information.
-            Ok((_, results)) if cluster_id != self.cluster_id => (None, results),
+            // The history ID has changed since the request was sent, so ignore its information.
+            Ok((_, results)) if history_id != self.history_id => (None, results),
             Ok((info, results)) => (self.on_group_info(&to, info, sent_at), results),
             Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
         };
@@ -606,8 +606,8 @@ impl Sender {
         let session = info.session;
         let halt_reason = info.halt_reason.clone();
         self.max_bytes = Some(info.max_bytes as usize);
-        if session.is_some() && info.cluster_id.is_some() {
-            self.cluster_id = info.cluster_id;
+        if session.is_some() && info.history_id.is_some() {
+            self.history_id = info.history_id;
         }
         let local_member = self.local.as_ref().and_then(LocalMembers::ready_member);
         self.route.on_response(from, info, local_member);

@@ -221,7 +221,7 @@ where
         if !calls.is_empty() {
             self.wait_for_leader(header.max_wait()).await?;
         }
-        self.check_cluster_id(header.cluster_id)?;
+        self.check_history_id(header.history_id)?;
 
         let query_bytes = query_bytes(&calls).min(MAX_DECODED_QUERY_BYTES);
         let _permits = self.decoded_query_bytes.acquire_many(query_bytes as u32).await;
@@ -408,12 +408,12 @@ where
         Ok(())
     }
 
-    /// Rejects a client of another group with the same name. Accepts the current cluster ID and
+    /// Rejects a client of another group with the same name. Accepts the current history ID and
     /// its parent, so that a client can follow one recovery between two requests.
-    fn check_cluster_id(&self, expected: Option<NonZeroU64>) -> Result<(), Status> {
+    fn check_history_id(&self, expected: Option<NonZeroU64>) -> Result<(), Status> {
         let Some(expected) = expected else { return Ok(()) };
         let node = self.member.node();
-        let own = node.inner().view.with_status(|status| status.cluster_id);
+        let own = node.inner().view.with_status(|status| status.history_id);
         if [own.current, own.parent].contains(&expected.get()) {
             return Ok(());
         }
@@ -422,7 +422,7 @@ where
             return Err(Status::new(RaftError::EPERM, message));
         }
         let message = format!(
-            "{} belongs to another cluster named {} than the one that this client has called; to \
+            "{} belongs to another group named {} than the one that this client has called; to \
              call it, open the group again",
             node.id(),
             node.group()
@@ -511,7 +511,7 @@ where
     fn group_info(&self) -> GroupInfo {
         let session = self.new_request_id();
         self.member.node().inner().view.with_status(|status| GroupInfo {
-            cluster_id: NonZeroU64::new(status.cluster_id.current),
+            history_id: NonZeroU64::new(status.history_id.current),
             max_bytes: self.max_call_bytes(),
             session: session.filter(|_| status.leader.is_some()),
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),

@@ -79,10 +79,10 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
         return Err(Refusal::Temporary(Status::new(RaftError::EBUSY, NO_SCHEMA)));
     }
 
-    // The cluster version is the lowest version that any member runs, and `limiting_member` is the
+    // The common version is the lowest version that any member runs, and `limiting_member` is the
     // member that runs it.
-    let cluster_version = leader.node.inner().cluster_version();
-    let running = cluster_version.app_version;
+    let common_version = leader.node.inner().common_version();
+    let running = common_version.app_version;
     let limit = leader.forwarding.version_limit();
     let status = if required <= running && required > limit {
         let message = format!(
@@ -94,13 +94,13 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
         let message = "all members run the version that the command needs, but that version \
                        cannot be recorded in the log until every member responds";
         Status::new(RaftError::EBUSY, message)
-    } else if let Some(peer) = cluster_version.limiting_member {
+    } else if let Some(peer) = common_version.limiting_member {
         let message = format!(
             "the command needs version {required}; {peer} runs version {running}: upgrade {peer} \
              first, or remove it"
         );
         return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
-    } else if let Some(peer) = cluster_version.unreported_member {
+    } else if let Some(peer) = common_version.unreported_member {
         let message = format!("{peer} has not reported its version: start it, or remove it");
         Status::new(RaftError::EBUSY, message)
     } else if required > leader.forwarding.app_info.version {
@@ -147,7 +147,7 @@ pub(super) fn confirmed_app_version(leader: &Member) -> u32 {
     if !all_members_respond(leader) {
         return 0;
     }
-    leader.node.inner().cluster_app_version().min(leader.forwarding.version_limit())
+    leader.node.inner().common_app_version().min(leader.forwarding.version_limit())
 }
 
 fn all_members_respond(leader: &Member) -> bool {
@@ -226,10 +226,10 @@ impl VersionRecorder {
     fn versions_to_record(&self, recorded: SupportedVersions) -> SupportedVersions {
         let node = self.leader.node.inner();
         let is_new = self.leader.forwarding.awaits_first_migration();
-        let common = if is_new { self.first_app_version() } else { node.cluster_app_version() };
+        let common = if is_new { self.first_app_version() } else { node.common_app_version() };
         let allowed = common.min(self.max_app_version).min(self.leader.forwarding.version_limit());
         let mut supported = SupportedVersions {
-            protocol_version: recorded.protocol_version.max(node.cluster_protocol_version()),
+            protocol_version: recorded.protocol_version.max(node.common_protocol_version()),
             app_version: recorded.app_version.max(allowed),
         };
         if is_new {
@@ -264,10 +264,10 @@ impl VersionRecorder {
     /// be older, that member halts.
     fn first_app_version(&self) -> u32 {
         let node = self.leader.node.inner();
-        let cluster_version = node.cluster_version();
+        let common_version = node.common_version();
         let timeout = node.election_timeout();
-        let is_final = cluster_version.reported_app_version == cluster_version.app_version
+        let is_final = common_version.reported_app_version == common_version.app_version
             || node.env.clock.now() >= self.started_at + timeout;
-        if is_final { cluster_version.reported_app_version } else { 0 }
+        if is_final { common_version.reported_app_version } else { 0 }
     }
 }

@@ -254,8 +254,8 @@ impl NodeDriver {
                 self.node.storage.read_thread.push(reader::Job::Replication(job));
             }
             Effect::Send { to, request, timeout, sent } => self.send(&to, request, timeout, sent),
-            Effect::SendSnapshot { sent, cluster_id, reserves_slot } => {
-                Transfer { node: Arc::clone(&self.node), sent, cluster_id, reserves_slot }.queue();
+            Effect::SendSnapshot { sent, history_id, reserves_slot } => {
+                Transfer { node: Arc::clone(&self.node), sent, history_id, reserves_slot }.queue();
             }
             Effect::ReserveFetchSlot { leader, reply, response } => {
                 self.reserve_fetch_slot(leader, ReservationRequest { reply, response });

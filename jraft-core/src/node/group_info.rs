@@ -1,4 +1,4 @@
-//! Thread-safe access to the cluster version (the versions that all members support) and the group
+//! Thread-safe access to the common version (the versions that all members support) and the group
 //! time.
 //!
 //! The *protocol version* identifies this library's formats for payloads, snapshots and RPCs. The
@@ -7,7 +7,7 @@
 
 use jraft_consensus::event::Event;
 use jraft_consensus::peer_reports::group_clock::time_at;
-use jraft_consensus::peer_reports::versions::ClusterVersion;
+use jraft_consensus::peer_reports::versions::CommonVersion;
 use jraft_spi::{Status, Term};
 
 use super::node_impl::NodeImpl;
@@ -16,18 +16,18 @@ use crate::state_machine::GroupTime;
 impl NodeImpl {
     /// Returns the highest protocol and application versions that all members support. The versions
     /// can decrease when a member with older software joins or a member is downgraded.
-    pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion::clone(&self.view.cluster_version())
+    pub(crate) fn common_version(&self) -> CommonVersion {
+        CommonVersion::clone(&self.view.common_version())
     }
 
     /// Returns the protocol version that all members support, without locking.
-    pub(crate) fn cluster_protocol_version(&self) -> u32 {
-        self.view.cluster_protocol_version()
+    pub(crate) fn common_protocol_version(&self) -> u32 {
+        self.view.common_protocol_version()
     }
 
     /// Returns the application version that all members support, without locking.
-    pub(crate) fn cluster_app_version(&self) -> u32 {
-        self.view.cluster_app_version()
+    pub(crate) fn common_app_version(&self) -> u32 {
+        self.view.common_app_version()
     }
 
     /// Returns this member's estimate of the current group time, without locking. On a leader, this
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_cluster_version() {
+    fn publishes_common_version() {
         in_virtual_time(async {
             let runtime = runtime();
             let mut services = Vec::new();
@@ -86,13 +86,13 @@ mod tests {
             // All members support protocol version 1, and the lowest application version is 3.
             for node in &nodes {
                 wait_until(|| {
-                    (node.cluster_protocol_version(), node.cluster_app_version()) == (1, 3)
+                    (node.common_protocol_version(), node.common_app_version()) == (1, 3)
                 })
                 .await;
             }
             let lowest_version_member: PeerId = "b:1".parse().unwrap();
             let names_lowest_member = |node: &&Arc<NodeImpl>| {
-                node.cluster_version().limiting_member.as_ref() == Some(&lowest_version_member)
+                node.common_version().limiting_member.as_ref() == Some(&lowest_version_member)
             };
             wait_until(|| nodes.iter().any(names_lowest_member)).await;
             for service in services {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use jraft_consensus::node_state::NodeState;
 use jraft_consensus::peer_reports::group_clock::GroupClock;
-use jraft_consensus::peer_reports::versions::ClusterVersion;
+use jraft_consensus::peer_reports::versions::CommonVersion;
 use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status};
@@ -28,10 +28,10 @@ const NO_GROUP_CLOCK: u64 = i64::MIN.cast_unsigned();
 pub(crate) struct ViewCell {
     data: Mutex<ViewData>,
     applied: AtomicU64,
-    /// The cluster's protocol and application versions. They are atomics because every proposal
+    /// The group's protocol and application versions. They are atomics because every proposal
     /// reads them.
-    cluster_protocol_version: AtomicU32,
-    cluster_app_version: AtomicU32,
+    common_protocol_version: AtomicU32,
+    common_app_version: AtomicU32,
     /// The offset of the group time from the monotonic clock: an `i64` of microseconds.
     group_clock_offset: AtomicU64,
     /// Bytes written for the snapshot in progress.
@@ -46,8 +46,8 @@ struct ViewData {
     status: NodeStatus,
     /// The configuration last copied into `status`.
     conf: Arc<ConfigurationEntry>,
-    /// The protocol and application versions that the cluster uses.
-    cluster_version: Arc<ClusterVersion>,
+    /// The protocol and application versions that the group uses.
+    common_version: Arc<CommonVersion>,
     /// The most recent known leader, which is retained while the group has no leader.
     last_leader: Option<PeerId>,
     /// The number of times that `last_leader` has changed.
@@ -94,7 +94,7 @@ impl ViewCell {
         let data = ViewData {
             status,
             conf: Arc::default(),
-            cluster_version: Arc::default(),
+            common_version: Arc::default(),
             last_leader: None,
             leader_changes: 0,
             leader_since: MonoTime::ZERO,
@@ -103,8 +103,8 @@ impl ViewCell {
             next_watch_id: 0,
         };
         Self {
-            cluster_protocol_version: AtomicU32::new(data.cluster_version.protocol_version),
-            cluster_app_version: AtomicU32::new(data.cluster_version.app_version),
+            common_protocol_version: AtomicU32::new(data.common_version.protocol_version),
+            common_app_version: AtomicU32::new(data.common_version.app_version),
             group_clock_offset: AtomicU64::new(NO_GROUP_CLOCK),
             data: Mutex::new(data),
             applied: AtomicU64::new(0),
@@ -145,14 +145,14 @@ impl ViewCell {
             data.conf = Arc::clone(state.conf());
             data.status.conf = data.conf.conf.clone();
             data.status.old_conf = data.conf.old_conf.clone();
-            data.status.cluster_id = data.conf.cluster_id;
+            data.status.history_id = data.conf.history_id;
             changed = true;
         }
-        if !Arc::ptr_eq(&data.cluster_version, state.cluster_version()) {
-            data.cluster_version = Arc::clone(state.cluster_version());
-            let versions = &data.cluster_version;
-            self.cluster_protocol_version.store(versions.protocol_version, Ordering::Relaxed);
-            self.cluster_app_version.store(versions.app_version, Ordering::Relaxed);
+        if !Arc::ptr_eq(&data.common_version, state.common_version()) {
+            data.common_version = Arc::clone(state.common_version());
+            let versions = &data.common_version;
+            self.common_protocol_version.store(versions.protocol_version, Ordering::Relaxed);
+            self.common_app_version.store(versions.app_version, Ordering::Relaxed);
         }
 
         let offset = state.group_clock().map(GroupClock::offset);
@@ -199,8 +199,8 @@ impl ViewCell {
         LogIndex(self.applied.load(Ordering::SeqCst))
     }
 
-    pub(crate) fn cluster_version(&self) -> Arc<ClusterVersion> {
-        Arc::clone(&self.data.lock().cluster_version)
+    pub(crate) fn common_version(&self) -> Arc<CommonVersion> {
+        Arc::clone(&self.data.lock().common_version)
     }
 
     pub(crate) fn group_clock_offset(&self) -> Option<i64> {
@@ -208,12 +208,12 @@ impl ViewCell {
         (offset != NO_GROUP_CLOCK).then_some(offset.cast_signed())
     }
 
-    pub(crate) fn cluster_protocol_version(&self) -> u32 {
-        self.cluster_protocol_version.load(Ordering::Relaxed)
+    pub(crate) fn common_protocol_version(&self) -> u32 {
+        self.common_protocol_version.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn cluster_app_version(&self) -> u32 {
-        self.cluster_app_version.load(Ordering::Relaxed)
+    pub(crate) fn common_app_version(&self) -> u32 {
+        self.common_app_version.load(Ordering::Relaxed)
     }
 
     pub(crate) fn status(&self) -> NodeStatus {

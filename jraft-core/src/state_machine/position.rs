@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use jraft_spi::{ClusterId, ConfigurationEntry, GroupId, LogEntry, LogId, LogIndex, Term};
+use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogEntry, LogId, LogIndex, Term};
 
 use super::error::ApplyError;
 
@@ -14,24 +14,24 @@ use super::error::ApplyError;
 /// A state machine that keeps its state [on disk](crate::guide::on_disk) stores the position in the
 /// same transaction as the changes, and returns it from
 /// [`StateMachine::on_open`](crate::StateMachine::on_open). Besides the entry's index and term, a
-/// position identifies the group and its cluster, so that a swapped database is detected.
+/// position identifies the group and its history, so that a swapped database is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     id: LogId,
-    /// `ClusterId::current` at the entry, or 0 if it is unknown.
-    cluster_id: u64,
+    /// `HistoryId::current` at the entry, or 0 if it is unknown.
+    history_id: u64,
     group_hash: u64,
 }
 
 impl Position {
     /// The position of an empty database.
-    pub const NONE: Self = Self { id: LogId::NONE, cluster_id: 0, group_hash: 0 };
+    pub const NONE: Self = Self { id: LogId::NONE, history_id: 0, group_hash: 0 };
 
     /// Returns the position of the entry `conf.id`, at which `conf` is in effect.
     pub(crate) fn new(group: &GroupId, conf: &ConfigurationEntry) -> Self {
         // Databases store this hash, so the function must not change.
         let group_hash = LogEntry::data_checksum(group.as_str().as_bytes());
-        Self { id: conf.id, cluster_id: conf.cluster_id.current, group_hash }
+        Self { id: conf.id, history_id: conf.history_id.current, group_hash }
     }
 
     /// Returns the index and term of the entry.
@@ -41,7 +41,7 @@ impl Position {
 
     /// Encodes the position. The encoding is stable across versions of this library.
     pub fn to_bytes(self) -> [u8; 32] {
-        let fields = [self.id.index.0, self.id.term.0, self.cluster_id, self.group_hash];
+        let fields = [self.id.index.0, self.id.term.0, self.history_id, self.group_hash];
         std::array::from_fn(|i| fields[i / 8].to_be_bytes()[i % 8])
     }
 
@@ -50,29 +50,29 @@ impl Position {
     /// # Errors
     /// Returns an [`ApplyError`] unless `bytes` has 32 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ApplyError> {
-        let (&[index, term, cluster_id, group_hash], []) = bytes.as_chunks() else {
+        let (&[index, term, history_id, group_hash], []) = bytes.as_chunks() else {
             let len = bytes.len();
             return Err(ApplyError::new(format!("a position has 32 bytes, but got {len}")));
         };
-        let [index, term, cluster_id, group_hash] =
-            [index, term, cluster_id, group_hash].map(u64::from_be_bytes);
-        Ok(Self { id: LogId::new(LogIndex(index), Term(term)), cluster_id, group_hash })
+        let [index, term, history_id, group_hash] =
+            [index, term, history_id, group_hash].map(u64::from_be_bytes);
+        Ok(Self { id: LogId::new(LogIndex(index), Term(term)), history_id, group_hash })
     }
 
-    pub(crate) const fn cluster_id(self) -> u64 {
-        self.cluster_id
+    pub(crate) const fn history_id(self) -> u64 {
+        self.history_id
     }
 
     pub(crate) const fn is_in_group_of(self, other: Self) -> bool {
         self.group_hash == other.group_hash
     }
 
-    /// Fails if this entry was lost in the recovery with which the history `cluster_id` began. A
+    /// Fails if this entry was lost in the recovery with which the history `history_id` began. A
     /// database that holds it may have the only copy of those writes, and must not be replaced.
-    pub(crate) fn check_not_after_fork(self, cluster_id: ClusterId) -> Result<(), String> {
-        let ClusterId { current, parent, fork } = cluster_id;
+    pub(crate) fn check_not_after_fork(self, history_id: HistoryId) -> Result<(), String> {
+        let HistoryId { current, parent, fork } = history_id;
         // Without a current ID, the fork is provisional.
-        if current == 0 || parent == 0 || parent != self.cluster_id || self.id <= fork {
+        if current == 0 || parent == 0 || parent != self.history_id || self.id <= fork {
             return Ok(());
         }
         Err(format!(
@@ -82,12 +82,12 @@ impl Position {
         ))
     }
 
-    /// Returns whether both name the same entry. An unknown cluster ID matches any other, because a
+    /// Returns whether both name the same entry. An unknown history ID matches any other, because a
     /// SOFAJRaft leader strips the ID from the entries that it replicates.
     pub(crate) fn matches(self, other: Self) -> bool {
-        let is_same_cluster =
-            self.cluster_id == other.cluster_id || self.cluster_id == 0 || other.cluster_id == 0;
-        self.id == other.id && self.is_in_group_of(other) && is_same_cluster
+        let is_same_history =
+            self.history_id == other.history_id || self.history_id == 0 || other.history_id == 0;
+        self.id == other.id && self.is_in_group_of(other) && is_same_history
     }
 }
 
@@ -97,8 +97,8 @@ impl fmt::Display for Position {
             return f.write_str("no entry");
         }
         write!(f, "entry {} of term {}", self.id.index, self.id.term)?;
-        if self.cluster_id != 0 {
-            write!(f, " in cluster {:016x}", self.cluster_id)?;
+        if self.history_id != 0 {
+            write!(f, " in history {:016x}", self.history_id)?;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl fmt::Display for Position {
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
     pub(crate) is_on_disk: bool,
-    /// Supplies the group and the cluster ID of new positions.
+    /// Supplies the group and the history ID of new positions.
     template: Position,
     /// The last position that the state machine has obtained, and therefore stored.
     pub(crate) stored: Cell<Position>,
@@ -124,14 +124,14 @@ impl Positions {
         }
     }
 
-    /// Creates positions in the group and cluster of `template`.
+    /// Creates positions in the group and history of `template`.
     #[cfg(feature = "sim")]
     pub(crate) fn like(template: Position) -> Self {
         Self { template, ..Self::default() }
     }
 
     pub(crate) const fn set_conf(&mut self, conf: &ConfigurationEntry) {
-        self.template.cluster_id = conf.cluster_id.current;
+        self.template.history_id = conf.history_id.current;
     }
 
     /// Returns the position of an entry under the current configuration.
@@ -141,7 +141,7 @@ impl Positions {
 
     /// Returns the position of a snapshot that ends at `last`.
     pub(crate) const fn of_snapshot(&self, last: &ConfigurationEntry) -> Position {
-        Position { id: last.id, cluster_id: last.cluster_id.current, ..self.template }
+        Position { id: last.id, history_id: last.history_id.current, ..self.template }
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let id = LogId::new(LogIndex(7), Term(2));
-        let conf = ConfigurationEntry { id, cluster_id: ClusterId::new(5), ..Default::default() };
+        let conf = ConfigurationEntry { id, history_id: HistoryId::new(5), ..Default::default() };
         let position = Position::new(&"counter".parse().unwrap(), &conf);
         // The last field is the CRC-64/ECMA-182 of the name.
         let bytes = [7, 2, 5, 0xd01e_e5a9_c0cf_2dde].map(u64::to_be_bytes).concat();

@@ -91,7 +91,7 @@ impl Machine for Server {
     }
 }
 
-/// The members have data directories, which give a group a cluster ID. Only the clients use
+/// The members have data directories, which give a group a history ID. Only the clients use
 /// `transport`.
 pub(super) type Group = Cluster<Server>;
 

@@ -66,7 +66,7 @@ fn malformed_request_is_rejected_as_a_whole() {
     in_virtual_time(async {
         let group = Group::with_members("a:1").await;
         let id = u128::from(group.handle("a:1").new_request_id()).to_be_bytes();
-        // The encoding version, no cluster ID, no wait, and the command `Add(5)` with an ID.
+        // The encoding version, no history ID, no wait, and the command `Add(5)` with an ID.
         let valid =
             [&b"\x01\0\0\0\0\0\0\0\0\0\x01"[..], &id, b"\0\0\0\x06\x81\xa3Add\x05"].concat();
         let send = |body: Vec<u8>| {

@@ -194,7 +194,7 @@ fn queries_do_not_wait_for_commands() {
 }
 
 #[test]
-fn client_ignores_initial_list_of_member_without_cluster() {
+fn client_ignores_initial_list_of_member_without_history() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;
         for address in ["d:1", "e:1"] {
@@ -206,7 +206,7 @@ fn client_ignores_initial_list_of_member_without_cluster() {
 }
 
 #[test]
-fn removed_member_does_not_lead_client_to_other_cluster() {
+fn removed_member_does_not_lead_client_to_other_history() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;
         let (leader, removed) = (group.leader_address(), group.follower());
@@ -300,7 +300,7 @@ fn client_does_not_move_to_other_group_of_same_name() {
         let during = add(&client, 1).await;
         group.transport.set_faults(|_| Fault::None);
         sleep_ms(30_000).await;
-        assert!(during.is_err_and(|error| error.to_string().contains("another cluster")));
+        assert!(during.is_err_and(|error| error.to_string().contains("another group")));
         assert_eq!(add(&client, 1).await.unwrap(), 102);
     });
 }
@@ -312,7 +312,7 @@ fn client_follows_group_through_forced_configuration() {
         let (client, survivor) = (group.client("a:1,b:1,c:1"), group.leader_address());
         add(&client, 1).await.unwrap();
         let node = group.node(&survivor).clone();
-        let old_id = node.status().cluster_id;
+        let old_id = node.status().history_id;
         for _ in 0..2 {
             let other =
                 group.addresses().iter().find(|member| **member != survivor).unwrap().clone();
@@ -322,16 +322,16 @@ fn client_follows_group_through_forced_configuration() {
         node.reset_peers(survivor.parse().unwrap()).await.unwrap();
         assert_eq!(add(&client, 1).await.unwrap(), 2);
         assert_eq!(add(&client, 1).await.unwrap(), 3);
-        assert!(node.status().cluster_id.conflicts_with(old_id));
+        assert!(node.status().history_id.conflicts_with(old_id));
     });
 }
 
 #[test]
-fn member_without_cluster_id_rejects_client_that_has_one() {
+fn member_without_history_id_rejects_client_that_has_one() {
     in_virtual_time(async {
         let mut group = Group::with_members("a:1").await;
         group.start_with_conf("b:1", "").await;
-        // The encoding version, a cluster ID and no wait, without calls.
+        // The encoding version, a history ID and no wait, without calls.
         let probe = UserMessage::new("jraft.Client/g", &b"\x01\0\0\0\0\0\0\0\x07\0"[..]);
         let response =
             group.transport.invoke(&"b:1".parse().unwrap(), probe, Duration::from_secs(1));

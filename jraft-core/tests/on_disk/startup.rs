@@ -89,8 +89,8 @@ fn remote_client_gets_reply_that_member_has_recovered_from_log() {
 }
 
 #[test]
-fn refuses_database_of_other_group_or_cluster() {
-    for (group, expected) in [("other", "belongs to another group"), ("sum", "it is in cluster")] {
+fn refuses_database_of_other_group_or_history() {
+    for (group, expected) in [("other", "belongs to another group"), ("sum", "it is in history")] {
         for has_checkpoint in [false, true] {
             in_virtual_time(async {
                 // The other database holds an index and a term that this log has too.

@@ -64,7 +64,7 @@ impl RemoteSnapshot {
     pub(crate) fn request(&self, leader: &str, term: u64) -> RaftRequest {
         RaftRequest::InstallSnapshot(InstallSnapshotRequest {
             is_reservation: false,
-            cluster_id: Default::default(),
+            history_id: Default::default(),
             group: "scripted".parse().unwrap(),
             server: leader.parse().unwrap(),
             peer: PEERS[1].parse().unwrap(),

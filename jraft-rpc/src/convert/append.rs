@@ -19,7 +19,7 @@ use smol_str::ToSmolStr;
 use super::DecodeError;
 use super::encoded::EncodedRequest;
 use super::fields::{
-    ClusterIdField, negative_error, parse_group, parse_index, parse_peer, parse_term, required,
+    HistoryIdField, negative_error, parse_group, parse_index, parse_peer, parse_term, required,
 };
 use super::wire::{
     Reader, put_string, put_varint, put_varint_field, strip_varint_field, varint_len,
@@ -57,8 +57,8 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         put_extension(&mut fields, LEASE_NUMBER_KEY, lease.number);
         put_extension(&mut fields, LEASE_MS_KEY, lease.ms);
     }
-    for number in request.cluster_id.to_wire() {
-        put_extension(&mut fields, CLUSTER_ID_KEY, number);
+    for number in request.history_id.to_wire() {
+        put_extension(&mut fields, HISTORY_ID_KEY, number);
     }
     if let Some(time) = request.group_time_us {
         put_extension(&mut fields, GROUP_TIME_KEY, time);
@@ -224,7 +224,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         entries: EntryBatch::new(entries),
         is_peer_unhealthy: raw_request.is_peer_unhealthy,
         lease: raw_request.lease,
-        cluster_id: raw_request.cluster_id.value(),
+        history_id: raw_request.history_id.value(),
         versions: SupportedVersions::from_numbers(
             raw_request.protocol_version,
             raw_request.app_version,
@@ -282,7 +282,7 @@ struct RawRequest<'a> {
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,
     lease: Option<LeaseRequest>,
-    cluster_id: ClusterIdField,
+    history_id: HistoryIdField,
     /// The protocol version. Like `app_version`, it is 0 if the field is absent.
     protocol_version: u32,
     app_version: u32,
@@ -317,7 +317,7 @@ impl<'a> RawRequest<'a> {
                 APP_VERSION => raw_request.app_version = reader.int64(key)? as u32,
                 GROUP_TIME => raw_request.group_time_us = Some(reader.int64(key)?.cast_unsigned()),
                 START_METHOD => raw_request.start_method = reader.int64(key)?.cast_unsigned(),
-                CLUSTER_ID => raw_request.cluster_id.push(reader.int64(key)?),
+                HISTORY_ID => raw_request.history_id.push(reader.int64(key)?),
                 _ => reader.skip(key)?,
             }
         }
@@ -386,8 +386,8 @@ const PROTOCOL_VERSION: u64 = 103;
 const PROTOCOL_VERSION_KEY: [u8; 2] = [0xb8, 0x06];
 const APP_VERSION: u64 = 104;
 const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
-pub(super) const CLUSTER_ID: u64 = 105;
-const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
+pub(super) const HISTORY_ID: u64 = 105;
+const HISTORY_ID_KEY: [u8; 2] = [0xc8, 0x06];
 const GROUP_TIME: u64 = 120;
 const GROUP_TIME_KEY: [u8; 2] = [0xc0, 0x07];
 const START_METHOD: u64 = 122;
@@ -525,8 +525,8 @@ mod tests {
     }
 
     #[test]
-    fn checks_wire_type_of_surplus_cluster_ids() {
-        // Five cluster ID fields. In the second request, the fifth has wire type 5 instead of 0.
+    fn checks_wire_type_of_surplus_history_ids() {
+        // Five history ID fields. In the second request, the fifth has wire type 5 instead of 0.
         let four_fields = b"\xc8\x06\x01".repeat(4);
         assert!(decode_with(&[&four_fields[..], b"\xc8\x06\x03"].concat()).is_ok());
         assert!(decode_with(&[&four_fields[..], b"\xcd\x06\0\0\0\0"].concat()).is_err());

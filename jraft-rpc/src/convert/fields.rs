@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jraft_spi::snapshot::MAX_META_BYTES;
-use jraft_spi::{ClusterId, GroupId, LogIndex, PeerId, Term};
+use jraft_spi::{GroupId, HistoryId, LogIndex, PeerId, Term};
 use prost::Message;
 
 use super::DecodeError;
@@ -16,14 +16,14 @@ pub(super) fn check_size(name: &str, content: &Bytes) -> Result<(), DecodeError>
     Ok(())
 }
 
-/// The numbers of a repeated `cluster_id` field. An ID has at most four; further ones are ignored.
+/// The numbers of a repeated `history_id` field. An ID has at most four; further ones are ignored.
 #[derive(Default)]
-pub(super) struct ClusterIdField {
+pub(super) struct HistoryIdField {
     numbers: [u64; 4],
     len: usize,
 }
 
-impl ClusterIdField {
+impl HistoryIdField {
     pub(super) fn push(&mut self, number: i64) {
         if let Some(slot) = self.numbers.get_mut(self.len) {
             *slot = number.cast_unsigned();
@@ -31,8 +31,8 @@ impl ClusterIdField {
         }
     }
 
-    pub(super) fn value(&self) -> ClusterId {
-        ClusterId::from_wire(&self.numbers[..self.len])
+    pub(super) fn value(&self) -> HistoryId {
+        HistoryId::from_wire(&self.numbers[..self.len])
     }
 }
 

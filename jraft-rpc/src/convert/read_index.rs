@@ -5,9 +5,9 @@ use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
 use jraft_spi::{ReadOnlyOption, Term, pb};
 
 use super::DecodeError;
-use super::append::{CLUSTER_ID, INCARNATION};
+use super::append::{HISTORY_ID, INCARNATION};
 use super::encoded::EncodedRequest;
-use super::fields::{ClusterIdField, parse_group, parse_optional_peer, parse_peer};
+use super::fields::{HistoryIdField, parse_group, parse_optional_peer, parse_peer};
 use super::wire::Reader;
 use crate::bolt::Class;
 
@@ -26,7 +26,7 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
             entries: vec![Bytes::new()],
             peer_id: message.peer.as_ref().map(ToString::to_string),
             read_only_options: Some(option.into()),
-            cluster_id: message.cluster_id.to_wire().collect(),
+            history_id: message.history_id.to_wire().collect(),
             incarnation: Some(message.incarnation).filter(|incarnation| *incarnation != 0),
             term: Some(message.term.0).filter(|term| *term != 0),
         },
@@ -42,7 +42,7 @@ pub(super) fn decode(content: &[u8]) -> Result<ReadIndexRequest, DecodeError> {
     let mut is_lease_based = false;
     let mut incarnation = 0;
     let mut term = 0;
-    let mut cluster_id = ClusterIdField::default();
+    let mut history_id = HistoryIdField::default();
     let mut reader = Reader::new(content);
     while let Some(key) = reader.key()? {
         match key.field {
@@ -51,7 +51,7 @@ pub(super) fn decode(content: &[u8]) -> Result<ReadIndexRequest, DecodeError> {
             4 => peer = Some(reader.string(key)?),
             5 => is_lease_based = reader.int64(key)? == pb::ReadOnlyType::ReadOnlyLeaseBased as i64,
             INCARNATION => incarnation = reader.int64(key)?.cast_unsigned(),
-            CLUSTER_ID => cluster_id.push(reader.int64(key)?),
+            HISTORY_ID => history_id.push(reader.int64(key)?),
             150 => term = reader.int64(key)?.cast_unsigned(),
             _ => reader.skip(key)?,
         }
@@ -62,7 +62,7 @@ pub(super) fn decode(content: &[u8]) -> Result<ReadIndexRequest, DecodeError> {
         server: parse_peer("server_id", server)?,
         // Older SOFAJRaft versions omit the option.
         option: if is_lease_based { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
-        cluster_id: cluster_id.value(),
+        history_id: history_id.value(),
         term: Term(term),
         incarnation,
     })

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RequestVoteRequest, TimeoutNowRequest};
 use jraft_spi::rpc::UserMessage;
-use jraft_spi::{Cause, ClusterId, Configuration, LogId, PeerId, pb};
+use jraft_spi::{Cause, Configuration, HistoryId, LogId, PeerId, pb};
 use prost::Message;
 
 use super::encoded::EncodedRequest;
@@ -36,7 +36,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 needs_all_votes: vote.needs_all_votes.then_some(true),
                 initial_conf: vote.initial_conf.as_ref().map(Configuration::to_string),
                 voter_incarnation: vote.voter_incarnation,
-                cluster_id: vote.cluster_id.to_wire().collect(),
+                history_id: vote.history_id.to_wire().collect(),
             },
         ),
         RaftRequest::AppendEntries(append) => append::encode(append),
@@ -47,7 +47,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 server_id: Some(timeout_now.server.to_string()),
                 peer_id: Some(timeout_now.peer.to_string()),
                 term: Some(timeout_now.term.0.cast_signed()),
-                cluster_id: timeout_now.cluster_id.to_wire().collect(),
+                history_id: timeout_now.history_id.to_wire().collect(),
                 cause: (timeout_now.cause != Cause::Unknown).then(|| timeout_now.cause.to_string()),
             },
         ),
@@ -138,7 +138,7 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
         needs_all_votes: vote.needs_all_votes.unwrap_or_default(),
         initial_conf: initial_conf.map_err(invalid_conf)?,
         voter_incarnation: vote.voter_incarnation,
-        cluster_id: ClusterId::from_wire(&vote.cluster_id),
+        history_id: HistoryId::from_wire(&vote.history_id),
     })
 }
 
@@ -149,7 +149,7 @@ fn decode_timeout_now(content: &Bytes) -> Result<TimeoutNowRequest, DecodeError>
         group: parse_group(timeout_now.group_id.as_deref())?,
         server: parse_peer("server_id", timeout_now.server_id.as_deref())?,
         term: parse_term("term", timeout_now.term)?,
-        cluster_id: ClusterId::from_wire(&timeout_now.cluster_id),
+        history_id: HistoryId::from_wire(&timeout_now.history_id),
         cause: timeout_now.cause.map(Cause::from).unwrap_or_default(),
     })
 }

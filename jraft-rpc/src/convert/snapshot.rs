@@ -5,7 +5,7 @@ use jraft_spi::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, InstallSnapshotResponse,
 };
 use jraft_spi::snapshot::{MAX_NAME_BYTES, read_snapshot_meta, snapshot_meta};
-use jraft_spi::{ClusterId, RaftError, Status, pb};
+use jraft_spi::{HistoryId, RaftError, Status, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
@@ -23,7 +23,7 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
             meta: Some(snapshot_meta(&install.last)),
             uri: Some(install.uri.to_string()),
             is_reservation: install.is_reservation.then_some(true),
-            cluster_id: install.cluster_id.to_wire().collect(),
+            history_id: install.history_id.to_wire().collect(),
         },
     )
 }
@@ -38,7 +38,7 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         group: parse_group(install.group_id.as_deref())?,
         server: parse_peer("server_id", install.server_id.as_deref())?,
         term: parse_term("term", install.term)?,
-        cluster_id: ClusterId::from_wire(&install.cluster_id),
+        history_id: HistoryId::from_wire(&install.history_id),
         is_reservation: install.is_reservation.unwrap_or_default(),
         last: read_snapshot_meta(&meta)
             .map_err(|reason| DecodeError::invalid(format!("invalid snapshot metadata: {reason}")))?

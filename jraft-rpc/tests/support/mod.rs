@@ -361,7 +361,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn vote(group: &str, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: group.parse().unwrap(),
         server: "127.0.0.1:8081".parse().unwrap(),
         peer: "127.0.0.1:8082".parse().unwrap(),
@@ -388,7 +388,7 @@ pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftReque
     let entry =
         |(i, data)| LogEntry::data(LogId::new(LogIndex(first_index + i as u64), Term(1)), data);
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "counter".parse().unwrap(),
         server: "127.0.0.1:8081".parse().unwrap(),
         peer: "127.0.0.1:8082".parse().unwrap(),

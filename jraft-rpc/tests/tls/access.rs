@@ -18,7 +18,7 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
         server: peer(),
         peer: None,
         option: Default::default(),
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         term: Default::default(),
         incarnation: 0,
     };

@@ -8,7 +8,7 @@ use jraft_spi::snapshot::{
     SnapshotTable,
 };
 use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
-use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, GroupId, LogIndex};
+use jraft_spi::{Configuration, ConfigurationEntry, GroupId, HistoryId, LogIndex};
 use slog::Logger;
 
 use super::DataDir;
@@ -129,12 +129,12 @@ impl DataDir {
         // The operator may have deleted the backup after the restore.
         let Some(table) = FileSnapshot::table_in(&self.disk, backup_dir) else { return Ok(()) };
         let has_checksums = table.files.iter().all(|file| file.size_and_crc.is_some());
-        let backup_id = cluster_id_of(&table.last, &table.files).latest();
+        let backup_id = history_id_of(&table.last, &table.files).latest();
 
         let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
         let meta = log.storage.load_meta()?.and_then(|bytes| RaftMeta::decode(&bytes).ok());
-        let stored_id = meta.unwrap_or_default().cluster_id;
-        let can_compare = has_checksums && stored_id != ClusterId::UNKNOWN;
+        let stored_id = meta.unwrap_or_default().history_id;
+        let can_compare = has_checksums && stored_id != HistoryId::UNKNOWN;
         if !can_compare || [stored_id.current, stored_id.parent].contains(&backup_id) {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl DataDir {
         let mut draft = snapshots.create()?;
         let mut files = copy_files(source, &mut *draft).context("copy", source.dir)?;
         let mut last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
-        last.cluster_id = cluster_id_of(&source.snapshot.table().last, &files);
+        last.history_id = history_id_of(&source.snapshot.table().last, &files);
         // A member that is wiped later may receive this snapshot, and must not form a second group
         // from it. The restored members campaign with their forced configuration.
         last.exclude_all_directories();
@@ -177,9 +177,9 @@ impl DataDir {
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
         // group may still have them. The two histories must not mix. The new group therefore gets a
-        // different cluster ID (a child of the old ID), which makes its members reject the old
+        // different history ID (a child of the old ID), which makes its members reject the old
         // ones.
-        let cluster_id = last.cluster_id.child(last_id);
+        let history_id = last.history_id.child(last_id);
         // Sealing writes the metadata and makes the files durable.
         draft.seal(&SnapshotTable { last, files, group: None })?;
 
@@ -189,7 +189,7 @@ impl DataDir {
         // unreachable.
         let forced_conf = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         let mut meta = RaftMeta::new(term, /* voted_for */ None);
-        meta.cluster_id = cluster_id;
+        meta.history_id = history_id;
         meta.forced_conf = forced_conf;
         // Like a snapshot that is installed from a leader, this one is ahead of the local log.
         let is_from_leader = true;
@@ -227,17 +227,17 @@ fn meta_during_restore() -> Vec<u8> {
     meta.encode()
 }
 
-/// Returns the cluster ID of the snapshot that ends at `last`.
+/// Returns the history ID of the snapshot that ends at `last`.
 ///
 /// If it has none, as when SOFAJRaft wrote it, the ID is derived from its files. Members then
 /// reject each other unless they were given the same snapshot.
-fn cluster_id_of(last: &ConfigurationEntry, files: &[SnapshotFile]) -> ClusterId {
-    if last.cluster_id != ClusterId::UNKNOWN {
-        return last.cluster_id;
+fn history_id_of(last: &ConfigurationEntry, files: &[SnapshotFile]) -> HistoryId {
+    if last.history_id != HistoryId::UNKNOWN {
+        return last.history_id;
     }
     let checksums = files.iter().filter_map(|file| file.size_and_crc);
     let id = checksums.fold(last.id.checksum(), |id, (_, crc)| id.rotate_left(17) ^ u64::from(crc));
-    ClusterId::new(id.max(1))
+    HistoryId::new(id.max(1))
 }
 
 /// Copies the files of `source`, and returns their list. It has a checksum for each file, even if

@@ -203,7 +203,7 @@ impl Replay {
     }
 
     /// After a data loss, recovers removals and metadata from the intact records in `segment` from
-    /// `offset` on. A node then usually knows its term and its cluster ID.
+    /// `offset` on. A node then usually knows its term and its history ID.
     pub(super) fn salvage(
         &mut self,
         segment: &Arc<Segment>,

@@ -339,9 +339,9 @@ fn plan_shard(
     });
 
     // All copies must vote, so the newest one wins even if it grows after the survey.
-    let history = newest.status.cluster_id.latest();
+    let history = newest.status.history_id.latest();
     let copies = survey.replicas(group).filter(|replica| has_data(replica));
-    let voters = copies.filter(|copy| copy.status.cluster_id.latest() == history);
+    let voters = copies.filter(|copy| copy.status.history_id.latest() == history);
     let voters: BTreeSet<_> = voters.map(machine_of).collect();
     let origin = Some(Origin::Forced { voters: voters.clone(), history });
     ShardPlan { voters, origin, ancestors: ancestors_of(newest, &old.ancestors) }
@@ -350,7 +350,7 @@ fn plan_shard(
 /// Returns the histories that precede that of `copy`. `known` lists those that earlier recoveries
 /// have recorded, oldest first.
 fn ancestors_of(copy: &NodeReport, known: &[Ancestor]) -> Vec<Ancestor> {
-    let id = copy.status.cluster_id;
+    let id = copy.status.history_id;
     // If only an old copy has survived, the histories that followed its own are lost.
     let is_older = |ancestor: &&Ancestor| ![id.parent, id.current].contains(&ancestor.history);
     let mut ancestors: Vec<_> = known.iter().take_while(is_older).copied().collect();

@@ -17,7 +17,7 @@ use crate::placement::{Change, Group, Placement};
 use crate::protocol::{ConfirmRemoval, ReplicaState};
 use crate::sync::until;
 
-/// The cluster ID of a replica whose log has none yet.
+/// The history ID of a replica whose log has none yet.
 pub(super) const NO_HISTORY: u64 = 0;
 
 /// Changes the members of a group that `node` leads, if necessary, and reports that it has settled.
@@ -62,7 +62,7 @@ pub(super) async fn reconcile(
 pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Result<()> {
     let node = host.node(&request.group)?;
     let members = node.members()?;
-    let id = node.status().cluster_id;
+    let id = node.status().history_id;
     if request.is_from_ancestor && ![id.current, id.parent].contains(&request.history) {
         // The sender has acknowledged no entry of this history, so no quorum relies on its log.
         node.read_index().await?;

@@ -136,7 +136,7 @@ fn is_abandoned(placement: &Placement, group: Group, node: &Node) -> bool {
 /// shard has kept. This happens if it is interrupted while it catches up.
 fn is_from_ancestor(placement: &Placement, group: Group, status: &NodeStatus) -> bool {
     let Some(assignment) = placement.assignment(group) else { return false };
-    assignment.has_inherited(status.cluster_id.latest(), status.last_log)
+    assignment.has_inherited(status.history_id.latest(), status.last_log)
 }
 
 fn is_hosted(host: &Host, group: Group) -> bool {
@@ -229,7 +229,7 @@ async fn wait_for_failure(node: &Node) -> Error {
 
 /// Forces the members that `origin` demands, unless the group has elected a leader since.
 async fn force(host: &Host, node: &Node, origin: Option<&Origin>) -> Result<()> {
-    let own_history = node.status().cluster_id.latest();
+    let own_history = node.status().history_id.latest();
     let reset = |voters| node.reset_peers(Configuration::new(voters, Vec::new()));
     match origin {
         Some(Origin::Bootstrap { source: Source::Recreated, .. }) if own_history == NO_HISTORY => {
@@ -240,7 +240,7 @@ async fn force(host: &Host, node: &Node, origin: Option<&Origin>) -> Result<()> 
             // The status lags. With a live leader and equal members, the call has had no effect.
             host.env.sleep(INTERVAL).await;
             ensure!(
-                node.status().cluster_id.current != *history,
+                node.status().history_id.current != *history,
                 Unavailable,
                 "the group still has a leader"
             );
@@ -315,7 +315,7 @@ async fn confirm_removal(host: &Host, group: Group, node: &Node) -> Result<()> {
         is_from_ancestor: is_from_ancestor(&*host.placement()?, group, &status),
         group: status.group,
         machine: host.me.clone(),
-        history: status.cluster_id.latest(),
+        history: status.history_id.latest(),
         last_log: status.last_log,
     };
     call(&host.runtime, &leader, &request).await

@@ -253,7 +253,7 @@ pub struct Assignment {
 /// A history of a shard that a recovery or a restore has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ancestor {
-    /// Its cluster ID.
+    /// Its history ID.
     pub(crate) history: u64,
     /// The last of its entries that the shard has kept.
     pub(crate) fork: LogId,
@@ -265,7 +265,7 @@ pub(crate) enum Origin {
     /// One data directory bootstraps the group. Naming the directory and not the machine keeps
     /// a wiped machine with an outdated placement from doing so again.
     Bootstrap { directory_id: u64, source: Source },
-    /// Each of `voters` forces them as the members, while its log still has this cluster ID.
+    /// Each of `voters` forces them as the members, while its log still has this history ID.
     Forced { voters: BTreeSet<Endpoint>, history: u64 },
 }
 

@@ -34,11 +34,11 @@ impl NodeState {
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
-        leadership.outbound.cluster_id = self.cluster_id_for_leader(step.now);
-        self.membership.leader_cluster_id = leadership.outbound.cluster_id;
+        leadership.outbound.history_id = self.history_id_for_leader(step.now);
+        self.membership.leader_history_id = leadership.outbound.history_id;
         self.leadership = Some(Box::new(leadership));
 
-        self.update_cluster_version();
+        self.update_common_version();
         self.take_over_group_time(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.update_timer(TimerKind::StepDown, TimerAction::Restart);
@@ -75,8 +75,8 @@ impl NodeState {
         if let Some(hold) = leadership.hold {
             hold.end(Reason::NotLeader, step);
         }
-        // Keep the cluster version that this leader computed until the next leader announces one.
-        self.retain_cluster_version();
+        // Keep the common version that this leader computed until the next leader announces one.
+        self.retain_common_version();
         // Tasks that are still uncommitted become orphans: their outcome depends on the next
         // leader.
         step.push(Effect::OrphanPendingTasks {

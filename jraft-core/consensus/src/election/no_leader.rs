@@ -7,7 +7,7 @@ use jraft_spi::message::VoteRejection;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 
-use crate::reason::CLUSTER_ID_MISMATCH;
+use crate::reason::HISTORY_ID_MISMATCH;
 
 /// The state of the current period without a leader.
 #[derive(Debug, Default)]
@@ -33,8 +33,8 @@ pub(crate) enum VoteResult {
     GrantedWithDirectoryOf(PeerId),
     /// The peer responded with an error, for example because another node runs at that address.
     Error(String),
-    /// The peer belongs to another cluster, and rejected the request with this message.
-    ClusterIdMismatch(String),
+    /// The peer belongs to another history, and rejected the request with this message.
+    HistoryIdMismatch(String),
     /// There was no response, because of this error.
     Unreachable(String),
 }
@@ -53,8 +53,8 @@ impl VoteResult {
             Some(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {
                 Self::Error(format!("not a member of this group: {}", status.message()))
             }
-            Some(RpcError::Remote(status)) if status.is(CLUSTER_ID_MISMATCH) => {
-                Self::ClusterIdMismatch(status.message().to_owned())
+            Some(RpcError::Remote(status)) if status.is(HISTORY_ID_MISMATCH) => {
+                Self::HistoryIdMismatch(status.message().to_owned())
             }
             Some(RpcError::Remote(status)) => Self::Error(status.message().to_owned()),
             Some(error) => Self::Unreachable(error.to_string()),
@@ -189,7 +189,7 @@ impl NoLeader {
                 | Some(
                     VoteResult::Unreachable(_)
                     | VoteResult::Error(_)
-                    | VoteResult::ClusterIdMismatch(_),
+                    | VoteResult::HistoryIdMismatch(_),
                 ) => unresponsive_voters += 1,
                 Some(VoteResult::LostData | VoteResult::GrantedWithDirectoryOf(_)) => {
                     voters_without_data += 1;
@@ -272,13 +272,13 @@ impl NoLeader {
             || context.blocker == Some(CampaignBlocker::DataLoss);
         let has_swapped_directory = context.directory_owner.is_some()
             || results().any(|result| matches!(result, VoteResult::GrantedWithDirectoryOf(_)));
-        let has_other_cluster =
-            results().any(|result| matches!(result, VoteResult::ClusterIdMismatch(_)));
+        let has_other_history =
+            results().any(|result| matches!(result, VoteResult::HistoryIdMismatch(_)));
         let has_stale_log = self.voter_that_rejected(VoteRejection::NewerLog).is_some();
 
         let advice = if context.blocker == Some(CampaignBlocker::DatabaseLost) {
             DATABASE_ADVICE
-        } else if context.has_forced_conf && has_other_cluster {
+        } else if context.has_forced_conf && has_other_history {
             OTHER_BACKUP_ADVICE
         } else if context.has_forced_conf && has_stale_log {
             STALE_LOG_ADVICE
@@ -290,8 +290,8 @@ impl NoLeader {
             DATA_LOSS_ADVICE
         } else if self.is_rejected_as_non_member() {
             REMOVED_ADVICE
-        } else if has_other_cluster {
-            CLUSTER_ID_ADVICE
+        } else if has_other_history {
+            HISTORY_ID_ADVICE
         } else {
             return None;
         };
@@ -313,7 +313,7 @@ impl NoLeader {
                     "{peer} is excluded from the quorum because it has the data directory of {owner}"
                 )
             }
-            Some(VoteResult::Error(reason) | VoteResult::ClusterIdMismatch(reason)) => {
+            Some(VoteResult::Error(reason) | VoteResult::HistoryIdMismatch(reason)) => {
                 format!("{peer} responded with an error ({reason})")
             }
             Some(VoteResult::Unreachable(reason)) => format!("{peer} is unreachable ({reason})"),
@@ -412,7 +412,7 @@ const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same histor
  status` shows each member's last entry. Stop each member that has other data, discard its data \
  for this group (see \"Discarding a member's data\" in docs/operations.md), and start it without a \
  backup, or with the chosen one";
-const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
+const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
  listing all running members. Otherwise see \"Split brain\" in docs/operations.md";
 const DATABASE_ADVICE: &str = ". See \"Lost and swapped databases\" in docs/operations.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \

@@ -120,7 +120,7 @@ impl NodeState {
             server: self.me().clone(),
             peer: peer.clone(),
             term: self.term,
-            cluster_id: self.cluster_id(),
+            history_id: self.history_id(),
             cause,
         });
         let timeout = self.timing().election_timeout;

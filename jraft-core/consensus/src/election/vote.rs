@@ -28,7 +28,7 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
+        if let Err(reason) = self.check_sender(&request.server, request.history_id, step) {
             step.reject(reply, reason);
             return;
         }
@@ -241,7 +241,7 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
+        if let Err(reason) = self.check_sender(&request.server, request.history_id, step) {
             step.reject(reply, reason);
             return;
         }

@@ -18,7 +18,7 @@ impl ConfigurationManager {
     /// its index is above that of every known entry.
     #[must_use = "a rejected configuration means that the log is inconsistent"]
     pub(crate) fn add(&mut self, mut entry: ConfigurationEntry) -> bool {
-        // An entry from a SOFAJRaft leader lacks the cluster ID and the incarnations, so copy them
+        // An entry from a SOFAJRaft leader lacks the history ID and the incarnations, so copy them
         // from the previous configuration.
         entry.inherit_missing(self.last());
         let is_latest = self.entries.back().is_none_or(|last| last.id.index < entry.id.index);

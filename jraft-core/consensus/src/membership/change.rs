@@ -313,7 +313,7 @@ impl NodeState {
         self.append_conf_entry(ConfigurationEntry::new(LogId::NONE, conf, old_conf), step);
     }
 
-    /// Appends `entry` after adding the cluster ID and the members' known incarnations.
+    /// Appends `entry` after adding the history ID and the members' known incarnations.
     /// Incarnations that `entry` already has are kept.
     pub(crate) fn append_conf_entry(&mut self, mut entry: ConfigurationEntry, step: &mut Step) {
         let id = LogId::new(self.log.last().index.next(), self.term);
@@ -418,11 +418,11 @@ impl NodeState {
         }
 
         // Forcing a configuration clears `divergence`, the record of a conflict between this node's
-        // committed log and a leader's log. Whether or not there was a conflict, `fork_cluster_id`
-        // then gives the node a new cluster ID, which makes it reject the former members.
+        // committed log and a leader's log. Whether or not there was a conflict, `fork_history_id`
+        // then gives the node a new history ID, which makes it reject the former members.
         self.membership.divergence = None;
         self.force_conf(conf, step);
-        self.fork_cluster_id(step);
+        self.fork_history_id(step);
         Ok(())
     }
 }

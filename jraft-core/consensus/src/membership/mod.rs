@@ -31,11 +31,11 @@ pub(crate) mod change;
 use std::sync::Arc;
 
 use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
-use jraft_spi::{ClusterId, Configuration, ConfigurationEntry, PeerId};
+use jraft_spi::{Configuration, ConfigurationEntry, HistoryId, PeerId};
 
 use super::ids::WriteId;
 use super::peer_reports::group_clock::GroupTimeState;
-use super::peer_reports::versions::{AnnouncedVersion, ClusterVersion};
+use super::peer_reports::versions::{AnnouncedVersion, CommonVersion};
 use super::recovery::readmission::DataLossHistory;
 
 /// The membership state of a node, apart from the active configuration.
@@ -55,13 +55,13 @@ pub(super) struct MembershipState {
     /// The write that persists a newly generated `incarnation`. The node rejects requests until
     /// that write is durable.
     pub(super) incarnation_write_id: WriteId,
-    /// The cluster ID in the metadata: the committed one, or its child after a recovery.
-    pub(super) cluster_id: ClusterId,
-    /// The cluster ID of the last leader, which may be this node. Unknown after a restart and after
+    /// The history ID in the metadata: the committed one, or its child after a recovery.
+    pub(super) history_id: HistoryId,
+    /// The history ID of the last leader, which may be this node. Unknown after a restart and after
     /// a configuration is forced.
-    pub(super) leader_cluster_id: ClusterId,
-    /// The number of requests rejected because of their cluster ID.
-    pub(super) cluster_id_mismatches: u64,
+    pub(super) leader_history_id: HistoryId,
+    /// The number of requests rejected because of their history ID.
+    pub(super) history_id_mismatches: u64,
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
     /// stays inactive until an operator resolves the conflict.
     pub(super) divergence: Option<LogDivergence>,
@@ -69,11 +69,11 @@ pub(super) struct MembershipState {
     pub(super) lost_database: Option<String>,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(super) data_losses: DataLossHistory,
-    /// The cluster version that the last leader announced. A cluster version consists of the
+    /// The common version that the last leader announced. A common version consists of the
     /// protocol and application versions that all members support.
     pub(super) announced_version: AnnouncedVersion,
-    /// The cluster version, for other threads to read.
-    pub(super) cluster_version: Arc<ClusterVersion>,
+    /// The common version, for other threads to read.
+    pub(super) common_version: Arc<CommonVersion>,
     /// This node's estimate of the group time.
     pub(super) time: GroupTimeState,
 }
@@ -93,13 +93,13 @@ impl MembershipState {
             incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },
             lost_data: meta.lost_data,
             incarnation_write_id: WriteId::default(),
-            cluster_id: meta.cluster_id,
-            leader_cluster_id: ClusterId::UNKNOWN,
-            cluster_id_mismatches: 0,
+            history_id: meta.history_id,
+            leader_history_id: HistoryId::UNKNOWN,
+            history_id_mismatches: 0,
             divergence: meta.divergence.clone(),
             data_losses: DataLossHistory::default(),
             announced_version: AnnouncedVersion::default(),
-            cluster_version: Arc::default(),
+            common_version: Arc::default(),
             time: GroupTimeState::default(),
         }
     }

@@ -4,7 +4,7 @@
 //! A member attaches a report to its responses to vote requests and heartbeats. The leader derives
 //! two values from these reports, and announces them in its heartbeats:
 //!
-//! - The *cluster version* consists of the versions that all members support. It lets a group be
+//! - The *common version* consists of the versions that all members support. It lets a group be
 //!   upgraded one member at a time ([`versions`]).
 //! - The *group time* is a clock that the members share, and that does not jump with any wall clock
 //!   (`group_time.rs` and [`group_clock`]).
@@ -21,7 +21,7 @@ use jraft_spi::message::{MemberReport, SupportedVersions, TimeEstimate};
 use jraft_spi::{LogIndex, PeerId, PeerMap};
 
 use self::group_clock::{GroupClock, wall_clock_offset};
-use self::versions::ClusterVersion;
+use self::versions::CommonVersion;
 
 /// The latest report of each member. A member without one is assumed to support only the minimum
 /// versions.
@@ -115,12 +115,12 @@ impl PeerReports {
 
     /// Returns the highest versions that this node and all of `members` support, and the member
     /// that prevents higher ones, if any.
-    pub(crate) fn cluster_version(
+    pub(crate) fn common_version(
         &self,
         members: &[PeerId],
         me: &PeerId,
         own_versions: SupportedVersions,
-    ) -> ClusterVersion {
+    ) -> CommonVersion {
         let mut member_versions = Vec::new();
         for peer in members {
             member_versions.push(if peer == me {
@@ -131,27 +131,26 @@ impl PeerReports {
         }
         let all_versions = || member_versions.iter().map(|member| member.versions);
         let min_versions = all_versions().fold(own_versions, SupportedVersions::min);
-        let mut cluster_version =
-            ClusterVersion::new(min_versions, /* limiting_member */ None);
+        let mut common_version = CommonVersion::new(min_versions, /* limiting_member */ None);
         let reported = member_versions.iter().filter(|member| member.has_responded);
-        cluster_version.reported_app_version = reported
+        common_version.reported_app_version = reported
             .map(|member| member.versions.app_version)
             .fold(own_versions.app_version, u32::min);
 
         let lowest = member_versions.iter().min_by_key(|member| {
             (member.versions.app_version, member.versions.protocol_version, !member.has_responded)
         });
-        let Some(lowest) = lowest else { return cluster_version };
+        let Some(lowest) = lowest else { return common_version };
         // `min` is taken field by field, so this asks whether another member supports a higher
         // protocol version or a higher application version.
         let is_limiting = all_versions().any(|versions| versions.min(lowest.versions) != versions);
         if !lowest.has_responded {
             // Its versions are only assumed, and it may support higher ones.
-            cluster_version.unreported_member = Some(lowest.peer.clone());
+            common_version.unreported_member = Some(lowest.peer.clone());
         } else if is_limiting {
-            cluster_version.limiting_member = Some(lowest.peer.clone());
+            common_version.limiting_member = Some(lowest.peer.clone());
         }
-        cluster_version
+        common_version
     }
 
     fn member_versions<'a>(&self, peer: &'a PeerId) -> MemberVersions<'a> {

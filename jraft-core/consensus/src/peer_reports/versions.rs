@@ -1,16 +1,16 @@
-//! The cluster version: the versions that every member supports. It is derived from data in
+//! The common version: the versions that every member supports. It is derived from data in
 //! heartbeats and votes, rather than from log entries.
 //!
 //! During a rolling upgrade, the leader may only write what every member can read. Each member
 //! therefore reports its protocol version and its application version in vote and heartbeat
-//! responses. The cluster version is the minimum of each version over all members, including
+//! responses. The common version is the minimum of each version over all members, including
 //! learners. The leader computes it and announces it in its heartbeats. Until a member responds, a
 //! new leader assumes that the member supports the last announced version. A member that reports
 //! nothing, such as a SOFAJRaft node, has protocol version 0 and application version 1.
 //!
-//! An unresponsive member prevents the cluster version from rising, however long it is down,
+//! An unresponsive member prevents the common version from rising, however long it is down,
 //! because it may return and an increase cannot be undone. The operator must remove a dead member.
-//! Groups that use proposal forwarding write each new cluster version to the log
+//! Groups that use proposal forwarding write each new common version to the log
 //! (`command/versions.rs` in `jraft-core`), so that it stays in effect across restarts.
 
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub const PROTOCOL_VERSION: u32 = 1;
 /// The minimum of the versions that the members support. The leader computes it from heartbeat
 /// responses, and followers learn it from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterVersion {
+pub struct CommonVersion {
     /// The lowest [`PROTOCOL_VERSION`] of any member, or 0 if one runs SOFAJRaft.
     pub protocol_version: u32,
     /// The lowest application version of any member.
@@ -45,11 +45,11 @@ pub struct ClusterVersion {
     /// on the leader, and only once the limiting member has reported its versions.
     pub limiting_member: Option<PeerId>,
     /// A member whose versions are unknown, because it has not responded to this leader yet. It may
-    /// be the one that limits the cluster version.
+    /// be the one that limits the common version.
     pub unreported_member: Option<PeerId>,
 }
 
-impl ClusterVersion {
+impl CommonVersion {
     pub(crate) const fn new(versions: SupportedVersions, limiting_member: Option<PeerId>) -> Self {
         Self {
             protocol_version: versions.protocol_version,
@@ -65,13 +65,13 @@ impl ClusterVersion {
     }
 }
 
-impl Default for ClusterVersion {
+impl Default for CommonVersion {
     fn default() -> Self {
         Self::new(SupportedVersions::MIN, None)
     }
 }
 
-/// The cluster version that the last leader announced.
+/// The common version that the last leader announced.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AnnouncedVersion {
     pub(crate) versions: SupportedVersions,
@@ -106,7 +106,7 @@ impl NodeState {
     /// to apply the log.
     ///
     /// Only the state machine knows which versions the log records, but they cannot exceed those of
-    /// a member that has not halted. The cluster version is not a safe bound: it drops to the
+    /// a member that has not halted. The common version is not a safe bound: it drops to the
     /// minimum if the group restarts while a member is down.
     pub(crate) fn check_new_voter_version(
         &self,
@@ -125,18 +125,18 @@ impl NodeState {
         Err(Reason::VoterOutdated { peer: peer.clone(), versions, required })
     }
 
-    /// Records the cluster version announced in a heartbeat.
-    pub(crate) fn record_announced_cluster_version(&mut self, heartbeat: &AppendEntriesRequest) {
+    /// Records the common version announced in a heartbeat.
+    pub(crate) fn record_announced_common_version(&mut self, heartbeat: &AppendEntriesRequest) {
         let has_changed = self.membership.announced_version.versions != heartbeat.versions;
         self.membership.announced_version =
             AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
         if has_changed {
-            self.update_cluster_version();
+            self.update_common_version();
         }
     }
 
     /// Returns the reports that a new leader assumes for the members until they respond. The last
-    /// announced cluster version applies only to the nodes that were members when it was announced.
+    /// announced common version applies only to the nodes that were members when it was announced.
     pub(crate) fn initial_peer_reports(&self) -> PeerReports {
         let AnnouncedVersion { versions, committed } = self.membership.announced_version;
         let members = list_members(self.log.conf_at(committed));
@@ -167,41 +167,41 @@ impl NodeState {
         let has_changed = reports.reported_versions(&sent.peer) != Some(response.report.versions);
         reports.record(sent.peer.clone(), response.report, sent.at, step.now);
         if has_changed {
-            self.update_cluster_version();
+            self.update_common_version();
         }
     }
 
-    /// Called when this leader steps down. Keeps the current cluster version in effect until the
+    /// Called when this leader steps down. Keeps the current common version in effect until the
     /// next leader announces one.
-    pub(crate) fn retain_cluster_version(&mut self) {
+    pub(crate) fn retain_common_version(&mut self) {
         self.membership.announced_version = AnnouncedVersion {
-            versions: self.membership.cluster_version.versions(),
+            versions: self.membership.common_version.versions(),
             committed: self.committed(),
         };
-        self.update_cluster_version();
+        self.update_common_version();
     }
 
-    /// Recomputes the cluster version, after a report or a membership change.
-    pub(crate) fn update_cluster_version(&mut self) {
+    /// Recomputes the common version, after a report or a membership change.
+    pub(crate) fn update_common_version(&mut self) {
         let own_versions = self.supported_versions();
-        let mut version = ClusterVersion::new(
+        let mut version = CommonVersion::new(
             self.membership.announced_version.versions.min(own_versions),
             /* limiting_member */ None,
         );
         if let Some(leadership) = &mut self.leadership {
             let members = list_members(&self.conf);
-            version = leadership.reports.cluster_version(&members, self.setup.me(), own_versions);
+            version = leadership.reports.common_version(&members, self.setup.me(), own_versions);
             // The leader announces these versions in its heartbeats.
             leadership.outbound.versions = version.versions();
         }
-        if *self.membership.cluster_version != version {
-            self.membership.cluster_version = Arc::new(version);
+        if *self.membership.common_version != version {
+            self.membership.common_version = Arc::new(version);
         }
     }
 
     /// Returns the versions that all members support, as far as this node knows. The `Arc` is
     /// replaced only when the value changes, so a pointer comparison detects a change.
-    pub const fn cluster_version(&self) -> &Arc<ClusterVersion> {
-        &self.membership.cluster_version
+    pub const fn common_version(&self) -> &Arc<CommonVersion> {
+        &self.membership.common_version
     }
 }

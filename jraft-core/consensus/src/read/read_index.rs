@@ -15,7 +15,7 @@ use crate::membership::is_member;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
-use crate::recovery::cluster_id::HistoryMismatch;
+use crate::recovery::history_id::HistoryMismatch;
 
 /// A follower's ReadIndex requests in flight, and the reads that wait for its next request.
 #[derive(Debug, Default)]
@@ -97,7 +97,7 @@ impl NodeState {
             server: self.me().clone(),
             peer: Some(leader.clone()),
             option: if allows_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
-            cluster_id: self.membership.leader_cluster_id,
+            history_id: self.membership.leader_history_id,
             term: self.term,
             incarnation: self.membership.incarnation,
         });
@@ -142,8 +142,8 @@ impl NodeState {
         }
         // The sender may still follow a leader of another history that ran at this address. This
         // node's read index says nothing about the entries of that history.
-        if self.membership.leader_cluster_id.conflicts_with(request.cluster_id) {
-            let reason = Reason::ClusterIdMismatch(self.id().clone(), HistoryMismatch::Unrelated);
+        if self.membership.leader_history_id.conflicts_with(request.history_id) {
+            let reason = Reason::HistoryIdMismatch(self.id().clone(), HistoryMismatch::Unrelated);
             step.reject(reply, reason);
             return;
         }

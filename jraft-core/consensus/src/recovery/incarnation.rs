@@ -98,14 +98,14 @@ impl NodeState {
     /// three cases, a log without that entry is not evidence of a stale directory, and the result
     /// is `false`:
     ///
-    /// - The heartbeat has no cluster ID, so it is from SOFAJRaft, whose `prev` may be any entry.
+    /// - The heartbeat has no history ID, so it is from SOFAJRaft, whose `prev` may be any entry.
     /// - This node's incarnation already differs from the recorded one, as after losing all its
     ///   data.
     /// - The option `sync` is off, so the log is not fsynced, and a power failure is expected to
     ///   lose acknowledged entries.
     pub(crate) fn has_lost_acknowledged_entries(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
-            && request.cluster_id.current != 0
+            && request.history_id.current != 0
             && self.is_recorded_in(&self.conf)
             && self.setup.options.raft.sync
             && !self.log.matches(request.prev)

@@ -7,21 +7,21 @@
 //! - An *incarnation* identifies the data of one member, and changes when that member loses data.
 //!   The configuration records the incarnation of each voter. A voter with another incarnation does
 //!   not count toward a quorum until it has caught up, and the leader has *readmitted* it.
-//! - A *cluster ID* identifies the history of a group, and changes when the group is recovered in a
+//! - A *history ID* identifies the history of a group, and changes when the group is recovered in a
 //!   way that may lose entries. A node rejects requests from another history.
 //!
 //! | file | topic | tests |
 //! | --- | --- | --- |
 //! | `incarnation.rs` | a node that has lost data, or has another member's directory | `lost_data.rs` |
 //! | `readmission.rs` | how the leader excludes such a voter, and readmits it | `data_loss.rs` |
-//! | `cluster_id.rs` | distinguishing groups with the same name | `histories.rs`, `forced_configuration.rs` |
+//! | `history_id.rs` | distinguishing groups with the same name | `histories.rs`, `forced_configuration.rs` |
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
 //! | `lost_database.rs` | a node whose state machine is on disk, and has lost its database | |
 //!
 //! The page `recovery` of the guide in `jraft-core` lists the cases from the operator's side.
 
-pub(crate) mod cluster_id;
 pub(crate) mod divergence;
+pub(crate) mod history_id;
 pub(crate) mod incarnation;
 pub(crate) mod lost_database;
 pub(crate) mod readmission;

@@ -256,12 +256,12 @@ impl NodeState {
         }
     }
 
-    /// Records the cluster ID and all known incarnations in `entry`.
+    /// Records the history ID and all known incarnations in `entry`.
     pub(crate) fn record_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
         entry.record_incarnation(self.me(), self.membership.incarnation);
         let leadership = self.leadership.required();
-        entry.cluster_id = leadership.outbound.cluster_id;
+        entry.history_id = leadership.outbound.history_id;
         for peer in entry.list_peers() {
             // An unknown incarnation becomes 0, which `record_incarnation` ignores.
             entry.record_incarnation(&peer, leadership.incarnations.get(&peer).unwrap_or_default());

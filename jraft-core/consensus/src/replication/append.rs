@@ -66,7 +66,7 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
+        if let Err(reason) = self.check_leader(&request.server, request.history_id, step) {
             step.reject(reply, reason);
             return;
         }
@@ -79,12 +79,12 @@ impl NodeState {
             return;
         }
 
-        self.follow_history(request.cluster_id);
+        self.follow_history(request.history_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
         if request.kind == AppendKind::Heartbeat {
             self.record_health_from_heartbeat(request, step.now);
-            self.record_announced_cluster_version(request);
+            self.record_announced_common_version(request);
         }
         self.follow_group_time(request, step.now);
 
@@ -143,8 +143,8 @@ impl NodeState {
             return;
         }
 
-        let is_other_history = request.cluster_id.parent != 0
-            && request.cluster_id.current != self.cluster_id().current;
+        let is_other_history = request.history_id.parent != 0
+            && request.history_id.current != self.history_id().current;
         let hint = if is_other_history && prev <= last { committed } else { last };
         self.reject_append(request, reply, Some(hint), step);
     }

@@ -9,7 +9,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ClusterId, LogEntry, LogId, PeerId, Status, Term};
+use jraft_spi::{HistoryId, LogEntry, LogId, PeerId, Status, Term};
 
 use crate::effect::{Effect, Step};
 use crate::leadership::LeaderOnly;
@@ -26,8 +26,8 @@ const MAX_ORIGINS: usize = 4096;
 pub struct BatchHeader {
     /// The batch is appended in this term or not at all.
     pub term: Term,
-    /// The sender's cluster ID. The leader rejects a batch from a group with another history.
-    pub cluster_id: ClusterId,
+    /// The sender's history ID. The leader rejects a batch from a group with another history.
+    pub history_id: HistoryId,
     /// The member that accepted the commands from the application.
     pub sender: PeerId,
     /// The random ID that the sender generated at startup.
@@ -69,7 +69,7 @@ pub enum BatchError {
     /// The batch does not directly follow the last one that the leader accepted from its origin.
     #[error("an earlier batch of commands was lost or rejected")]
     OutOfOrder,
-    /// The leader does not replicate to the sender, or the sender has another cluster ID.
+    /// The leader does not replicate to the sender, or the sender has another history ID.
     #[error("{0} is not a member of the leader's group")]
     NotMember(PeerId),
     /// The sender lags so far that it would not apply the new entries soon.
@@ -222,7 +222,7 @@ impl NodeState {
     /// and can retry on another member, instead of an unknown outcome.
     fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), BatchError> {
         let leadership = self.leadership.required();
-        let is_same_group = !header.cluster_id.conflicts_with(leadership.outbound.cluster_id);
+        let is_same_group = !header.history_id.conflicts_with(leadership.outbound.history_id);
         let replicator = match leadership.replicators.get(&header.sender) {
             Some(replicator) if is_same_group => replicator,
             _ => return Err(BatchError::NotMember(header.sender.clone())),
@@ -254,8 +254,8 @@ mod tests {
     use super::*;
 
     fn accepts(order: &mut BatchOrder, origin: u64, (epoch, sequence): (u64, u64)) -> bool {
-        let (term, cluster_id, sender) = (Term(1), ClusterId::UNKNOWN, "a:1".parse().unwrap());
-        let header = BatchHeader { term, cluster_id, sender, origin, epoch, sequence };
+        let (term, history_id, sender) = (Term(1), HistoryId::UNKNOWN, "a:1".parse().unwrap());
+        let header = BatchHeader { term, history_id, sender, origin, epoch, sequence };
         order.try_accept(&header, MonoTime::from_nanos(origin))
     }
 

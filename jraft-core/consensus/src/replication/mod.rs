@@ -85,7 +85,7 @@ pub(super) struct PersistState {
     /// node state). If so, a write ID is already allocated for it, and outgoing messages are
     /// deferred until that write is durable.
     pub(super) meta_changed: bool,
-    /// Whether a committed entry changed the cluster ID, readmitted this node, or ended a forced
+    /// Whether a committed entry changed the history ID, readmitted this node, or ended a forced
     /// configuration (one that an operator set with `reset_peers`). Such a change also causes a
     /// write of `RaftMeta`, but no message waits for that write.
     pub(super) membership_changed: bool,

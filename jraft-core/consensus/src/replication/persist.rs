@@ -43,7 +43,7 @@ impl NodeState {
 
     /// Persists `RaftMeta` if it has changed.
     pub(crate) fn persist_meta(&mut self, step: &mut Step) {
-        // A change of the cluster ID or of the forced configuration (set by `reset_peers`) must
+        // A change of the history ID or of the forced configuration (set by `reset_peers`) must
         // also be written. No message waits for such a change, so its write has no ID yet.
         let membership_changed = std::mem::take(&mut self.persist.membership_changed);
         let write_id = if std::mem::take(&mut self.persist.meta_changed) {
@@ -69,7 +69,7 @@ impl NodeState {
         let is_directory_id = self.membership.incarnation == self.membership.directory_id;
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
         meta.longest_lease_ms = self.read.persisted_lease_ms;
-        meta.cluster_id = self.membership.cluster_id;
+        meta.history_id = self.membership.history_id;
         meta.forced_conf = self.membership.forced_conf.clone();
         meta.incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         meta.lost_data = self.membership.lost_data;

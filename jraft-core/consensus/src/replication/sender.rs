@@ -12,7 +12,7 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, LeaseRequest, RaftRequest, SupportedVersions,
 };
 use jraft_spi::storage::ReadLimit;
-use jraft_spi::{ClusterId, LogId, LogIndex, ReadOnlyOption, Term};
+use jraft_spi::{HistoryId, LogId, LogIndex, ReadOnlyOption, Term};
 
 use super::flow_control::transmission_timeout;
 use super::replicator::Replicator;
@@ -28,8 +28,8 @@ pub(crate) struct Sender {
     pub(crate) term: Term,
     /// The lease request sent with each message, or `None` if reads do not use leases.
     pub(crate) lease: Option<LeaseRequest>,
-    /// The cluster ID in this leader's log.
-    pub(crate) cluster_id: ClusterId,
+    /// The history ID in this leader's log.
+    pub(crate) history_id: HistoryId,
     /// The protocol and application versions that all members support. Heartbeats announce them to
     /// the followers.
     pub(crate) versions: SupportedVersions,
@@ -67,7 +67,7 @@ impl Sender {
             setup,
             term,
             lease,
-            cluster_id: ClusterId::UNKNOWN,
+            history_id: HistoryId::UNKNOWN,
             versions: SupportedVersions::MIN,
             group_clock: None,
             state_diverged_at: LogIndex::ZERO,
@@ -227,7 +227,7 @@ impl Sender {
             entries,
             is_peer_unhealthy,
             lease: self.lease,
-            cluster_id: self.cluster_id,
+            history_id: self.history_id,
             versions: if is_heartbeat { self.versions } else { SupportedVersions::MIN },
             start_method: self.setup.start_method,
             group_time_us,

@@ -186,7 +186,7 @@ impl NodeState {
             self.persist_log_change(Write::Log(LogChange::Reset(id.index.next())), id.index, step);
         }
         self.activate_latest_conf(step);
-        self.adopt_committed_cluster_id();
+        self.adopt_committed_history_id();
         self.clear_lost_data_if_readmitted(step);
     }
 
@@ -220,7 +220,7 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
+        if let Err(reason) = self.check_leader(&request.server, request.history_id, step) {
             step.reject(reply, reason);
             return;
         }
@@ -231,7 +231,7 @@ impl NodeState {
             return;
         }
 
-        self.follow_history(request.cluster_id);
+        self.follow_history(request.history_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
         if request.is_reservation {

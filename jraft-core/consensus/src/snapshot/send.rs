@@ -40,8 +40,8 @@ impl Leadership {
             let sent = SentRequest { peer, term: self.outbound.term, at: step.now, kind };
             // SOFAJRaft does not report the progress of its state machine.
             let reserves_slot = replicator.state_machine != ApplyProgress::Unknown;
-            let cluster_id = self.outbound.cluster_id;
-            step.push(Effect::SendSnapshot { sent, cluster_id, reserves_slot });
+            let history_id = self.outbound.history_id;
+            step.push(Effect::SendSnapshot { sent, history_id, reserves_slot });
         }
     }
 

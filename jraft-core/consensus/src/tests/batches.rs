@@ -3,16 +3,16 @@
 use std::sync::mpsc::{Receiver, channel};
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ClusterId, LogId, NodeOptions};
+use jraft_spi::{HistoryId, LogId, NodeOptions};
 
 use super::support::{Group, peer};
 use crate::event::Event;
 use crate::replication::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 
 /// Submits a batch of node 1 to node 0. The receiver gets a value only if the batch is rejected.
-fn submit(group: &mut Group, cluster_id: ClusterId) -> Receiver<BatchOutcome> {
+fn submit(group: &mut Group, history_id: HistoryId) -> Receiver<BatchOutcome> {
     let (term, sender) = (group.state(0).term(), peer(1));
-    let header = BatchHeader { term, cluster_id, sender, origin: 1, epoch: 1, sequence: 0 };
+    let header = BatchHeader { term, history_id, sender, origin: 1, epoch: 1, sequence: 0 };
     let (sender, rejection) = channel();
     let responder = BatchResponder(Box::new(move |outcome| sender.send(outcome).unwrap()));
     let (payloads, queued_at) = (vec![("command".into(), None)], MonoTime::ZERO);
@@ -26,10 +26,10 @@ fn confirm(group: &mut Group, i: usize, last: LogId) {
 }
 
 #[test]
-fn leader_rejects_batch_of_other_cluster() {
+fn leader_rejects_batch_of_other_history() {
     let mut group = Group::with_directory_ids_and_leader(3);
-    let (own_id, last) = (group.state(0).cluster_id(), group.state(0).last_log());
-    let rejection = submit(&mut group, ClusterId::new(own_id.current ^ 2));
+    let (own_id, last) = (group.state(0).history_id(), group.state(0).last_log());
+    let rejection = submit(&mut group, HistoryId::new(own_id.current ^ 2));
     assert!(matches!(rejection.try_recv(), Ok(BatchOutcome::Rejected(_))));
     assert!(submit(&mut group, own_id).try_recv().is_err());
     assert_eq!(group.state(0).last_log().index, last.index.next());

@@ -1,12 +1,12 @@
-//! Tests for cluster IDs and forced configurations. After a group loses its quorum, an operator
+//! Tests for history IDs and forced configurations. After a group loses its quorum, an operator
 //! forces a new configuration on the surviving members. The other members may return later. Forcing
-//! a configuration creates a new cluster ID, whose `parent` is the previous one.
+//! a configuration creates a new history ID, whose `parent` is the previous one.
 //!
 //! The data directories in these tests are not real: a directory is only an ID (the member's
 //! incarnation) that changes when the member's disk is wiped.
 
 use jraft_spi::env::{Rng, SeededRng};
-use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
+use jraft_spi::{Configuration, HistoryId, LogEntry, LogId, LogIndex, NodeOptions};
 
 use super::convergence::{heal_and_converge, leader_with_highest_term};
 use super::disk::{Disk, DiskImage, meta_with_vote};
@@ -25,30 +25,30 @@ use crate::reason::Reason;
 const SEEDS: u64 = 150;
 
 #[test]
-fn first_leader_generates_cluster_id_and_all_persist_it() {
+fn first_leader_generates_history_id_and_all_persist_it() {
     let mut group = Group::with_directory_ids_and_leader(3);
-    let cluster_id = group.state(0).conf().cluster_id;
-    assert!(cluster_id.current != 0 && cluster_id.parent == 0, "{cluster_id:?}");
+    let history_id = group.state(0).conf().history_id;
+    assert!(history_id.current != 0 && history_id.parent == 0, "{history_id:?}");
     group.run_heartbeat_round(0);
     group.elect(1);
     group.run_heartbeat_round(1);
     for i in 0..3 {
-        assert_eq!(group.state(i).conf().cluster_id, cluster_id);
+        assert_eq!(group.state(i).conf().history_id, history_id);
         assert_eq!(
-            group.disk(i).durable.meta.cluster_id,
-            cluster_id,
-            "node {i} must persist the cluster ID"
+            group.disk(i).durable.meta.history_id,
+            history_id,
+            "node {i} must persist the history ID"
         );
     }
 }
 
 #[test]
-fn follower_accepts_leader_whose_log_lacks_cluster_id() {
+fn follower_accepts_leader_whose_log_lacks_history_id() {
     let mut group =
         Group::bootstrapped(3, NodeOptions::default()).with_assigned_directory_ids_and_leader();
-    // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
+    // Only node 1 has the history ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
-    image.meta.cluster_id = ClusterId::new(7);
+    image.meta.history_id = HistoryId::new(7);
     group.crash(1);
     group.members[1].disk = Disk::from_image(image);
     group.start(1);
@@ -59,21 +59,21 @@ fn follower_accepts_leader_whose_log_lacks_cluster_id() {
 }
 
 #[test]
-fn request_with_other_cluster_id_is_rejected() {
+fn request_with_other_history_id_is_rejected() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_round(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
-    let other_id = ClusterId::new(99);
+    let other_id = HistoryId::new(99);
     let next = last.index.0 + 1;
     let (from, to, committed) = (0, 1, last.index.0);
     let mut entries = append((from, to), term.0 + 9, last, &[data(next, term.0 + 9)], committed);
-    entries.cluster_id = other_id;
+    entries.history_id = other_id;
     let rejection =
         group.append(entries.clone()).get().expect("a response must have been sent").unwrap_err();
     assert_eq!(rejection.error(), jraft_spi::RaftError::ESTALE, "{rejection}");
     assert_eq!((group.state(1).term(), group.state(1).last_log()), (term, last));
-    // SOFAJRaft members send no cluster ID.
-    entries.cluster_id = ClusterId::UNKNOWN;
+    // SOFAJRaft members send no history ID.
+    entries.history_id = HistoryId::UNKNOWN;
     let (_, success, _) =
         group.append(entries).append_result().expect("a response must have been sent");
     assert!(success);
@@ -83,12 +83,12 @@ fn request_with_other_cluster_id_is_rejected() {
 #[test]
 fn returning_members_do_not_disrupt_survivor() {
     let mut group = Group::with_directory_ids_and_leader(3);
-    let old_id = group.state(0).conf().cluster_id;
+    let old_id = group.state(0).conf().history_id;
     group.crash(0);
     group.crash(1);
     group.force_conf(2, &[2]);
     group.elect(2);
-    let (new_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
+    let (new_id, term) = (group.state(2).conf().history_id, group.state(2).term());
     assert!(
         new_id.current != old_id.current && new_id.parent == old_id.current,
         "{new_id:?} after {old_id:?}"
@@ -110,7 +110,7 @@ fn returning_members_do_not_disrupt_survivor() {
 }
 
 /// The configuration is forced twice: to two members, then to one. A new member receives the log
-/// from the start, and so sees every cluster ID in it.
+/// from the start, and so sees every history ID in it.
 #[test]
 fn new_member_replays_all_forced_configurations() {
     let mut group = Group::with_directory_ids_and_leader(3);
@@ -123,7 +123,7 @@ fn new_member_replays_all_forced_configurations() {
     group.restart(2);
     group.force_conf(2, &[2]);
     group.elect(2);
-    let (cluster_id, term) = (group.state(2).conf().cluster_id, group.state(2).term());
+    let (history_id, term) = (group.state(2).conf().history_id, group.state(2).term());
     let log = group.disk(2).durable.log.clone();
     group.wipe(0);
     let mut prev = LogId::NONE;
@@ -131,13 +131,13 @@ fn new_member_replays_all_forced_configurations() {
         let id = entry.id;
         let (from, to, committed) = (2, 0, id.index.0);
         let mut request = append((from, to), term.0, prev, &[entry], committed);
-        request.cluster_id = cluster_id;
+        request.history_id = history_id;
         let (_, success, _) =
             group.append(request).append_result().expect("a response must have been sent");
         assert!(success, "entry {id}");
         prev = id;
     }
-    assert_eq!(group.disk(0).durable.meta.cluster_id, cluster_id);
+    assert_eq!(group.disk(0).durable.meta.history_id, history_id);
 }
 
 /// A healthy group rejects a forced configuration, whichever member receives the request.
@@ -381,7 +381,7 @@ fn survivors_and_returning_members_never_mix_logs() {
         let mut rng = TestRng(SeededRng::new(seed).stream("histories"));
         let mut group = Group::with_options(5, NodeOptions::default());
         assign_directory_ids_and_elect_leader(&mut group);
-        // Distribute the cluster ID to all members.
+        // Distribute the history ID to all members.
         group.run_heartbeat_round(0);
         let action_weights = ActionWeights::without_membership_changes(&mut rng);
         group.run_random_actions(&action_weights, &mut rng, 100, &[]);

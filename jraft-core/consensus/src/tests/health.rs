@@ -1,7 +1,7 @@
 //! Health reports: the readiness of a node and the failure tolerance of its group.
 
 use jraft_spi::message::{AppendKind, MemberReport, RaftRequest, RaftResponse};
-use jraft_spi::{ClusterId, ConfigurationChange, RaftError};
+use jraft_spi::{ConfigurationChange, HistoryId, RaftError};
 
 use super::disk::Disk;
 use super::membership::error_code;
@@ -240,13 +240,13 @@ fn member_whose_responses_are_lost_is_not_ready() {
 }
 
 #[test]
-fn member_with_other_cluster_id_lowers_tolerance_at_once() {
+fn member_with_other_history_id_lowers_tolerance_at_once() {
     let mut group = Group::healthy();
     group.act(2, |state, _| {
         // The member has been restored from a backup of another group.
         let fork = state.last_log();
-        state.membership.cluster_id = ClusterId { current: 99, parent: 98, fork };
-        state.membership.leader_cluster_id = ClusterId::UNKNOWN;
+        state.membership.history_id = HistoryId { current: 99, parent: 98, fork };
+        state.membership.leader_history_id = HistoryId::UNKNOWN;
     });
     group.run_rounds(1, |_| true);
     assert_eq!(group.health().1, 0);

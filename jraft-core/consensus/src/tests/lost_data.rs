@@ -204,7 +204,7 @@ fn does_not_vote_for_bootstrap() {
 /// Node 0 has the longest log when the configuration is forced, and then loses part of it. If it
 /// did not adopt the new ID, it would later lead without one, and accept members of any history.
 #[test]
-fn adopts_cluster_id_of_recovery_after_losing_entries() {
+fn adopts_history_id_of_recovery_after_losing_entries() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.commit_one(0);
     let kept = group.disk(0).durable.log.len();
@@ -230,8 +230,8 @@ fn adopts_cluster_id_of_recovery_after_losing_entries() {
     }
     group.run_leader(1);
     group.assert_repaired(0, /* leader */ 1);
-    assert_ne!(group.state(1).cluster_id().parent, 0, "the history must have forked");
-    assert_eq!(group.state(0).cluster_id(), group.state(1).cluster_id());
+    assert_ne!(group.state(1).history_id().parent, 0, "the history must have forked");
+    assert_eq!(group.state(0).history_id(), group.state(1).history_id());
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(super) fn vote_request(
     pre_vote: bool,
 ) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "g".parse().unwrap(),
         server: peer(from),
         peer: peer(to),
@@ -39,7 +39,7 @@ pub(super) fn append(
     committed: u64,
 ) -> AppendEntriesRequest {
     AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: "g".parse().unwrap(),
         server: peer(from),
         peer: peer(to),
@@ -89,7 +89,7 @@ impl Group {
 
     pub(super) fn timeout_now(&mut self, from: usize, to: usize, term: u64) -> PendingResponse {
         let request = TimeoutNowRequest {
-            cluster_id: Default::default(),
+            history_id: Default::default(),
             cause: Default::default(),
             group: "g".parse().unwrap(),
             server: peer(from),

@@ -6,7 +6,7 @@
 //! set `JRAFT_RANDOM_SCHEDULES` to change how many.
 
 mod batches;
-mod cluster_version;
+mod common_version;
 mod convergence;
 mod data_loss;
 mod deferred;

@@ -153,7 +153,7 @@ fn request_of_follower_confirms_leader_only_if_it_completes_quorum() {
             server: peer(1),
             peer: Some(peer(0)),
             option: ReadOnlyOption::Safe,
-            cluster_id: Default::default(),
+            history_id: Default::default(),
             term: state.term(),
             incarnation: state.membership.incarnation,
         };
@@ -323,7 +323,7 @@ fn read_index_request_must_be_from_member_to_leader() {
             server: server.parse().unwrap(),
             peer: Some(peer(to)),
             option: ReadOnlyOption::Safe,
-            cluster_id: Default::default(),
+            history_id: Default::default(),
             term: Default::default(),
             incarnation: 0,
         })

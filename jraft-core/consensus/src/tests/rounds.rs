@@ -41,10 +41,10 @@ fn submit(group: &mut Group, position: (u64, u64), commands: &[&'static str]) ->
 
 fn submit_bytes(group: &mut Group, (epoch, sequence): (u64, u64), commands: Vec<Bytes>) -> Failure {
     let term = group.state(0).term();
-    let cluster_id = group.state(0).cluster_id();
+    let history_id = group.state(0).history_id();
     let (sender, failure) = channel();
     let batch = Box::new(CommandBatch {
-        header: BatchHeader { term, cluster_id, sender: peer(0), origin: 1, epoch, sequence },
+        header: BatchHeader { term, history_id, sender: peer(0), origin: 1, epoch, sequence },
         payloads: commands.into_iter().map(|command| (command, None)).collect(),
         queued_at: MonoTime::ZERO,
         responder: BatchResponder(Box::new(move |outcome| drop(sender.send(outcome)))),

@@ -116,7 +116,7 @@ impl SingleNode {
         let (reply, response) = reply_to();
         let request = InstallSnapshotRequest {
             is_reservation: false,
-            cluster_id: Default::default(),
+            history_id: Default::default(),
             group: "g".parse().unwrap(),
             server: peer(1),
             peer: peer(0),

@@ -304,7 +304,7 @@ fn group() -> GroupId {
 /// `terms` is empty. `prev` is the index and term of the preceding entry.
 pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) -> RaftRequest {
     RaftRequest::AppendEntries(AppendEntriesRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: group(),
         server: peer(leader),
         peer: peer(0),
@@ -339,7 +339,7 @@ pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest
     let endpoint = peer(leader).endpoint().clone();
     RaftRequest::InstallSnapshot(InstallSnapshotRequest {
         is_reservation: false,
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: group(),
         server: peer(leader),
         peer: peer(0),
@@ -357,7 +357,7 @@ pub(super) fn install_response(term: u64) -> RaftResponse {
 /// Returns a RequestVote request. `last` is the index and term of the candidate's last entry.
 pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         group: group(),
         server: peer(candidate),
         peer: peer(0),
@@ -382,7 +382,7 @@ pub(super) fn vote_response(term: u64, granted: bool) -> RaftResponse {
 
 pub(super) fn timeout_now(leader: usize, term: u64) -> RaftRequest {
     RaftRequest::TimeoutNow(TimeoutNowRequest {
-        cluster_id: Default::default(),
+        history_id: Default::default(),
         cause: Default::default(),
         group: group(),
         server: peer(leader),

@@ -63,9 +63,9 @@ mod tests {
         // Show the check the state of node 0: its role, its term and the terms of its entries.
         world.inspect(0, &FakeNode::new(role, 2, &[1, 2]).committed(committed))?;
         let (group, server, term) = ("g".parse().unwrap(), peer(0), Term(2));
-        let (cluster_id, cause) = (Default::default(), Default::default());
+        let (history_id, cause) = (Default::default(), Default::default());
         let peer = peer(1);
-        let request = TimeoutNowRequest { group, server, peer, term, cluster_id, cause };
+        let request = TimeoutNowRequest { group, server, peer, term, history_id, cause };
         world.sends(0, &RaftRequest::TimeoutNow(request))
     }
 

@@ -1,8 +1,8 @@
 //! Checks `election_safety` and `log_matching` in every group of a cluster.
 //!
 //! A recovery may discard entries, and a shard that is created again reuses terms and indexes. Each
-//! gives the group a new cluster ID, so the checks apply to each *history*: one group with one
-//! cluster ID.
+//! gives the group a new history ID, so the checks apply to each *history*: one group with one
+//! history ID.
 //!
 //! The checks see every AppendEntries request, which shows a leader and the contents of its
 //! entries. They also inspect every member periodically, which shows a leader without followers,
@@ -16,7 +16,7 @@ use jraft_core::env::{BoxFuture, Env, MonoTime};
 use jraft_core::members::Endpoint;
 use jraft_core::status::NodeStatus;
 use jraft_core::{GroupId, LogId, Node};
-use jraft_spi::ClusterId;
+use jraft_spi::HistoryId;
 use jraft_spi::message::{AppendEntriesRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, ResponseCallback, RpcError, RpcListener,
@@ -33,7 +33,7 @@ use crate::executor::Executor;
 /// The checks of all histories. They report a violation to the executor.
 pub(super) struct Histories {
     executor: Arc<Executor>,
-    by_group_and_cluster_id: Mutex<BTreeMap<(GroupId, u64), History>>,
+    by_group_and_history_id: Mutex<BTreeMap<(GroupId, u64), History>>,
 }
 
 #[derive(Default)]
@@ -46,13 +46,13 @@ struct History {
 
 impl Histories {
     pub(super) fn new(executor: &Arc<Executor>) -> Arc<Self> {
-        Arc::new(Self { executor: Arc::clone(executor), by_group_and_cluster_id: Mutex::default() })
+        Arc::new(Self { executor: Arc::clone(executor), by_group_and_history_id: Mutex::default() })
     }
 
     /// Checks a member on `machine`, whose current status is `status`. Must not be called during a
     /// poll, in which the member may hold the lock on its state.
     pub(super) fn check_member(&self, machine: usize, member: &Node, status: &NodeStatus) {
-        self.check(&status.group, status.cluster_id, |history| {
+        self.check(&status.group, status.history_id, |history| {
             if status.role.is_leader_like() {
                 history.election_safety.check_leader(machine, status.term)?;
             }
@@ -74,7 +74,7 @@ impl Histories {
     }
 
     fn check_request(&self, machine: usize, request: &AppendEntriesRequest) {
-        self.check(&request.group, request.cluster_id, |history| {
+        self.check(&request.group, request.history_id, |history| {
             history.election_safety.check_leader(machine, request.term)?;
             history.log_matching.check_request(machine, request)
         });
@@ -83,17 +83,17 @@ impl Histories {
     fn check(
         &self,
         group: &GroupId,
-        cluster_id: ClusterId,
+        history_id: HistoryId,
         check: impl FnOnce(&mut History) -> Verdict,
     ) {
         // An empty member has no history yet, and neither has a recovered one before an election.
-        let id = cluster_id.current;
+        let id = history_id.current;
         if id == 0 {
             return;
         }
-        let mut histories = self.by_group_and_cluster_id.lock();
+        let mut histories = self.by_group_and_history_id.lock();
         if let Err(violation) = check(histories.entry((group.clone(), id)).or_default()) {
-            self.executor.fail(format!("{violation} (group {group}, cluster ID {id:x})"));
+            self.executor.fail(format!("{violation} (group {group}, history ID {id:x})"));
         }
     }
 }

@@ -35,8 +35,8 @@ struct Replica {
 /// The bootstraps of one shard.
 #[derive(Default)]
 struct Bootstraps {
-    /// The cluster ID that each bootstrap has generated.
-    cluster_ids: BTreeSet<u64>,
+    /// The history ID that each bootstrap has generated.
+    history_ids: BTreeSet<u64>,
     /// How often the operator has asked to create the shard again.
     recreations: usize,
 }
@@ -93,14 +93,14 @@ impl Observer {
 
     /// Checks `explicit_creation`.
     fn check_bootstrap(&mut self, node: &NodeStatus) -> Result<(), String> {
-        let is_root = node.cluster_id.current != 0 && node.cluster_id.parent == 0;
+        let is_root = node.history_id.current != 0 && node.history_id.parent == 0;
         // An entry that is not committed may be lost in a crash, together with its ID.
         if !is_root || node.committed == LogIndex::ZERO {
             return Ok(());
         }
         let bootstraps = self.bootstraps.entry(node.group.clone()).or_default();
-        let is_new = bootstraps.cluster_ids.insert(node.cluster_id.current);
-        if is_new && bootstraps.cluster_ids.len() > 1 + bootstraps.recreations {
+        let is_new = bootstraps.history_ids.insert(node.history_id.current);
+        if is_new && bootstraps.history_ids.len() > 1 + bootstraps.recreations {
             return Err(format!(
                 "explicit_creation: {} has bootstrapped {} again",
                 node.id, node.group

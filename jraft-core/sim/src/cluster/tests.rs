@@ -425,11 +425,11 @@ fn crash_joining_machine_at(world: &mut World<Ledger>, history: Option<u64>) -> 
     joining
 }
 
-/// Returns the cluster ID in the log of a machine's replica of the only shard.
+/// Returns the history ID in the log of a machine's replica of the only shard.
 fn history_of_shard(world: &World<Ledger>, machine: usize) -> Option<u64> {
     let nodes = world.machines[machine].runtime.as_ref()?.nodes();
     let shard = nodes.iter().find(|node| node.group().as_str().ends_with("-000"))?;
-    Some(shard.status().cluster_id.latest()).filter(|history| *history != 0)
+    Some(shard.status().history_id.latest()).filter(|history| *history != 0)
 }
 
 #[test]

@@ -106,7 +106,7 @@ impl World {
             && !self.nodes[node].may_find_corruption()
             && self.are_other_disks_intact(node)
             // Before the bootstrap, no other member could repair the node.
-            && self.all_groups(|group| has_cluster_id(group, node))
+            && self.all_groups(|group| has_history_id(group, node))
             && self.has_recorded_end_of_log(node)
             && (!self.plan().changes_members() || self.tolerates_loss_of(node))
     }
@@ -223,9 +223,9 @@ impl World {
     }
 }
 
-/// Returns whether the member on `node` has persisted a cluster ID.
-pub(super) fn has_cluster_id(group: &SimGroup, node: usize) -> bool {
-    group.members[node].durability.lock().durable_meta().cluster_id.current != 0
+/// Returns whether the member on `node` has persisted a history ID.
+pub(super) fn has_history_id(group: &SimGroup, node: usize) -> bool {
+    group.members[node].durability.lock().durable_meta().history_id.current != 0
 }
 
 /// Damages the file at `path`, and returns the position of the damage.

@@ -1,4 +1,4 @@
-//! Sends requests from a foreign group: a group with the same name but another cluster ID, whose
+//! Sends requests from a foreign group: a group with the same name but another history ID, whose
 //! configuration lists a node of the simulated group by mistake.
 
 use std::sync::{Arc, Weak};
@@ -11,7 +11,7 @@ use jraft_spi::message::{
     TimeoutNowRequest,
 };
 
-use super::corruption::has_cluster_id;
+use super::corruption::has_history_id;
 use crate::executor::ProcessId;
 use crate::world::World;
 
@@ -20,15 +20,15 @@ const FOREIGN_TERM: Term = Term(1 << 50);
 
 impl World {
     /// Sends a node every kind of request that a leader or candidate of the foreign group would
-    /// send. The node must reject them (`cluster_id`). Nodes that run SOFAJRaft, or that have not
-    /// persisted a cluster ID yet, are skipped.
+    /// send. The node must reject them (`history_id`). Nodes that run SOFAJRaft, or that have not
+    /// persisted a history ID yet, are skipped.
     pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
         let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
         let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
         if self.plan().sofajraft.contains(&node) {
             return;
         }
-        for group in self.groups.iter().filter(|group| has_cluster_id(group, node)) {
+        for group in self.groups.iter().filter(|group| has_history_id(group, node)) {
             // A member that is being destroyed may receive the requests without its data.
             if group.members[node].removal.lock().is_some() {
                 continue;
@@ -49,7 +49,7 @@ async fn expect_rejection(
 ) {
     if let Ok(response) = response.await {
         world.executor.fail(format!(
-            "cluster_id: node {} accepted a request from a foreign group: {response:?}",
+            "history_id: node {} accepted a request from a foreign group: {response:?}",
             pid.node
         ));
     }
@@ -61,9 +61,9 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
     // In a request, `server` is the sender and `peer` is the receiver.
     let Ok(server) = "z:1".parse::<PeerId>() else { return Vec::new() };
     let peer = receiver.clone();
-    let mut cluster_id = ConfigurationEntry::default().cluster_id;
+    let mut history_id = ConfigurationEntry::default().history_id;
     // The simulated group's ID is random, so a fixed ID is practically certain to differ from it.
-    cluster_id.current = 1;
+    history_id.current = 1;
     let last_log = LogId::new(LogIndex(1 << 40), FOREIGN_TERM);
 
     let vote_request = |pre_vote| {
@@ -72,7 +72,7 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
             server: server.clone(),
             peer: peer.clone(),
             term: FOREIGN_TERM,
-            cluster_id,
+            history_id,
             last_log,
             pre_vote,
             needs_all_votes: false,
@@ -86,7 +86,7 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
             server: server.clone(),
             peer: peer.clone(),
             term: FOREIGN_TERM,
-            cluster_id,
+            history_id,
             prev: last_log,
             committed: last_log.index,
             kind,
@@ -108,7 +108,7 @@ fn foreign_requests(group: &GroupId, receiver: &PeerId) -> Vec<RaftRequest> {
         server,
         peer,
         term: FOREIGN_TERM,
-        cluster_id,
+        history_id,
         cause: Default::default(),
     };
     votes.into_iter().chain([heartbeat, entries, RaftRequest::TimeoutNow(timeout_now)]).collect()

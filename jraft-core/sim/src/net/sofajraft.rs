@@ -4,20 +4,20 @@
 use std::sync::Arc;
 
 use jraft_core::storage::LogEntry;
-use jraft_spi::ClusterId;
+use jraft_spi::HistoryId;
 use jraft_spi::message::{EntryBatch, RaftRequest, RaftResponse};
 
 /// Removes the extension fields from a request.
 pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
     match &mut request {
         RaftRequest::RequestVote(vote) => {
-            vote.cluster_id = ClusterId::UNKNOWN;
+            vote.history_id = HistoryId::UNKNOWN;
             vote.needs_all_votes = false;
             vote.initial_conf = None;
             vote.voter_incarnation = None;
         }
         RaftRequest::AppendEntries(append) => {
-            append.cluster_id = ClusterId::UNKNOWN;
+            append.history_id = HistoryId::UNKNOWN;
             append.lease = None;
             append.is_peer_unhealthy = false;
             if append.entries.entries().iter().any(has_incarnations) {
@@ -26,10 +26,10 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
             }
         }
         RaftRequest::TimeoutNow(request) => {
-            request.cluster_id = ClusterId::UNKNOWN;
+            request.history_id = HistoryId::UNKNOWN;
             request.cause = Default::default();
         }
-        RaftRequest::InstallSnapshot(request) => request.cluster_id = ClusterId::UNKNOWN,
+        RaftRequest::InstallSnapshot(request) => request.history_id = HistoryId::UNKNOWN,
         _ => {}
     }
     request

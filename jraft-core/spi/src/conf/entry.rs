@@ -1,6 +1,6 @@
 //! A configuration with its position in the log. Corresponds to SOFAJRaft's `ConfigurationEntry`.
 
-use super::{ClusterId, Configuration};
+use super::{Configuration, HistoryId};
 use crate::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId, PeerMap};
 
 /// An incarnation that matches no data directory.
@@ -22,11 +22,11 @@ pub struct ConfigurationEntry {
     #[doc(hidden)]
     pub incarnations: PeerMap<u64>,
     /// The ID that distinguishes this group from others with the same name.
-    pub cluster_id: ClusterId,
+    pub history_id: HistoryId,
 }
 
 impl ConfigurationEntry {
-    /// Creates an entry without incarnations or cluster ID. `old_conf` is empty unless the
+    /// Creates an entry without incarnations or history ID. `old_conf` is empty unless the
     /// configuration is joint.
     pub fn new(id: LogId, conf: Configuration, old_conf: Configuration) -> Self {
         Self { id, conf, old_conf, ..Self::default() }
@@ -41,7 +41,7 @@ impl ConfigurationEntry {
         let conf = Configuration::new(members.peers.clone(), members.learners.clone());
         let old_conf = Configuration::new(members.old_peers.clone(), members.old_learners.clone());
         let mut conf_entry = Self::new(entry.id, conf, old_conf);
-        conf_entry.decode_incarnations_and_cluster_id(&members.incarnations);
+        conf_entry.decode_incarnations_and_history_id(&members.incarnations);
         Some(conf_entry)
     }
 
@@ -52,7 +52,7 @@ impl ConfigurationEntry {
             old_peers: self.old_conf.peers().to_vec(),
             learners: self.conf.learners().to_vec(),
             old_learners: Vec::new(),
-            incarnations: self.encode_incarnations_and_cluster_id(),
+            incarnations: self.encode_incarnations_and_history_id(),
         }
     }
 
@@ -97,36 +97,36 @@ impl ConfigurationEntry {
             self.list_peers().into_iter().map(|peer| (peer, NO_DIRECTORY)).collect();
     }
 
-    /// Copies the incarnations and the cluster ID from `previous` if this entry lacks them.
+    /// Copies the incarnations and the history ID from `previous` if this entry lacks them.
     ///
-    /// Configuration entries written by a SOFAJRaft leader contain neither. The previous cluster ID
+    /// Configuration entries written by a SOFAJRaft leader contain neither. The previous history ID
     /// is still valid, and so are the incarnations of the voters that remain.
     pub fn inherit_missing(&mut self, previous: &Self) {
         if self.incarnations.is_empty() {
             self.inherit_incarnations(previous);
         }
-        if self.cluster_id.current == 0 {
-            self.cluster_id = previous.cluster_id;
+        if self.history_id.current == 0 {
+            self.history_id = previous.history_id;
         }
     }
 
-    /// Encodes the incarnations and the cluster ID for [`EntryPeers::incarnations`].
-    fn encode_incarnations_and_cluster_id(&self) -> Vec<u64> {
-        if self.incarnations.is_empty() && self.cluster_id == ClusterId::UNKNOWN {
+    /// Encodes the incarnations and the history ID for [`EntryPeers::incarnations`].
+    fn encode_incarnations_and_history_id(&self) -> Vec<u64> {
+        if self.incarnations.is_empty() && self.history_id == HistoryId::UNKNOWN {
             return Vec::new();
         }
         let voters = self.list_peers();
         let incarnation = |peer: &PeerId| self.incarnation(peer).unwrap_or_default();
-        voters.iter().map(incarnation).chain(self.cluster_id.to_wire()).collect()
+        voters.iter().map(incarnation).chain(self.history_id.to_wire()).collect()
     }
 
-    /// Decodes the output of [`Self::encode_incarnations_and_cluster_id`].
-    pub(crate) fn decode_incarnations_and_cluster_id(&mut self, values: &[u64]) {
+    /// Decodes the output of [`Self::encode_incarnations_and_history_id`].
+    pub(crate) fn decode_incarnations_and_history_id(&mut self, values: &[u64]) {
         let voters = self.list_peers();
         for (peer, incarnation) in voters.iter().zip(values) {
             self.record_incarnation(peer, *incarnation);
         }
-        self.cluster_id = ClusterId::from_wire(values.get(voters.len()..).unwrap_or_default());
+        self.history_id = HistoryId::from_wire(values.get(voters.len()..).unwrap_or_default());
     }
 
     /// Returns whether this is not a joint configuration.
@@ -241,11 +241,11 @@ mod tests {
             [true, true, false]
         );
         assert!(joint.matches_incarnation(&new_voter, 8));
-        joint.cluster_id = ClusterId { current: 5, parent: 6, ..ClusterId::UNKNOWN };
+        joint.history_id = HistoryId { current: 5, parent: 6, ..HistoryId::UNKNOWN };
         assert_eq!(
             joint.to_peers().incarnations,
             [0, 0, 7, 5, 6],
-            "the voters' incarnations must precede the cluster ID"
+            "the voters' incarnations must precede the history ID"
         );
         let log_entry = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&log_entry).as_ref(), Some(&joint));

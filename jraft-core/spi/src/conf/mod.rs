@@ -3,13 +3,13 @@
 //! Corresponds to SOFAJRaft's `conf` package.
 
 mod change;
-mod cluster_id;
 mod configuration;
 mod entry;
 mod error;
+mod history_id;
 
 pub use change::ConfigurationChange;
-pub use cluster_id::ClusterId;
 pub use configuration::Configuration;
 pub use entry::ConfigurationEntry;
 pub use error::ConfigurationError;
+pub use history_id::HistoryId;

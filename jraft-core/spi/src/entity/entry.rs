@@ -33,8 +33,8 @@ pub struct EntryPeers {
     /// The old learners of a joint configuration; otherwise empty.
     pub old_learners: Vec<PeerId>,
     /// The [incarnation](crate::ConfigurationEntry::incarnation) of each voter, which is the ID of
-    /// the voter's data directory, or 0 if unknown. If the [`ClusterId`](crate::ClusterId) is
-    /// known, the values of [`to_wire`](crate::ClusterId::to_wire) follow. The list is empty in
+    /// the voter's data directory, or 0 if unknown. If the [`HistoryId`](crate::HistoryId) is
+    /// known, the values of [`to_wire`](crate::HistoryId::to_wire) follow. The list is empty in
     /// entries written by SOFAJRaft.
     ///
     /// Voters are in the order of [`list_peers`](crate::ConfigurationEntry::list_peers).

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 
 use crate::cause::Cause;
-use crate::conf::{ClusterId, Configuration, ConfigurationEntry};
+use crate::conf::{Configuration, ConfigurationEntry, HistoryId};
 use crate::entity::{GroupId, LogEntry, LogId, LogIndex, PeerId, Term};
 use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
@@ -114,8 +114,8 @@ pub struct RequestVoteRequest {
     pub peer: PeerId,
     /// The candidate's term. In a pre-vote, this is its current term plus one.
     pub term: Term,
-    /// The sender's cluster ID (extension).
-    pub cluster_id: ClusterId,
+    /// The sender's history ID (extension).
+    pub history_id: HistoryId,
     /// The ID of the candidate's last log entry.
     pub last_log: LogId,
     /// Whether this is a pre-vote.
@@ -212,8 +212,8 @@ pub struct AppendEntriesRequest {
     pub peer: PeerId,
     /// The leader's term.
     pub term: Term,
-    /// The sender's cluster ID (extension).
-    pub cluster_id: ClusterId,
+    /// The sender's history ID (extension).
+    pub history_id: HistoryId,
     /// The ID of the entry that precedes `entries`.
     pub prev: LogId,
     /// The leader's commit index.
@@ -227,7 +227,7 @@ pub struct AppendEntriesRequest {
     pub is_peer_unhealthy: bool,
     /// Asks the follower to grant the leader lease, or releases the lease (extension).
     pub lease: Option<LeaseRequest>,
-    /// The cluster version: the highest protocol version and the highest application version that
+    /// The common version: the highest protocol version and the highest application version that
     /// every member supports, as far as the leader knows. Only set in heartbeats (extension).
     pub versions: SupportedVersions,
     /// The leader's group time in microseconds since the Unix epoch, or 0 if the leader has not
@@ -283,8 +283,8 @@ pub struct TimeoutNowRequest {
     pub peer: PeerId,
     /// The leader's term.
     pub term: Term,
-    /// The sender's cluster ID (extension).
-    pub cluster_id: ClusterId,
+    /// The sender's history ID (extension).
+    pub history_id: HistoryId,
     /// The reason for the transfer, for diagnostics (extension).
     pub cause: Cause,
 }
@@ -320,8 +320,8 @@ pub struct ReadIndexRequest {
     pub peer: Option<PeerId>,
     /// How the leader confirms its leadership.
     pub option: ReadOnlyOption,
-    /// The cluster ID of the leader that the sender follows (extension).
-    pub cluster_id: ClusterId,
+    /// The history ID of the leader that the sender follows (extension).
+    pub history_id: HistoryId,
     /// The sender's term, or 0 if unknown (extension).
     pub term: Term,
     /// The ID of the sender's data directory, or 0 if unknown (extension).
@@ -350,8 +350,8 @@ pub struct InstallSnapshotRequest {
     pub peer: PeerId,
     /// The leader's term.
     pub term: Term,
-    /// The sender's cluster ID (extension).
-    pub cluster_id: ClusterId,
+    /// The sender's history ID (extension).
+    pub history_id: HistoryId,
     /// The ID of the snapshot's last entry, and the configuration at that entry.
     pub last: Box<ConfigurationEntry>,
     /// Where to fetch the files.

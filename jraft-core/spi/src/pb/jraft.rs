@@ -169,7 +169,7 @@ pub struct StablePbMeta {
     #[prost(uint64, optional, tag = "103")]
     pub diverged_index: ::core::option::Option<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    pub history_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, optional, tag = "106")]
     pub forced_conf: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "107")]
@@ -276,7 +276,7 @@ pub struct InstallSnapshotRequest {
     #[prost(bool, optional, tag = "100")]
     pub is_reservation: ::core::option::Option<bool>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    pub history_id: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallSnapshotResponse {
@@ -298,7 +298,7 @@ pub struct TimeoutNowRequest {
     #[prost(int64, optional, tag = "4")]
     pub term: ::core::option::Option<i64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    pub history_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, optional, tag = "108")]
     pub cause: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -334,7 +334,7 @@ pub struct RequestVoteRequest {
     #[prost(uint64, optional, tag = "102")]
     pub voter_incarnation: ::core::option::Option<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    pub history_id: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestVoteResponse {
@@ -399,7 +399,7 @@ pub struct AppendEntriesRequest {
     #[prost(uint32, optional, tag = "104")]
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    pub history_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "120")]
     pub group_time_us: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "130")]
@@ -483,7 +483,7 @@ pub struct ReadIndexRequest {
     #[prost(enumeration = "ReadOnlyType", optional, tag = "5")]
     pub read_only_options: ::core::option::Option<i32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
-    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    pub history_id: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, optional, tag = "100")]
     pub incarnation: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "150")]

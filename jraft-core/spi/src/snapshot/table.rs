@@ -208,7 +208,7 @@ pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
         old_peers: texts(last.old_conf.peers()),
         learners: texts(last.conf.learners()),
         old_learners: texts(last.old_conf.learners()),
-        // Holds the incarnations of the voters and the cluster ID. SOFAJRaft lacks this field.
+        // Holds the incarnations of the voters and the history ID. SOFAJRaft lacks this field.
         incarnations: last.to_peers().incarnations,
     }
 }
@@ -241,7 +241,7 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
     let old_conf =
         Configuration::new(parse_members(&meta.old_peers)?, parse_members(&meta.old_learners)?);
     let mut last = ConfigurationEntry::new(LogId::new(index, term), conf, old_conf);
-    last.decode_incarnations_and_cluster_id(&meta.incarnations);
+    last.decode_incarnations_and_history_id(&meta.incarnations);
     if last.is_valid() {
         Ok(last)
     } else {

@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::StorageError;
-use crate::conf::{ClusterId, Configuration};
+use crate::conf::{Configuration, HistoryId};
 use crate::entity::{LogIndex, ParseError, PeerId, Term, crc32};
 use crate::message::StartMethod;
 use crate::pb;
@@ -33,8 +33,8 @@ pub struct RaftMeta {
     /// valid, in milliseconds. After a restart, the node waits for this duration before it votes or
     /// campaigns.
     pub longest_lease_ms: u64,
-    /// The cluster ID from the latest committed configuration.
-    pub cluster_id: ClusterId,
+    /// The history ID from the latest committed configuration.
+    pub history_id: HistoryId,
     /// A configuration that an operator has forced, and that is not in the log yet.
     pub forced_conf: Option<ForcedConfiguration>,
     /// Overrides the node's [incarnation](crate::ConfigurationEntry::incarnation) (the random ID of
@@ -95,7 +95,7 @@ impl RaftMeta {
             term: Some(self.term.0.cast_signed()),
             votedfor: Some(vote.to_string()),
             longest_lease_ms: Some(self.longest_lease_ms).filter(|ms| *ms != 0),
-            cluster_id: self.cluster_id.to_wire().collect(),
+            history_id: self.history_id.to_wire().collect(),
             incarnation: Some(self.incarnation).filter(|incarnation| *incarnation != 0),
             lost_data: self.lost_data.then_some(true),
             min_last_index: Some(self.min_last_index.0).filter(|index| *index != 0),
@@ -133,7 +133,7 @@ impl RaftMeta {
         let vote: PeerId = parse_field("vote", &vote)?;
         let mut meta = Self::new(Term(term), Some(vote).filter(|vote| !vote.is_empty()));
         meta.longest_lease_ms = message.longest_lease_ms.unwrap_or_default();
-        meta.cluster_id = ClusterId::from_wire(&message.cluster_id);
+        meta.history_id = HistoryId::from_wire(&message.history_id);
         meta.incarnation = message.incarnation.unwrap_or_default();
         meta.lost_data = message.lost_data.unwrap_or_default();
         meta.min_last_index = LogIndex(message.min_last_index.unwrap_or_default());
@@ -183,7 +183,7 @@ mod tests {
             term: Term(3),
             voted_for: Some("a:1".parse().unwrap()),
             longest_lease_ms: 9,
-            cluster_id: ClusterId { current: 5, parent: 4, ..ClusterId::UNKNOWN },
+            history_id: HistoryId { current: 5, parent: 4, ..HistoryId::UNKNOWN },
             forced_conf: Some(ForcedConfiguration {
                 members: "b:1".parse().unwrap(),
                 up_to_term: Term(2),

@@ -49,7 +49,7 @@ impl Backup {
         }
         let members = PLACEHOLDER_MEMBER.parse::<Configuration>().map_err(io::Error::other)?;
         let id = LogId::new(LogIndex(1), Term(1));
-        // Without a cluster ID, a restore derives one from the checksums. Members that were given
+        // Without a history ID, a restore derives one from the checksums. Members that were given
         // different data then reject each other.
         let last = ConfigurationEntry::new(id, members, Configuration::default());
         std::fs::create_dir(dir).map_err(|error| {

@@ -1,7 +1,7 @@
 //! The request that carries a batch of commands to the leader, and its response.
 //!
 //! ```text
-//! request:  01, term u64, cluster ID u64, origin u64, epoch u64, sequence u64, sender string,
+//! request:  01, term u64, history ID u64, origin u64, epoch u64, sequence u64, sender string,
 //!           then for each command: number u64, age in milliseconds u32, envelope string
 //!           A request without commands is a fence.
 //! response: 00, index u64, term u64                  committed up to this entry
@@ -14,7 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
-use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
+use jraft_spi::{GroupId, HistoryId, LogId, LogIndex, PeerId, Status, Term};
 use smol_str::ToSmolStr;
 
 use crate::command::requirements::Requirements;
@@ -58,8 +58,8 @@ pub(crate) type BatchCommands<'a> = smallvec::SmallVec<[BatchCommand<'a>; 4]>;
 
 pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]) -> Vec<u8> {
     let len: usize = commands.iter().map(|command| COMMAND_OVERHEAD + command.envelope.len()).sum();
-    let BatchHeader { term, cluster_id, sender, origin, epoch, sequence } = header;
-    let numbers = [term.0, cluster_id.current, *origin, *epoch, *sequence];
+    let BatchHeader { term, history_id, sender, origin, epoch, sequence } = header;
+    let numbers = [term.0, history_id.current, *origin, *epoch, *sequence];
     let sender = sender.to_smolstr();
     // With spare capacity, the conversion to `Bytes` would allocate again.
     let header_len = 1 + size_of_val(&numbers) + size_of::<u32>() + sender.len();
@@ -83,7 +83,7 @@ pub(crate) fn decode_request(
     get_version(&mut bytes, VERSION)?;
     let header = BatchHeader {
         term: Term(bytes.try_get_u64()?),
-        cluster_id: ClusterId::new(bytes.try_get_u64()?),
+        history_id: HistoryId::new(bytes.try_get_u64()?),
         origin: bytes.try_get_u64()?,
         epoch: bytes.try_get_u64()?,
         sequence: bytes.try_get_u64()?,
@@ -184,8 +184,8 @@ mod tests {
     use super::*;
 
     fn header() -> BatchHeader {
-        let (cluster_id, sender) = (ClusterId::new(2), "a:1".parse().unwrap());
-        BatchHeader { term: Term(1), cluster_id, sender, origin: 3, epoch: 4, sequence: 5 }
+        let (history_id, sender) = (HistoryId::new(2), "a:1".parse().unwrap());
+        BatchHeader { term: Term(1), history_id, sender, origin: 3, epoch: 4, sequence: 5 }
     }
 
     const COMMAND: BatchCommand<'_> =

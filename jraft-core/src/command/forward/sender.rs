@@ -400,7 +400,7 @@ impl Sender {
             self.last_epoch += 1;
             let header = BatchHeader {
                 term,
-                cluster_id: self.status.cluster_id,
+                history_id: self.status.history_id,
                 sender: self.member.node.id().clone(),
                 origin: tracker.origin(),
                 epoch: self.last_epoch,

@@ -290,10 +290,10 @@ fn leader_rejects_batches_of_non_members_and_other_terms_and_malformed_commands(
             let response = client.invoke(leader.id().endpoint(), request, Duration::from_secs(9));
             BatchResponse::decode(&response.await.unwrap().body).unwrap()
         };
-        let (term, cluster_id, sender) = (status.term, status.cluster_id, members[1].node().id());
+        let (term, history_id, sender) = (status.term, status.history_id, members[1].node().id());
         let valid = BatchHeader {
             term,
-            cluster_id,
+            history_id,
             sender: sender.clone(),
             origin: 2,
             epoch: 1,

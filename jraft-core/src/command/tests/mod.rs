@@ -35,9 +35,9 @@ pub(crate) async fn send_forward_request(
     client: &dyn RaftClientService,
     envelope: Vec<u8>,
 ) -> Result<(), Status> {
-    let (term, cluster_id) = (node.status().term, node.status().cluster_id);
+    let (term, history_id) = (node.status().term, node.status().history_id);
     let sender = node.id().clone();
-    let header = BatchHeader { term, cluster_id, sender, origin: 2, epoch: 1, sequence: 0 };
+    let header = BatchHeader { term, history_id, sender, origin: 2, epoch: 1, sequence: 0 };
     let command = BatchCommand { number: 1, age_ms: 0, envelope: &envelope, requirements: None };
     let name = batch::request_name(node.group(), node.id());
     let request = UserMessage::new(name, batch::encode_request(&header, &[command]));

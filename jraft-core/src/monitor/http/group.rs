@@ -13,7 +13,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId};
 
 use crate::admin::CliService;
-use crate::admin::health::{ClusterHealth, Inventory, Load};
+use crate::admin::health::{Inventory, InventoryHealth, Load};
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
 use crate::service::Runtime;
@@ -40,7 +40,7 @@ pub(super) struct Groups {
 struct CachedHealth {
     /// When the collection ended.
     collected_at: MonoTime,
-    health: Arc<ClusterHealth>,
+    health: Arc<InventoryHealth>,
 }
 
 struct CachedDiagnoses {
@@ -59,7 +59,7 @@ pub(super) enum Selection {
 /// The recent load samples of a group.
 #[derive(Default)]
 struct History {
-    baseline: Option<ClusterHealth>,
+    baseline: Option<InventoryHealth>,
     samples: VecDeque<Load>,
 }
 
@@ -159,7 +159,7 @@ impl Groups {
     }
 
     /// Returns the health of `group`, or of all groups.
-    pub(super) async fn health(&self, group: Option<&GroupId>) -> Arc<ClusterHealth> {
+    pub(super) async fn health(&self, group: Option<&GroupId>) -> Arc<InventoryHealth> {
         let clock = self.runtime.env().clock;
         let mut cache = self.health.lock().await;
         let now = clock.now();
@@ -172,7 +172,7 @@ impl Groups {
 
         let inventory = self.inventory(group).await;
         let previous = cached.map(|cached| &*cached.health);
-        let health = Arc::new(ClusterHealth::new(&inventory, now, previous));
+        let health = Arc::new(InventoryHealth::new(&inventory, now, previous));
         if group.is_none() {
             let members =
                 health.groups.iter().map(|found| (found.group.clone(), found.conf.clone()));
@@ -188,7 +188,7 @@ impl Groups {
         let _one_at_a_time = self.health.lock().await;
         let inventory = self.inventory(/* group */ None).await;
         let now = self.runtime.env().clock.now();
-        ClusterHealth::new(&inventory, now, /* previous */ None)
+        InventoryHealth::new(&inventory, now, /* previous */ None)
             .restart_problems(/* process */ None)
     }
 
@@ -280,7 +280,7 @@ impl Groups {
             let now = self.runtime.env().clock.now();
             let mut histories = self.history.lock();
             let history = histories.entry(group).or_default();
-            let health = ClusterHealth::new(&inventory, now, history.baseline.as_ref());
+            let health = InventoryHealth::new(&inventory, now, history.baseline.as_ref());
             let load = health.groups.first().map(|group| group.load).unwrap_or_default();
             history.samples.push_back(load);
             history.baseline = Some(health);

@@ -5,7 +5,7 @@ use jraft_spi::GroupId;
 use maud::{Markup, html};
 
 use super::page::{app_versions, document, format_count, summary};
-use crate::admin::health::{ClusterHealth, ProcessHealth, SharedProblem};
+use crate::admin::health::{InventoryHealth, ProcessHealth, SharedProblem};
 
 /// The maximum number of groups in the page and in the JSON.
 pub(super) const MAX_LISTED_GROUPS: usize = 50;
@@ -13,7 +13,7 @@ pub(super) const MAX_LISTED_GROUPS: usize = 50;
 const MAX_LISTED_PROBLEMS: usize = 20;
 
 /// Lists only the groups whose name contains `search`.
-pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) -> String {
+pub(super) fn render(overall: &InventoryHealth, search: &str, auto_refresh: bool) -> String {
     let form = html! {
         form role="search" {
             input type="search" name="q" value=(search) aria-label="Find a group"
@@ -22,24 +22,24 @@ pub(super) fn render(cluster: &ClusterHealth, search: &str, auto_refresh: bool) 
     };
     let body = html! {
         h1 { "All groups" }
-        (summary(cluster.verdict, &cluster.summary))
-        (app_versions(cluster.app_versions))
+        (summary(overall.verdict, &overall.summary))
+        (app_versions(overall.app_versions))
         dl.numbers {
-            div { dt { "Groups" } dd { (count(cluster.total_groups)) } }
-            div { dt { "Unhealthy" } dd { (count(cluster.unhealthy_groups)) } }
-            div { dt { "Unavailable" } dd { (count(cluster.unavailable_groups)) } }
-            div { dt { "Commits per second" } dd { (rate(cluster.commits_per_s)) } }
+            div { dt { "Groups" } dd { (count(overall.total_groups)) } }
+            div { dt { "Unhealthy" } dd { (count(overall.unhealthy_groups)) } }
+            div { dt { "Unavailable" } dd { (count(overall.unavailable_groups)) } }
+            div { dt { "Commits per second" } dd { (rate(overall.commits_per_s)) } }
         }
-        @if !cluster.problems.is_empty() {
+        @if !overall.problems.is_empty() {
             h2 { "Problems" }
-            ul { @for shared in cluster.problems.iter().take(MAX_LISTED_PROBLEMS) {
+            ul { @for shared in overall.problems.iter().take(MAX_LISTED_PROBLEMS) {
                 (problem(shared))
             } }
         }
-        (process_table(&cluster.processes))
-        (group_table(cluster, search))
+        (process_table(&overall.processes))
+        (group_table(overall, search))
     };
-    document(&cluster.summary, form, body, auto_refresh)
+    document(&overall.summary, form, body, auto_refresh)
 }
 
 fn problem(shared: &SharedProblem) -> Markup {
@@ -76,9 +76,9 @@ fn process_table(processes: &[ProcessHealth]) -> Markup {
     }
 }
 
-fn group_table(cluster: &ClusterHealth, search: &str) -> Markup {
+fn group_table(overall: &InventoryHealth, search: &str) -> Markup {
     let matches: Vec<_> =
-        cluster.groups.iter().filter(|health| health.group.as_str().contains(search)).collect();
+        overall.groups.iter().filter(|health| health.group.as_str().contains(search)).collect();
     html! {
         h2 {
             @if matches.len() > MAX_LISTED_GROUPS {

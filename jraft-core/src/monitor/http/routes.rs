@@ -20,7 +20,7 @@ use super::health::{
     Health, check_group_readiness, check_liveness, check_readiness, check_startup, check_that_none,
 };
 use super::page;
-use crate::admin::health::{ClusterHealth, ClusterView};
+use crate::admin::health::{ClusterView, InventoryHealth};
 use crate::sync::Mutex;
 
 /// The state that all requests share.
@@ -280,7 +280,7 @@ impl Routes {
             Selection::Nothing | Selection::Cluster => None,
             Selection::Group(group) => Some(group),
         };
-        let mut health = ClusterHealth::clone(&*self.groups.health(group.as_ref()).await);
+        let mut health = InventoryHealth::clone(&*self.groups.health(group.as_ref()).await);
         health.groups.retain(|listed| listed.group.as_str().contains(query.search()));
         health.groups.truncate(groups_page::MAX_LISTED_GROUPS);
         let mut body = json!(health);

@@ -13,7 +13,7 @@ use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::snapshot::{SnapshotFile, SnapshotTable, SnapshotUri};
-use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, RaftError, Status};
+use jraft_spi::{ConfigurationEntry, HistoryId, LogId, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::file_service::{OpenReader, Source};
@@ -66,7 +66,7 @@ impl NodeImpl {
 pub(crate) struct Transfer {
     pub(crate) node: Arc<NodeImpl>,
     pub(crate) sent: SentRequest,
-    pub(crate) cluster_id: ClusterId,
+    pub(crate) history_id: HistoryId,
     pub(crate) reserves_slot: bool,
 }
 
@@ -161,7 +161,7 @@ impl Transfer {
             server: id.peer.clone(),
             peer: self.sent.peer.clone(),
             term: self.sent.term,
-            cluster_id: self.cluster_id,
+            history_id: self.history_id,
             last: last.into(),
             uri: SnapshotUri { endpoint: id.peer.endpoint().clone(), reader_id },
             is_reservation: false,

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | holds the position that the checkpoint or snapshot records | resume |
 //! | holds a later entry of the log | commit that entry, and resume |
-//! | belongs to another group or cluster | refuse to start |
+//! | belongs to another group or history | refuse to start |
 //! | holds entries that the group lost in a recovery | refuse to start |
 //! | is behind a full snapshot | load the snapshot |
 //! | is behind a checkpoint | keep the log, and wait for a snapshot from a leader |
@@ -23,7 +23,7 @@ use jraft_consensus::snapshot::checkpoint::{Database, DatabaseState};
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
 use jraft_spi::storage::{RaftMeta, StorageError};
-use jraft_spi::{ClusterId, LogIndex, NodeId, NodeOptions};
+use jraft_spi::{HistoryId, LogIndex, NodeId, NodeOptions};
 use tokio::sync::oneshot;
 
 use super::recovery::Stored;
@@ -140,7 +140,7 @@ fn compare(
     if found != Position::NONE && !found.is_in_group_of(snapshot) {
         return Err(format!("its database belongs to another group, and holds {found}"));
     }
-    check_same_cluster(found, [stored.latest_conf().cluster_id, meta.cluster_id])?;
+    check_same_history(found, [stored.latest_conf().history_id, meta.history_id])?;
 
     let is_behind = found.id().index < expected.id().index;
     match checkpoint {
@@ -157,19 +157,19 @@ fn compare(
     }
 }
 
-/// Fails if a database at `found` belongs to another cluster than the node, or holds entries that
-/// the node's cluster lost in a recovery. `own_ids` are the IDs that the node has stored.
-fn check_same_cluster(found: Position, own_ids: [ClusterId; 2]) -> Result<(), String> {
+/// Fails if a database at `found` belongs to another history than the node, or holds entries that
+/// the node's history lost in a recovery. `own_ids` are the IDs that the node has stored.
+fn check_same_history(found: Position, own_ids: [HistoryId; 2]) -> Result<(), String> {
     for own_id in own_ids {
         found.check_not_after_fork(own_id)?;
     }
     let known_ids: Vec<u64> =
         own_ids.iter().flat_map(|id| [id.current, id.parent]).filter(|id| *id != 0).collect();
     if let Some(own_id) = known_ids.first()
-        && found.cluster_id() != 0
-        && !known_ids.contains(&found.cluster_id())
+        && found.history_id() != 0
+        && !known_ids.contains(&found.history_id())
     {
-        return Err(format!("its database holds {found}, but it is in cluster {own_id:016x}"));
+        return Err(format!("its database holds {found}, but it is in history {own_id:016x}"));
     }
     Ok(())
 }

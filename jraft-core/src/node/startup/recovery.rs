@@ -18,7 +18,7 @@
 use jraft_consensus::snapshot::OpenedSnapshot;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
-use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, NodeId, Term};
+use jraft_spi::{ConfigurationEntry, HistoryId, LogId, LogIndex, NodeId, Term};
 
 use crate::worker::log::{LogThread, OpenedGroup};
 
@@ -73,9 +73,9 @@ impl Stored<'_> {
     pub(crate) fn check_repairable(&self, id: &NodeId, loss: &str) -> Result<(), StorageError> {
         let NodeId { group, peer: me } = id;
         let conf = self.latest_conf();
-        let has_cluster_id = self.meta.is_some_and(|meta| meta.cluster_id != ClusterId::UNKNOWN);
+        let has_history_id = self.meta.is_some_and(|meta| meta.history_id != HistoryId::UNKNOWN);
         let may_be_voter = conf.contains(me) || conf.id == LogId::NONE;
-        if may_be_voter && conf.incarnation(me).is_none() && !has_cluster_id {
+        if may_be_voter && conf.incarnation(me).is_none() && !has_history_id {
             return Err(StorageError::Other(format!(
                 "member {me} of group {group} has lost data ({loss}), and cannot be repaired \
                  automatically because no leader has recorded its data directory. While the other \
@@ -104,7 +104,7 @@ impl Stored<'_> {
             meta.voted_for = None;
         }
         if self.meta.is_none() {
-            meta.cluster_id = self.latest_conf().cluster_id;
+            meta.history_id = self.latest_conf().history_id;
         }
         // The operator forced that configuration on the data as it was before the loss.
         meta.forced_conf = None;
@@ -181,7 +181,7 @@ mod tests {
 
     use super::*;
 
-    const CLUSTER_ID: ClusterId = ClusterId { current: 5, ..ClusterId::UNKNOWN };
+    const HISTORY_ID: HistoryId = HistoryId { current: 5, ..HistoryId::UNKNOWN };
 
     fn peer(text: &str) -> PeerId {
         text.parse().unwrap()
@@ -194,7 +194,7 @@ mod tests {
         let members = "a:1,b:1,l:1/learner".parse().unwrap();
         let mut conf = ConfigurationEntry::new(id, members, Configuration::default());
         conf.record_incarnation(&peer("a:1"), 1);
-        conf.cluster_id = CLUSTER_ID;
+        conf.history_id = HISTORY_ID;
         let mut log = Recovered::empty();
         log.push(&LogEntry::configuration(id, conf.to_peers()));
         log
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn rebuilds_lost_metadata_from_log() {
         let mut expected = RaftMeta::new(Term(3), None);
-        (expected.cluster_id, expected.incarnation, expected.lost_data) = (CLUSTER_ID, 9, true);
+        (expected.history_id, expected.incarnation, expected.lost_data) = (HISTORY_ID, 9, true);
         assert_eq!(meta_after_loss("a:1", None).unwrap(), expected);
     }
 
@@ -270,13 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn voter_without_recorded_incarnation_needs_cluster_id() {
+    fn voter_without_recorded_incarnation_needs_history_id() {
         let mut meta = RaftMeta::new(Term(3), None);
         for meta in [None, Some(&meta)] {
             let error = meta_after_loss("b:1", meta).unwrap_err().to_string();
             assert!(error.contains("(a loss)") && error.contains(DATA_LOSS_REMEDY), "{error}");
         }
-        meta.cluster_id = CLUSTER_ID;
+        meta.history_id = HISTORY_ID;
         assert!(meta_after_loss("b:1", Some(&meta)).unwrap().lost_data);
         assert!(meta_after_loss("l:1", None).unwrap().lost_data, "a learner has no incarnation");
     }

@@ -33,7 +33,7 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Status> {
 
 #[cfg(all(test, not(feature = "shuttle")))]
 mod tests {
-    use jraft_spi::{ClusterId, LogId, LogIndex, Term};
+    use jraft_spi::{HistoryId, LogId, LogIndex, Term};
 
     use jraft_consensus::NodeStatus;
     use jraft_consensus::health::report::new_report;
@@ -52,7 +52,7 @@ mod tests {
         status.role = Role::Error;
         status.leader = Some("b:1::7".parse().unwrap());
         status.conf = "a:1,b:1::7,c:1/learner".parse().unwrap();
-        status.cluster_id = ClusterId { current: u64::MAX, parent: 5, ..ClusterId::UNKNOWN };
+        status.history_id = HistoryId { current: u64::MAX, parent: 5, ..HistoryId::UNKNOWN };
         status.last_log = LogId::new(LogIndex(7), Term(3));
         let is_install = true;
         status.snapshot_progress = Some(SnapshotProgress::new(is_install));

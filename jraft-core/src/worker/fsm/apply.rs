@@ -158,7 +158,7 @@ impl FsmWorker {
     fn apply_non_data_entry(&mut self, entry: &LogEntry) {
         // Of the non-data entries, only configuration entries have an effect.
         let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
-        // An entry from a SOFAJRaft leader lacks the cluster ID and the data directory IDs, so take
+        // An entry from a SOFAJRaft leader lacks the history ID and the data directory IDs, so take
         // them from the previous configuration.
         conf.inherit_missing(&self.applied_conf);
         self.set_configuration(conf);

@@ -47,7 +47,7 @@ impl FsmWorker {
         let is_consistent = match id.index {
             index if index < expected.id().index => id.term <= expected.id().term,
             index if index > self.applied => id == expected.id(),
-            // The cluster ID at an entry is known only once the entry is applied.
+            // The history ID at an entry is known only once the entry is applied.
             _ => actual.matches(expected),
         };
         if is_consistent {

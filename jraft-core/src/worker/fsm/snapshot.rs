@@ -126,7 +126,7 @@ impl FsmWorker {
         let last = snapshot.members();
         let stored = self.positions.stored.get();
         // A node that has lost its log follows a recovered group, whatever its database holds.
-        stored.check_not_after_fork(last.cluster_id).map_err(ApplyError::new)?;
+        stored.check_not_after_fork(last.history_id).map_err(ApplyError::new)?;
         self.positions.set_conf(last);
 
         let result = watched_call(&*self.host, "on_snapshot_load", || {

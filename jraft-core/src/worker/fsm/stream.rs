@@ -72,7 +72,7 @@ impl FsmWorker {
         input: &mut dyn BufRead,
     ) -> io::Result<()> {
         let stored = self.positions.stored.get();
-        stored.check_not_after_fork(last.cluster_id).map_err(io::Error::other)?;
+        stored.check_not_after_fork(last.history_id).map_err(io::Error::other)?;
         self.is_database_discarded = true;
         // The watchdog is not notified, because the call lasts as long as the transfer.
         catch_unwind(AssertUnwindSafe(|| self.machine.import(input)))

@@ -179,7 +179,7 @@ fn is_expected(
     problem: &health::Problem,
 ) -> bool {
     match (problem.kind, &problem.process) {
-        // A replica from before a recovery keeps the old cluster ID until it is deleted.
+        // A replica from before a recovery keeps the old history ID until it is deleted.
         (ProblemKind::SplitBrain, _) => {
             survey.replicas(group).filter(|replica| replica.status.is_leader()).count() < 2
         }

@@ -125,7 +125,7 @@ impl Fixture {
             needs_all_votes: true,
             initial_conf: None,
             voter_incarnation: None,
-            cluster_id: Default::default(),
+            history_id: Default::default(),
         };
         Box::new(move || {
             let (reply, response) = Replier::channel();

@@ -15,7 +15,7 @@ use super::problem::{Problem, Verdict};
 use super::upgrade_state::UpgradeState;
 
 #[derive(Clone, Debug, Serialize)]
-pub struct ClusterHealth {
+pub struct InventoryHealth {
     /// The worst verdict of any group. Without a group, it is `Unavailable`.
     pub verdict: Verdict,
     /// One or two sentences that count the unhealthy groups and the reachable processes.
@@ -62,8 +62,8 @@ pub struct SharedProblem {
     pub problem: Problem,
 }
 
-impl ClusterHealth {
-    /// Assesses the cluster at the time `now`. Rates cover the time since `previous`.
+impl InventoryHealth {
+    /// Assesses all groups at the time `now`. Rates cover the time since `previous`.
     pub fn new(inventory: &Inventory, now: MonoTime, previous: Option<&Self>) -> Self {
         let previous = previous.filter(|previous| previous.collected_at < now);
         let elapsed = now.since(previous.map_or(now, |previous| previous.collected_at));

@@ -1,4 +1,4 @@
-//! Tests of the cluster version: the highest versions that all members support. The leader computes
+//! Tests of the common version: the highest versions that all members support. The leader computes
 //! it from heartbeat responses.
 
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, StartMethod, SupportedVersions};
@@ -58,7 +58,7 @@ impl Group {
     }
 
     /// Runs two heartbeat rounds: one collects the members' reports, the next distributes the
-    /// resulting cluster version. Members in `sofajraft_members` send empty reports, like a node
+    /// resulting common version. Members in `sofajraft_members` send empty reports, like a node
     /// that runs SOFAJRaft.
     fn exchange_reports(&mut self, leader: usize, sofajraft_members: &[usize]) {
         for _ in 0..2 {
@@ -78,8 +78,8 @@ impl Group {
         }
     }
 
-    /// Asserts that the cluster version, as node `i` sees it, consists of `protocol_version` and
-    /// `app_version`. `limiting_member` is the member whose lower version holds the cluster version
+    /// Asserts that the common version, as node `i` sees it, consists of `protocol_version` and
+    /// `app_version`. `limiting_member` is the member whose lower version holds the common version
     /// back, if node `i` knows of one.
     #[track_caller]
     fn assert_version(
@@ -89,14 +89,14 @@ impl Group {
         app_version: u32,
         limiting_member: Option<usize>,
     ) {
-        let cluster_version = self.state(i).cluster_version();
-        assert_eq!(cluster_version.versions(), SupportedVersions { protocol_version, app_version });
-        assert_eq!(cluster_version.limiting_member, limiting_member.map(peer));
+        let common_version = self.state(i).common_version();
+        assert_eq!(common_version.versions(), SupportedVersions { protocol_version, app_version });
+        assert_eq!(common_version.limiting_member, limiting_member.map(peer));
     }
 }
 
 #[test]
-fn cluster_version_is_minimum_of_members() {
+fn common_version_is_minimum_of_members() {
     let mut group = Group::with_versions(&[3, 3, 2]);
     // The arguments are the node, the protocol version, the application version and the limiting
     // member.
@@ -109,7 +109,7 @@ fn cluster_version_is_minimum_of_members() {
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 3, None);
     group.assert_version(2, PROTOCOL_VERSION, 3, None);
-    // A downgraded member caps its view of the cluster version at the version that it supports,
+    // A downgraded member caps its view of the common version at the version that it supports,
     // even while the leader still announces the higher one.
     group.restart_with_version(1, 2);
     group.fire(0, TimerKind::Heartbeat);
@@ -153,7 +153,7 @@ fn old_voter_can_be_added_during_upgrade() {
 }
 
 #[test]
-fn cluster_version_stays_at_lowest_until_all_members_respond() {
+fn common_version_stays_at_lowest_until_all_members_respond() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.elect(0);
     group.assert_version(0, 0, 1, None);
@@ -166,7 +166,7 @@ fn cluster_version_stays_at_lowest_until_all_members_respond() {
 }
 
 #[test]
-fn new_leader_inherits_cluster_version_until_members_respond() {
+fn new_leader_inherits_common_version_until_members_respond() {
     let mut group = Group::with_versions(&[3, 3, 3]);
     group.isolate(0);
     group.elect(1);
@@ -188,7 +188,7 @@ fn new_leader_inherits_cluster_version_until_members_respond() {
 }
 
 #[test]
-fn unresponsive_member_holds_cluster_version_back() {
+fn unresponsive_member_holds_common_version_back() {
     let mut group = Group::with_versions(&[2, 2, 1]);
     group.isolate(2);
     (0..200).for_each(|_| group.exchange_reports(0, &[]));
@@ -199,11 +199,11 @@ fn unresponsive_member_holds_cluster_version_back() {
     group.elect(1);
     (0..200).for_each(|_| group.exchange_reports(1, &[]));
     group.assert_version(1, 0, 1, None);
-    assert_eq!(group.state(1).cluster_version().unreported_member, Some(peer(2)));
+    assert_eq!(group.state(1).common_version().unreported_member, Some(peer(2)));
 }
 
 #[test]
-fn cluster_version_follows_membership() {
+fn common_version_follows_membership() {
     let mut group = Group::with_versions(&[3, 3, 3, 3]);
     let remove = ConfigurationChange::remove_peers([peer(3)]);
     let add = ConfigurationChange::add_learners([peer(3)]);
@@ -219,7 +219,7 @@ fn cluster_version_follows_membership() {
     drop(group.change(0, &add));
     group.settle();
     group.assert_version(0, 0, 1, None);
-    // Node 1 has received no heartbeat since the learner was added, so it still has the old cluster
+    // Node 1 has received no heartbeat since the learner was added, so it still has the old common
     // version.
     group.assert_version(1, PROTOCOL_VERSION, 3, None);
     group.cut_links.extend([(0, 1), (0, 2)]);

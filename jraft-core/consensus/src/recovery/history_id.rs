@@ -1,4 +1,4 @@
-//! The cluster ID, which keeps members with different log histories out of one group.
+//! The history ID, which keeps members with different log histories out of one group.
 //!
 //! Raft assumes that two entries with the same index and term are equal, and that every leader has
 //! all committed entries. Neither holds between two groups with the same name, or between a group
@@ -34,7 +34,7 @@
 //! group has no ID if a SOFAJRaft member was the first leader after its bootstrap or recovery.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ClusterId, LogId, LogIndex, PeerId, Term};
+use jraft_spi::{HistoryId, LogId, LogIndex, PeerId, Term};
 
 use crate::effect::Step;
 use crate::log_event::LogEvent;
@@ -65,17 +65,17 @@ pub enum HistoryMismatch {
 /// Checks that a node with the ID `own` may process a request from a node with the ID `sender`.
 /// `last` and `committed` describe the log of the receiving node.
 pub(crate) fn check_history(
-    own: ClusterId,
+    own: HistoryId,
     last: LogId,
     committed: LogIndex,
-    sender: ClusterId,
+    sender: HistoryId,
 ) -> Result<(), HistoryMismatch> {
     let is_same = own.current != 0 && own.current == sender.current;
     if is_same || own.latest() == 0 || sender.latest() == 0 {
         return Ok(());
     }
     if sender.parent == own.latest() {
-        // A recovered candidate has no new cluster ID yet, and its fork point can still change.
+        // A recovered candidate has no new history ID yet, and its fork point can still change.
         // Accept the request: the up-to-date check of RequestVote compares the logs.
         let is_before_fork =
             sender.current == 0 || (last <= sender.fork && committed <= sender.fork.index);
@@ -91,8 +91,8 @@ pub(crate) fn check_history(
 
 /// Returns whether `logged`, an ID from a node's log, replaces the ID in the node's metadata.
 /// Returns `false` if `logged` is unknown or belongs to an ancestor of `stored`.
-pub(crate) fn supersedes(logged: ClusterId, stored: ClusterId) -> bool {
-    // Until a leader generates the new cluster ID, `stored.fork` is provisional: it is this node's
+pub(crate) fn supersedes(logged: HistoryId, stored: HistoryId) -> bool {
+    // Until a leader generates the new history ID, `stored.fork` is provisional: it is this node's
     // last entry at the time of the recovery. The logged fork point can be lower if the node lost
     // entries after that.
     let is_result_of_recovery = stored.current == 0 && logged.parent == stored.parent;
@@ -108,13 +108,13 @@ impl NodeState {
     /// - Its log diverges from a leader's log at a committed entry.
     /// - It generated a new incarnation after a data loss, and has not persisted that incarnation
     ///   yet.
-    /// - The cluster IDs are incompatible.
+    /// - The history IDs are incompatible.
     ///
-    /// Must precede the term check, because another cluster's terms are meaningless here.
+    /// Must precede the term check, because another history's terms are meaningless here.
     pub(crate) fn check_sender(
         &mut self,
         sender: &PeerId,
-        sender_id: ClusterId,
+        sender_id: HistoryId,
         step: &mut Step,
     ) -> Result<(), Reason> {
         self.check_active()?;
@@ -126,12 +126,12 @@ impl NodeState {
         }
 
         let Err(mismatch) = self.check_sender_history(sender_id) else { return Ok(()) };
-        self.membership.cluster_id_mismatches += 1;
+        self.membership.history_id_mismatches += 1;
         // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
-        if self.membership.cluster_id_mismatches.is_power_of_two() {
-            step.record(LogEvent::ClusterIdMismatch(sender.clone(), mismatch));
+        if self.membership.history_id_mismatches.is_power_of_two() {
+            step.record(LogEvent::HistoryIdMismatch(sender.clone(), mismatch));
         }
-        Err(Reason::ClusterIdMismatch(self.id().clone(), mismatch))
+        Err(Reason::HistoryIdMismatch(self.id().clone(), mismatch))
     }
 
     /// Like [`Self::check_sender`], for a request from a leader. If this node rejects that
@@ -140,7 +140,7 @@ impl NodeState {
     pub(crate) fn check_leader(
         &mut self,
         sender: &PeerId,
-        sender_id: ClusterId,
+        sender_id: HistoryId,
         step: &mut Step,
     ) -> Result<(), Reason> {
         if let Err(mismatch) = self.check_sender_history(sender_id)
@@ -153,14 +153,14 @@ impl NodeState {
             if let Some(leader) = self.leader.clone() {
                 self.forget_leader(&Reason::LeaderLost(leader), step);
             }
-            let reason = Reason::ClusterIdMismatch(self.id().clone(), mismatch);
+            let reason = Reason::HistoryIdMismatch(self.id().clone(), mismatch);
             self.election.no_leader.on_leader_rejected(sender, &reason.status());
         }
         self.check_sender(sender, sender_id, step)
     }
 
-    fn check_sender_history(&self, sender_id: ClusterId) -> Result<(), HistoryMismatch> {
-        let leader_id = self.membership.leader_cluster_id;
+    fn check_sender_history(&self, sender_id: HistoryId) -> Result<(), HistoryMismatch> {
+        let leader_id = self.membership.leader_history_id;
         // Keep accepting the current leader. While a new member catches up, the latest ID in its
         // log may be that of any ancestor of the leader's history.
         if leader_id.current != 0 && leader_id.current == sender_id.current {
@@ -171,12 +171,12 @@ impl NodeState {
         if self.snapshots.is_installing() && leader_id.conflicts_with(sender_id) {
             return Err(HistoryMismatch::Unrelated);
         }
-        check_history(self.cluster_id(), self.log.last(), self.committed(), sender_id)
+        check_history(self.history_id(), self.log.last(), self.committed(), sender_id)
     }
 
-    /// Records that this node follows a leader with the cluster ID `leader_id`.
-    pub(crate) fn follow_history(&mut self, leader_id: ClusterId) {
-        self.membership.leader_cluster_id = leader_id;
+    /// Records that this node follows a leader with the history ID `leader_id`.
+    pub(crate) fn follow_history(&mut self, leader_id: HistoryId) {
+        self.membership.leader_history_id = leader_id;
         // A node that catches up receives configurations from before the fork. They must not end
         // its forced configuration, or it could campaign with the members of the old history.
         if self.has_forced_conf()
@@ -188,11 +188,11 @@ impl NodeState {
         }
     }
 
-    /// Returns the cluster ID that this node sends in its requests, and against which it checks
+    /// Returns the history ID that this node sends in its requests, and against which it checks
     /// incoming requests.
-    pub(crate) fn cluster_id(&self) -> ClusterId {
-        let logged = self.log.last_conf().cluster_id;
-        let stored = self.membership.cluster_id;
+    pub(crate) fn history_id(&self) -> HistoryId {
+        let logged = self.log.last_conf().history_id;
+        let stored = self.membership.history_id;
         if supersedes(logged, stored) {
             return logged;
         }
@@ -200,13 +200,13 @@ impl NodeState {
         // a SOFAJRaft leader. A data loss also ends a forced configuration, but leaves the history
         // unchanged.
         let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
-        if stored.current == 0 && is_stripped { ClusterId::UNKNOWN } else { stored }
+        if stored.current == 0 && is_stripped { HistoryId::UNKNOWN } else { stored }
     }
 
-    /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
+    /// Returns the history ID that a new leader records in its log: the known one, or a newly
     /// generated one.
-    pub(crate) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
-        let known_id = self.cluster_id();
+    pub(crate) fn history_id_for_leader(&self, now: MonoTime) -> HistoryId {
+        let known_id = self.history_id();
         if known_id.current != 0 {
             return known_id;
         }
@@ -216,16 +216,16 @@ impl NodeState {
         // Incarnation 0 means that there is no data directory. Such a group does not outlive its
         // processes, and needs no ID.
         if !may_generate_id || self.membership.incarnation == 0 {
-            return ClusterId::UNKNOWN;
+            return HistoryId::UNKNOWN;
         }
-        ClusterId { current: self.generate_id(now), parent: known_id.parent, fork: self.log.last() }
+        HistoryId { current: self.generate_id(now), parent: known_id.parent, fork: self.log.last() }
     }
 
-    /// Adopts the cluster ID of the committed configuration. Also drops a forced configuration once
+    /// Adopts the history ID of the committed configuration. Also drops a forced configuration once
     /// a configuration from a later term is committed.
-    pub(crate) fn adopt_committed_cluster_id(&mut self) {
+    pub(crate) fn adopt_committed_history_id(&mut self) {
         let committed_conf = self.log.conf_at(self.committed());
-        let committed_id = committed_conf.cluster_id;
+        let committed_id = committed_conf.history_id;
         let term = committed_conf.id.term;
         if let Some(forced_conf) = &self.membership.forced_conf
             && forced_conf.up_to_term < term
@@ -234,19 +234,19 @@ impl NodeState {
             self.persist.membership_changed = true;
         }
 
-        let stored = self.membership.cluster_id;
+        let stored = self.membership.history_id;
         if committed_id != stored && supersedes(committed_id, stored) {
             self.persist.membership_changed = true;
-            self.membership.cluster_id = committed_id;
+            self.membership.history_id = committed_id;
         }
     }
 
     /// Forks the history: this node continues without members that may have newer entries, and
     /// rejects them from now on.
-    pub(crate) fn fork_cluster_id(&mut self, step: &mut Step) {
+    pub(crate) fn fork_history_id(&mut self, step: &mut Step) {
         self.mark_meta_changed();
-        self.membership.cluster_id = self.cluster_id().child(self.log.last());
-        self.membership.leader_cluster_id = ClusterId::UNKNOWN;
+        self.membership.history_id = self.history_id().child(self.log.last());
+        self.membership.leader_history_id = HistoryId::UNKNOWN;
         self.step_down(self.term.next(), Reason::ResetPeers, step);
     }
 
@@ -287,13 +287,13 @@ mod tests {
 
     #[test]
     fn accepts_only_same_history_or_child() {
-        let (root, foreign, fork) = (ClusterId::new(1), ClusterId::new(9), at(5, 2));
-        let id = |current, parent| ClusterId { current, parent, fork };
+        let (root, foreign, fork) = (HistoryId::new(1), HistoryId::new(9), at(5, 2));
+        let id = |current, parent| HistoryId { current, parent, fork };
         let (restored, child, sibling, grandchild) = (id(0, 1), id(2, 1), id(3, 1), id(4, 2));
         for (own, sender, expected) in [
             (root, root, Ok(())),
-            (root, ClusterId::UNKNOWN, Ok(())),
-            (ClusterId::UNKNOWN, root, Ok(())),
+            (root, HistoryId::UNKNOWN, Ok(())),
+            (HistoryId::UNKNOWN, root, Ok(())),
             (root, restored, Ok(())),
             (root, child, Ok(())),
             (restored, restored, Ok(())),
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn follows_child_only_without_entries_after_fork() {
-        let child = ClusterId { current: 2, parent: 1, fork: at(5, 2) };
+        let child = HistoryId { current: 2, parent: 1, fork: at(5, 2) };
         let rejected = Err(EntriesAfterFork(LogIndex(5)));
         for (last, committed, expected) in [
             (at(5, 2), 5, Ok(())),
@@ -329,7 +329,7 @@ mod tests {
             (at(6, 2), 0, rejected),
             (at(4, 3), 0, rejected),
         ] {
-            let result = check_history(ClusterId::new(1), last, LogIndex(committed), child);
+            let result = check_history(HistoryId::new(1), last, LogIndex(committed), child);
             assert_eq!(result, expected, "{last}, committed {committed}");
         }
     }

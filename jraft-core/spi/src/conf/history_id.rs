@@ -1,4 +1,4 @@
-//! The cluster ID, which distinguishes groups that have the same name and member addresses.
+//! The history ID, which distinguishes groups that have the same name and member addresses.
 
 use crate::entity::{LogId, LogIndex, Term};
 
@@ -7,9 +7,9 @@ use crate::entity::{LogId, LogIndex, Term};
 ///
 /// The first leader generates the ID at bootstrap and stores it in the log. A group that is
 /// recovered with a forced configuration or from a backup gets a new ID, because it may lack
-/// entries that the old group acknowledged. SOFAJRaft has no cluster ID.
+/// entries that the old group acknowledged. SOFAJRaft has no history ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct ClusterId {
+pub struct HistoryId {
     /// The current ID, or 0 if it is unknown or not yet generated.
     pub current: u64,
     /// The ID before the last recovery, or 0 if there was none.
@@ -19,7 +19,7 @@ pub struct ClusterId {
     pub fork: LogId,
 }
 
-impl ClusterId {
+impl HistoryId {
     /// The ID of a group that has not bootstrapped, or of a peer that does not send one.
     pub const UNKNOWN: Self = Self::new(0);
 
@@ -81,36 +81,36 @@ mod tests {
 
     #[test]
     fn unknown_id_never_conflicts() {
-        let (root, child) = (ClusterId::new(1), ClusterId { current: 2, parent: 1, fork: FORK });
+        let (root, child) = (HistoryId::new(1), HistoryId { current: 2, parent: 1, fork: FORK });
         assert!(root.conflicts_with(child) && child.conflicts_with(root));
-        for other in [root, root.child(FORK), ClusterId::UNKNOWN] {
+        for other in [root, root.child(FORK), HistoryId::UNKNOWN] {
             assert!(!root.conflicts_with(other) && !other.conflicts_with(root));
         }
     }
 
     #[test]
     fn repeated_recovery_without_leader_keeps_parent() {
-        let recovered = ClusterId::new(1).child(LogId::NONE);
-        assert_eq!(recovered.child(FORK), ClusterId { current: 0, parent: 1, fork: FORK });
-        assert_eq!(ClusterId::UNKNOWN.child(FORK), ClusterId::UNKNOWN);
+        let recovered = HistoryId::new(1).child(LogId::NONE);
+        assert_eq!(recovered.child(FORK), HistoryId { current: 0, parent: 1, fork: FORK });
+        assert_eq!(HistoryId::UNKNOWN.child(FORK), HistoryId::UNKNOWN);
     }
 
     #[test]
     fn fork_term_above_maximum_makes_id_unknown() {
-        let with_term = |term| ClusterId::from_wire(&[2, 1, 7, term]);
+        let with_term = |term| HistoryId::from_wire(&[2, 1, 7, term]);
         assert_eq!(with_term(Term::MAX.0).fork, LogId::new(LogIndex(7), Term::MAX));
-        assert_eq!(with_term(Term::MAX.0 + 1), ClusterId::UNKNOWN);
+        assert_eq!(with_term(Term::MAX.0 + 1), HistoryId::UNKNOWN);
     }
 
     #[test]
     fn wire_format_omits_unset_values() {
         for (id, numbers) in [
-            (ClusterId::UNKNOWN, &[][..]),
-            (ClusterId::new(1), &[1, 0]),
-            (ClusterId { current: 2, parent: 1, fork: FORK }, &[2, 1, 7, 3]),
+            (HistoryId::UNKNOWN, &[][..]),
+            (HistoryId::new(1), &[1, 0]),
+            (HistoryId { current: 2, parent: 1, fork: FORK }, &[2, 1, 7, 3]),
         ] {
             assert_eq!(id.to_wire().collect::<Vec<_>>(), numbers);
-            assert_eq!(ClusterId::from_wire(numbers), id);
+            assert_eq!(HistoryId::from_wire(numbers), id);
         }
     }
 }
