@@ -24,6 +24,8 @@ jobs:
           - test
           - corpus
           - quick-start
+          - book
+          - tutorial
           - features
           - msrv
           - deny

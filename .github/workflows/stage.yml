@@ -29,6 +29,7 @@ env:
   # Must emit a rustdoc JSON format that the pinned cargo-public-api can read.
   JRAFT_NIGHTLY_TOOLCHAIN: nightly-2026-05-20
   JRAFT_FUZZ_SECONDS: ${{ inputs.fuzz-seconds }}
+  JRAFT_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
   STAGE: ${{ inputs.stage }}
 
 jobs:
@@ -48,15 +49,18 @@ jobs:
           toolchain() { rustup toolchain install --no-self-update --profile minimal "$@"; }
           packages() { sudo apt-get update && sudo apt-get install --yes "$@"; }
           crate() { echo "crate=$1" >>"$GITHUB_OUTPUT"; }
+          conda_packages() {
+            "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/conda" \
+              --override-channels --channel conda-forge "$@"
+            echo "$RUNNER_TEMP/conda/bin" >>"$GITHUB_PATH"
+          }
           toolchain "$RUSTUP_TOOLCHAIN" --component clippy,rustfmt,llvm-tools
           case $STAGE in
             actionlint)
               GOBIN=~/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
+            book) conda_packages mdbook=0.5 mdbook-mermaid=0.17 lychee ;;
             chart)
-              "$CONDA/bin/conda" create --yes --prefix "$RUNNER_TEMP/kubernetes" \
-                --override-channels --channel conda-forge \
-                kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd
-              echo "$RUNNER_TEMP/kubernetes/bin" >>"$GITHUB_PATH" ;;
+              conda_packages kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd ;;
             clocks) packages libfaketime ;;
             coverage) crate cargo-llvm-cov ;;
             deny) crate cargo-deny ;;
@@ -110,6 +114,11 @@ jobs:
 
       - name: Run ${{ inputs.stage }}
         run: .ci/run "$STAGE"
+
+      - if: inputs.stage == 'book'
+        uses: actions/upload-pages-artifact@v4
+        with:
+          path: target/book
 
       - name: Upload reports and failing inputs
         if: failure() || inputs.stage == 'coverage' || inputs.stage == 'soak'

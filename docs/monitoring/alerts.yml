@@ -13,7 +13,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "Group {{ $labels.group }} has no leader and cannot accept proposals."
-      description: "`jraft-admin PEERS -g {{ $labels.group }} status` shows the reason for each member. See the entry for JraftNoLeader in docs/operations.md."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} status` shows the reason for each member. See the entry for JraftNoLeader in docs/tasks/troubleshooting.md."
 
   - alert: JraftGroupDown
     expr: max by (group) (last_over_time(jraft_has_leader[1h])) unless max by (group) (jraft_has_leader)
@@ -29,7 +29,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "Group {{ $labels.group }} has a leader, but no member is ready to serve clients."
-      description: "A command has probably halted all state machines. `/readyz` on each member shows the failing check. See the entry for JraftNoReadyMember in docs/operations.md."
+      description: "A command has probably halted all state machines. `/readyz` on each member shows the failing check. See the entry for JraftNoReadyMember in docs/tasks/troubleshooting.md."
 
   - alert: JraftSplitBrain
     expr: sum by (group) (jraft_is_leader) > 1
@@ -37,14 +37,14 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "{{ $value }} groups named {{ $labels.group }} each have a leader and accept writes independently."
-      description: "Stop the clients of one side. See the entry for JraftSplitBrain in docs/operations.md."
+      description: "Stop the clients of one side. See the entry for JraftSplitBrain in docs/tasks/troubleshooting.md."
 
   - alert: JraftStateDiverged
     expr: jraft_state_diverged == 1
     labels: {severity: page}
     annotations:
       summary: "The state machines of group {{ $labels.group }} have diverged: clients get inconsistent results."
-      description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the member. See the entry for JraftStateDiverged in docs/operations.md."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the member. See the entry for JraftStateDiverged in docs/tasks/troubleshooting.md."
 
   - alert: JraftMemberLostData
     expr: jraft_lost_data == 1
@@ -52,7 +52,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "{{ $labels.node }} of group {{ $labels.group }} has lost data and is not repaired yet. It does not vote."
-      description: "Start all other members. See the entry for JraftMemberLostData in docs/operations.md."
+      description: "Start all other members. See the entry for JraftMemberLostData in docs/tasks/troubleshooting.md."
 
   - alert: JraftNoFailureTolerance
     expr: min by (group) (jraft_failure_tolerance) == 0 and max by (group) (jraft_voters) > 2
@@ -60,7 +60,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "Group {{ $labels.group }} will lose its quorum if one more voter fails."
-      description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/tasks/troubleshooting.md."
 
   - alert: JraftMemberWithoutLeader
     expr: (jraft_has_leader == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_has_leader) == 1
@@ -141,7 +141,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "{{ $labels.node }} has lost the data of {{ $value }} groups, and their repair makes no progress."
-      description: "Start all other members. See the entry for JraftMemberLostData in docs/operations.md."
+      description: "Start all other members. See the entry for JraftMemberLostData in docs/tasks/troubleshooting.md."
 
   - alert: JraftAllProcessesDown
     expr: max by (job) (last_over_time(jraft_groups{state="all"}[1h])) unless max by (job) (jraft_build_info)
@@ -254,7 +254,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The state machine of {{ $labels.node }} lags the commit index by {{ $value | humanize }} entries."
-      description: "It is too slow for the load, or a command has halted it. See 'Halted state machines' in docs/operations.md."
+      description: "It is too slow for the load, or a command has halted it. See docs/tasks/halted-state-machines.md."
 
   - alert: JraftMemberNotReady
     expr: (jraft_ready == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_ready) == 1
@@ -270,7 +270,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The wall clock of {{ $labels.node }} differs from the time of group {{ or $labels.group `*` }} by {{ $value | humanizeDuration }}."
-      description: "Locks still last as long as requested. See 'Wrong clocks' in docs/operations.md before you restart several members at once."
+      description: "Locks still last as long as requested. See docs/tasks/wrong-clocks.md before you restart several members at once."
 
   - alert: JraftProposalsRejected
     expr: sum by (group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|log_full"}[5m])) > 0

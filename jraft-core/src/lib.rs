@@ -51,13 +51,13 @@
 //! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
 //! - If the state does not fit in memory, implement [`StoredApp`] to keep it
-//!   [in a database](guide::on_disk). One process can run [many groups](guide::groups).
+//!   in a database. One process can run many groups on a [`Runtime`].
 //! - The crate `jraft-cluster` shards an application over many machines.
-//! - The crate `jraft-sim` [tests your state machine](guide::testing) under simulated faults.
+//! - The crate `jraft-sim` tests your state machine under simulated faults.
 //! - [`Node`] provides the status and the administrative operations of a node. [`NodeOptions`] and
 //!   [`RaftOptions`] configure the node.
-//! - The [guide] covers retries, time, reads, upgrades, membership changes, operations, and
-//!   migration from SOFAJRaft.
+//! - The jraft book, in the folder `docs` of the repository, has a tutorial, the concepts and the
+//!   procedures for operators. Paths such as `docs/develop/time.md` refer to its pages.
 //!
 //! # Configuration
 //!
@@ -106,7 +106,6 @@ mod command;
 mod error;
 mod explain;
 #[cfg(any(doc, doctest))]
-pub mod guide;
 pub mod memory;
 mod monitor;
 mod node;

@@ -1,6 +1,6 @@
-//! Checks that the Rust snippets in the Java/Rust comparison table of `docs/sofajraft.md` compile
-//! and work as described. Each snippet must appear here verbatim, which explains the redundant
-//! bindings.
+//! Checks that the Rust snippets in the Java/Rust comparison table of `docs/reference/sofajraft.md`
+//! compile and work as described. Each snippet must appear here verbatim, which explains the
+//! redundant bindings.
 #![cfg(feature = "wal")]
 
 use std::path::Path;

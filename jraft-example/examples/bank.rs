@@ -7,7 +7,7 @@ use std::{env::args, error::Error, io::stdin};
 use jraft_core::{ApplyContext, ApplyError, RaftGroupService, StoredApp, StoredHandle};
 use jraft_db::sqlite::{Sqlite, Transaction};
 
-struct Bank;
+pub(crate) struct Bank;
 
 impl StoredApp for Bank {
     type Store = Sqlite;

@@ -1,4 +1,4 @@
-//! A remote client of `counter-server`. The guide lists it in full.
+//! A remote client of `counter-server`. The book lists it in full.
 #![allow(clippy::print_stdout, reason = "an example")]
 
 use jraft_core::Runtime;

@@ -1,4 +1,4 @@
-//! Runs the examples as processes, and checks that the guide shows their code.
+//! Runs the examples as processes.
 #![cfg(target_os = "linux")]
 
 use std::path::{Path, PathBuf};
@@ -13,19 +13,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::processes::{sleep_ms, wait_until};
-
-#[test]
-fn bank_example_matches_guide() {
-    let example = include_str!("../examples/bank.rs");
-    let app = &example[example.find("use jraft_core").unwrap()..example.find("#[tokio").unwrap()];
-    assert!(include_str!("../../jraft-core/src/guide/on_disk.md").contains(app.trim_end()));
-}
-
-#[test]
-fn client_example_matches_guide() {
-    let (_header, source) = include_str!("../examples/client.rs").split_once("\n\n").unwrap();
-    assert!(include_str!("../../jraft-core/src/guide/clients.md").contains(source));
-}
 
 #[tokio::test]
 async fn client_example_calls_counter_cluster() {

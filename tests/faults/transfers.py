@@ -82,8 +82,8 @@ class Cluster:
         shutil.rmtree(self.disk(machine) / "data")
 
     def admin_command(self, *words):
-        wait = f"--wait={TIMEOUT_SECONDS}"
-        return [self.args.programs / "jraft-admin", self.seeds(), "--json", wait, *words]
+        wait = [] if "status" in words else [f"--wait={TIMEOUT_SECONDS}"]
+        return [self.args.programs / "jraft-admin", self.seeds(), "--json", *wait, *words]
 
     def admin(self, *words, must_succeed=True):
         result = subprocess.run(self.admin_command(*words), capture_output=True, text=True)

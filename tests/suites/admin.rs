@@ -5,9 +5,10 @@
 //! The nodes run in a [`World`], whose clock stops while their thread is stalled. A slow machine
 //! therefore causes no elections, and leadership moves only when a test causes it.
 
+use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jraft_core::{App, AppHandle, RaftGroupService, block_on};
@@ -278,6 +279,25 @@ fn status_fails_for_old_disk_after_restore() {
 
 #[test]
 #[ignore = "builds jraft-admin"]
+fn status_waits_until_the_group_is_healthy() {
+    let world = World::with_tcp();
+    let dir = tempfile::tempdir().unwrap();
+    let [address] = world.addresses();
+    let admin = Admin { peers: address.clone() };
+    assert_eq!(admin.run(&["status", "--wait=1"]).0, 1, "the wait must expire");
+
+    let mut command = Command::new(program("jraft-admin"));
+    command.args([&address, "status", "--wait=120"]).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut status = command.spawn().unwrap();
+    let mut messages = BufReader::new(status.stderr.take().unwrap()).lines();
+    assert!(messages.next().unwrap().unwrap().starts_with("waiting"));
+    let member = start_number_member(&world, (&address, &address), dir.path(), None);
+    assert!(status.wait().unwrap().success());
+    block_on(member.shutdown()).unwrap();
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
 fn failed_commands_report_reason_and_exit_code() {
     let mut options = cluster::options(1000);
     options.snapshot_interval_secs = 0;
@@ -464,7 +484,7 @@ fn admin_tool_explains_leader_changes() {
     assert_eq!((exit, &report["changes"][0]["code"]), (0, &json!("transfer")), "{report}");
     let (exit, text, _) = admin.run(&["why", "--since", "1h"]);
     assert!(exit == 0 && text.contains("127.0.0.1 requested a leadership transfer to"), "{text}");
-    assert!(text.contains("What to do: see `transfer` in docs/operations.md"), "{text}");
+    assert!(text.contains("What to do: see `transfer` in docs/tasks/leader-changes.md"), "{text}");
 
     // Read the records from a file whose last line is truncated, as after a power failure.
     let (_, timeline) = admin.json(&["why", "--timeline"]);

@@ -6,6 +6,7 @@
 mod access;
 mod admin;
 mod admin_all_groups;
+mod book;
 mod cluster;
 mod counter_options;
 // The simulator test of the `locks` example is compiled here. If `jraft-example` itself depended on

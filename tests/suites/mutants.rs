@@ -74,10 +74,10 @@ fn failure_message(
     }
 }
 
-/// Returns the full path of a test in `jraft-consensus`. A name of the form `file::test` is
-/// relative to its module `tests`; a longer name is already a full path.
+/// Returns the full path of a test in `jraft-consensus`. A name that has no module `tests` is
+/// relative to the one at the crate's root.
 fn test_path(name: &str) -> String {
-    let is_full_path = name.matches("::").count() > 1;
+    let is_full_path = name.contains("tests::");
     if is_full_path { name.to_owned() } else { format!("tests::{name}") }
 }
 

@@ -130,7 +130,8 @@ impl Site {
 
     /// Runs `jraft-admin cluster`, and returns its exit status and its JSON.
     fn try_admin(&self, command: &str) -> (i32, Value) {
-        let line = format!("{} --json --wait=120 cluster {command}", self.seeds());
+        let wait = if command == "status" { "" } else { " --wait=120" };
+        let line = format!("{} --json{wait} cluster {command}", self.seeds());
         let output = run("jraft-admin", &Vec::from_iter(line.split(' ')));
         (output.status.code().unwrap(), serde_json::from_slice(&output.stdout).unwrap())
     }

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use jraft_core::admin::Cause;
+use jraft_tests::env_setting;
 
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
@@ -28,6 +29,18 @@ pub(super) fn code_blocks(text: &str) -> Vec<Vec<&str>> {
         }
     }
     code_blocks
+}
+
+/// Compares the last section of a page with `content`. Set `JRAFT_WRITE_TABLES=1` to rewrite it.
+pub(super) fn assert_generated_section(path: &str, heading: &str, content: &str) {
+    let page = &find_file(repository(), path).text;
+    let (introduction, _) = page.split_once(heading).expect("the page has the heading");
+    let expected = format!("{introduction}{heading}\n{content}");
+    if env_setting("JRAFT_WRITE_TABLES").is_some() {
+        std::fs::write(root().join(path), &expected).unwrap();
+    } else {
+        assert!(*page == expected, "{path} is out of date: rerun with JRAFT_WRITE_TABLES=1");
+    }
 }
 
 /// Checks that the quick start is one code block with exactly two commands.
@@ -69,8 +82,7 @@ fn broken_links(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
         for link in links(&file.text) {
-            // Rustdoc checks intra-doc links.
-            if link.contains("::") || link.contains("://") {
+            if link.contains("://") {
                 continue;
             }
             let (target, heading) = link.split_once('#').unwrap_or((link, ""));
@@ -214,14 +226,15 @@ fn links_and_paths_in_documents_exist() {
 /// define the function or type that the link names.
 fn stale_code_references(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
-    for page in files.iter().filter(|file| file.path.starts_with("docs/election")) {
+    for page in files.iter().filter(|file| file.path.starts_with("docs/concepts/election")) {
         for (offset, _) in page.text.match_indices("][") {
             let text = page.text[..offset].rsplit('[').next().unwrap_or_default();
             let label = page.text[offset + 2..].split(']').next().unwrap_or_default();
             let definition = format!("[{label}]: ");
             let path = page.text.lines().find_map(|line| line.strip_prefix(&definition));
-            let code =
-                path.and_then(|path| std::fs::read_to_string(root().join("docs").join(path)).ok());
+            let code = path.and_then(|path| {
+                std::fs::read_to_string(root().join("docs/concepts").join(path)).ok()
+            });
             let name = text.strip_prefix('`').and_then(|text| text.strip_suffix('`'));
             if !code.is_some_and(|code| name.is_none_or(|name| defines(&code, name))) {
                 findings.push(format!("{}: {text} is not at [{label}]", page.path));
@@ -240,8 +253,8 @@ fn defines(code: &str, name: &str) -> bool {
 fn election_page_links_to_existing_code() {
     assert_clean(&stale_code_references(repository()));
     let page = "[`step_down`][role] [`step_up`][role] [the roles][role] [a file][gone]\n\
-        [role]: ../jraft-core/consensus/src/role.rs\n[gone]: nowhere.rs\n";
-    assert_finds(2, "docs/election.md", page, stale_code_references);
+        [role]: ../../jraft-core/consensus/src/role.rs\n[gone]: nowhere.rs\n";
+    assert_finds(2, "docs/concepts/election.md", page, stale_code_references);
 }
 
 /// Checks the table in `node_impl.rs`, which leads from SOFAJRaft's methods to their counterparts.
@@ -268,14 +281,14 @@ fn every_option_is_read() {
     assert_finds(1, "jraft-core/spi/src/option/x.rs", table, unused_options);
 }
 
-/// Compares the causes of leader changes with the runbook (`docs/operations.md`). Reports each
-/// cause without a section, and each section without a cause.
+/// Compares the causes of leader changes with the runbook (`docs/tasks/leader-changes.md`). Reports
+/// each cause without a section, and each section without a cause.
 fn runbook_mismatches(files: &[Source]) -> Vec<String> {
     let causes: BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.as_str()).collect();
     // A heading that names a cause starts with a lowercase letter; all others are capitalized.
     let is_cause = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());
     let mut findings = Vec::new();
-    for file in files.iter().filter(|file| file.path == "docs/operations.md") {
+    for file in files.iter().filter(|file| file.path == "docs/tasks/leader-changes.md") {
         let mut documented: BTreeSet<&str> = file
             .text
             .lines()
@@ -298,6 +311,6 @@ fn every_leader_change_cause_has_runbook_section() {
     assert_clean(&runbook_mismatches(repository()));
     // The count excludes `Cause::Unknown`.
     let cause_count = Cause::ALL.len() - 1;
-    assert_finds(cause_count, "docs/operations.md", "# x", runbook_mismatches);
-    assert_finds(cause_count + 1, "docs/operations.md", "### rain", runbook_mismatches);
+    assert_finds(cause_count, "docs/tasks/leader-changes.md", "# x", runbook_mismatches);
+    assert_finds(cause_count + 1, "docs/tasks/leader-changes.md", "### rain", runbook_mismatches);
 }

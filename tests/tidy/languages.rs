@@ -7,12 +7,12 @@ use super::{assert_clean, repository};
 /// Each English page and its Chinese translation.
 const PAGES: [(&str, &str); 3] = [
     ("README.md", "docs/README.zh.md"),
-    ("docs/election.md", "docs/election.zh.md"),
-    ("docs/sofajraft.md", "docs/sofajraft.zh.md"),
+    ("docs/concepts/election.md", "docs/concepts/election.zh.md"),
+    ("docs/reference/sofajraft.md", "docs/reference/sofajraft.zh.md"),
 ];
 /// The page with the Java/Rust comparison table. Each code cell of the table must appear in the
 /// `JAVA_SOURCE` or the `RUST_PATH` program.
-const TABLE_PAGE: &str = "docs/sofajraft.md";
+const TABLE_PAGE: &str = "docs/reference/sofajraft.md";
 const JAVA_SOURCE: &str = include_str!("../interop/java/src/main/java/demo/Snippets.java");
 const RUST_PATH: &str = "jraft-core/tests/sofajraft_snippets.rs";
 const MIN_TABLE_ROWS: usize = 12;

@@ -2,6 +2,7 @@
 //! that violates the rule, to prove that they detect it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod book;
 mod documents;
 mod languages;
 mod layering;

@@ -4,9 +4,9 @@
 use std::fs;
 
 use jraft_core::Runtime;
-use jraft_tests::env_setting;
 
 use super::assert_clean;
+use super::documents::assert_generated_section;
 use super::source::{root, words};
 
 const DIR: &str = "docs/monitoring";
@@ -75,40 +75,26 @@ fn alerts_and_dashboard_use_existing_metrics() {
     );
 }
 
-/// Set `JRAFT_WRITE_TABLES=1` to regenerate the table.
 #[test]
 fn metrics_table_is_up_to_date() {
-    let page = read("README.md");
-    let (text, _) =
-        page.split_once(TABLE_HEADING).expect("the page has the heading of the metrics table");
-    let mut expected =
-        format!("{text}{TABLE_HEADING}\n| metric | type | meaning |\n| - | - | - |\n");
+    let mut table = "| metric | type | meaning |\n| - | - | - |\n".to_owned();
     for Metric { name, kind, help } in metrics().iter().filter(|metric| !metric.help.is_empty()) {
-        expected.push_str(&format!("| `{name}` | {kind} | {help} |\n"));
+        table += &format!("| `{name}` | {kind} | {help} |\n");
     }
-    if env_setting("JRAFT_WRITE_TABLES").is_some() {
-        fs::write(root().join(DIR).join("README.md"), &expected).unwrap();
-    } else {
-        assert!(
-            page == expected,
-            "{DIR}/README.md is out of date: rerun with JRAFT_WRITE_TABLES=1"
-        );
-    }
+    assert_generated_section(&format!("{DIR}/README.md"), TABLE_HEADING, &table);
 }
 
-/// Every alert that pages an on-call operator must be in the table at the top of
-/// `docs/operations.md`.
+/// Every alert that pages an on-call operator must be in the table of
+/// `docs/tasks/troubleshooting.md`.
 #[test]
 fn every_paging_alert_has_runbook_entry() {
-    let page = fs::read_to_string(root().join("docs/operations.md")).unwrap();
-    let (top, _) =
-        page.split_once("## Procedures\n").expect("the alert table precedes this heading");
+    let page = fs::read_to_string(root().join("docs/tasks/troubleshooting.md")).unwrap();
     let alerts = read("alerts.yml");
     let alerts = alerts.split("- alert: ").skip(1);
     let paging_alerts = alerts.filter(|alert| alert.contains("severity: page"));
     let names: Vec<&str> = paging_alerts.filter_map(|alert| alert.lines().next()).collect();
     assert!(names.len() > 5, "{names:?}");
-    let undocumented = names.iter().filter(|name| !top.contains(&format!("`{name}`")));
+    let undocumented = names.iter().filter(|name| !page.contains(&format!("`{name}`")));
     assert_clean(&undocumented.map(|name| format!("{name}: no runbook entry")).collect::<Vec<_>>());
 }
 

@@ -39,8 +39,8 @@ pub(crate) struct Admin {
     pub(crate) group: Option<GroupId>,
     /// How long `reset-peers` waits for leaders.
     pub(crate) election_wait: Duration,
-    /// How long `can-restart` waits.
-    pub(crate) restart_wait: Duration,
+    /// How long `status` and `can-restart` wait.
+    pub(crate) health_wait: Duration,
     /// How long `cluster` waits for replicas to move.
     pub(crate) timeout: Duration,
 }

@@ -48,9 +48,9 @@ pub(crate) struct Args {
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for a membership change or snapshot, for `can-restart` to succeed, or (at
-    /// most 30 s) for a leader after `reset-peers`. If this time expires, the operation is not
-    /// cancelled [default: one day, and no wait for `can-restart`]
+    /// How long to wait for a membership change or snapshot, for `status` or `can-restart` to
+    /// succeed, or (at most 30 s) for a leader after `reset-peers`. If this time expires, the
+    /// operation is not cancelled [default: one day, and no wait for `status` and `can-restart`]
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_wait)]
     wait: Option<Duration>,
     /// Connect with gRPC instead of bolt: for nodes with rpc_protocol=grpc, and for SOFAJRaft with
@@ -111,8 +111,8 @@ impl Args {
         self.wait.unwrap_or(MAX_WAIT)
     }
 
-    /// Returns how long `can-restart` waits.
-    pub(crate) fn restart_wait(&self) -> Duration {
+    /// Returns how long `status` and `can-restart` wait.
+    pub(crate) fn health_wait(&self) -> Duration {
         self.wait.unwrap_or_default()
     }
 
@@ -453,7 +453,8 @@ Explain why leaders changed, or why there is no leader
   jraft-admin $PEERS why --since 12h      all changes in the last 12 hours
 
 If the group has no leader now, that is explained first. Each explanation gives the cause, the
-records that support it, and the section of docs/operations.md with the remedy. Times are in UTC.
+records that support it, and the section of docs/tasks/leader-changes.md with the remedy.
+Times are in UTC.
 They are corrected for the offset between each member's clock and this machine's. For
 several groups, each cause is shown once, with the number of groups and the latest example.
 

@@ -35,7 +35,9 @@ impl Admin {
 
         let members = self.group.as_ref().map(|group| Members { admin: self, group });
         match command {
-            Command::Status | Command::Cluster(ClusterCommand::Status) => self.status().await,
+            Command::Status | Command::Cluster(ClusterCommand::Status) => {
+                self.wait_until_healthy().await
+            }
             Command::CanRestart { address } => self.can_restart(address.as_ref()).await,
             Command::Completions { shell } => Ok(completions(*shell)),
             Command::Groups(filter) => self.list_groups(filter).await,

@@ -57,7 +57,7 @@ async fn run(args: &Args) -> Result<Output, Failure> {
         runtime,
         peers: args.peers.clone().unwrap_or_default(),
         group: None,
-        restart_wait: args.restart_wait(),
+        health_wait: args.health_wait(),
         election_wait: args.election_wait(),
         timeout: args.operation_timeout(),
     };

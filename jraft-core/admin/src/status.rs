@@ -15,9 +15,28 @@ use crate::args::Filter;
 use crate::cluster_status;
 use crate::output::{Failure, Output, align, count_of, join, or_dash};
 
-const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Admin {
+    /// Returns the first healthy status, or the last one when `--wait` has expired.
+    pub(crate) async fn wait_until_healthy(&self) -> Result<Output, Failure> {
+        let env = self.runtime.env();
+        let deadline = env.clock.now() + self.health_wait;
+        let must_wait = |result: &Result<Output, Failure>| {
+            let is_healthy = result.as_ref().is_ok_and(|output| output.exit_code == 0);
+            !is_healthy && env.clock.now() < deadline
+        };
+        let mut result = self.status().await;
+        if must_wait(&result) {
+            eprintln!("waiting until everything is healthy");
+        }
+        while must_wait(&result) {
+            env.sleep(POLL_INTERVAL).await;
+            result = self.status().await;
+        }
+        result
+    }
+
     /// Prints the machines of a cluster, the members of a single group, or the processes of
     /// several.
     pub(crate) async fn status(&self) -> Result<Output, Failure> {
@@ -57,7 +76,7 @@ impl Admin {
     /// Waits until `process`, or any one process, can be stopped.
     pub(crate) async fn can_restart(&self, process: Option<&Endpoint>) -> Result<Output, Failure> {
         let env = self.runtime.env();
-        let deadline = env.clock.now() + self.restart_wait;
+        let deadline = env.clock.now() + self.health_wait;
         if self.group.is_some() && self.is_cluster().await {
             return Err(Failure::invalid(
                 "a restart affects all shards of a machine: omit `--group`",
@@ -65,17 +84,17 @@ impl Admin {
         }
         let mut problems = match self.restart_problems(process).await {
             // One lost request must not skip the wait. If no process runs, waiting would not help.
-            Err(_) if !self.restart_wait.is_zero() => {
-                env.sleep(RESTART_POLL_INTERVAL).await;
+            Err(_) if !self.health_wait.is_zero() => {
+                env.sleep(POLL_INTERVAL).await;
                 self.restart_problems(process).await?
             }
             result => result?,
         };
-        if let Some(first) = problems.first().filter(|_| !self.restart_wait.is_zero()) {
+        if let Some(first) = problems.first().filter(|_| !self.health_wait.is_zero()) {
             eprintln!("waiting, because {first}");
         }
         while !problems.is_empty() && env.clock.now() < deadline {
-            env.sleep(RESTART_POLL_INTERVAL).await;
+            env.sleep(POLL_INTERVAL).await;
             // A failed request must not end the wait, because Kubernetes would then stop the pod.
             problems = self.restart_problems(process).await.unwrap_or(problems);
         }
@@ -207,8 +226,8 @@ fn format_members(group: &GroupHealth) -> String {
         text += &format!("\n{}: {warning}", members.join(", "));
     }
     if group.members.iter().any(|member| member.halted_at.is_some()) {
-        text += "\nRestart halted members with a fixed binary. See \"Halted state machines\" in \
-                 docs/operations.md.";
+        text += "\nRestart halted members with a fixed binary. See \
+                 docs/tasks/halted-state-machines.md.";
     }
     if let Some(versions) = group.app_versions.filter(UpgradeState::is_relevant) {
         text += &format!("\n{versions}");

@@ -195,7 +195,7 @@ fn describe(diagnosis: &Diagnosis) -> String {
     let records: String = diagnosis.facts.iter().map(|record| format!("\n  {record}")).collect();
     let remedy = match diagnosis.code {
         Cause::Unknown => String::new(),
-        cause => format!("\nWhat to do: see `{cause}` in docs/operations.md"),
+        cause => format!("\nWhat to do: see `{cause}` in docs/tasks/leader-changes.md"),
     };
     format!("{}{records}{remedy}", diagnosis.text)
 }

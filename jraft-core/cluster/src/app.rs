@@ -21,7 +21,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// [`StoredHandle`](jraft_core::StoredHandle) for a [`StoredApp`].
 pub type Replica<S> = AppHandle<<<S as Sharded>::State as ShardState<S>>::App>;
 
-/// An application of which each shard runs one instance. The [guide](crate) has an example.
+/// An application of which each shard runs one instance. The [crate] has an example.
 ///
 /// Implement it on the type that implements [`App`] or [`StoredApp`].
 #[diagnostic::on_unimplemented(

@@ -103,7 +103,7 @@ pub enum LogEvent {
     /// This node rejected a request from a node with an incompatible log history.
     #[error(
         "history ID mismatch: rejected a request, because this node {1}. Keep both data \
-         directories until you have chosen one, and see \"Split brain\" in docs/operations.md"
+         directories until you have chosen one, and see docs/tasks/group/split-brain.md"
     )]
     HistoryIdMismatch(PeerId, HistoryMismatch),
     #[error("voter caught up after data loss, readmitting it to the quorum")]
@@ -127,7 +127,7 @@ pub enum LogEvent {
     /// This node's data directory belongs to another member.
     #[error(
         "data directory belongs to {0}. That is expected once after an address change; see \
-         \"Address changes\" in docs/operations.md. If two nodes' directories were swapped by \
+         docs/tasks/group/addresses.md. If two nodes' directories were swapped by \
          mistake, swap them back"
     )]
     ForeignDirectory(PeerId),
@@ -165,11 +165,11 @@ pub enum LogEvent {
     /// The state machine halted.
     #[error(
         "{}. Restart it with a fixed binary. Until then, this member still votes and stores \
-         entries, but serves no reads. See \"Halted state machines\" in docs/operations.md",
+         entries, but serves no reads. See docs/tasks/halted-state-machines.md",
         .0.reason.message()
     )]
     Halted(Halted),
-    #[error("{0} {1}. See \"State divergence\" in docs/operations.md")]
+    #[error("{0} {1}. See docs/tasks/state-divergence.md")]
     LogHashMismatch(PeerId, HashMismatch),
     #[error("node failed and stopped participating")]
     NodeFailed(Status),
@@ -329,7 +329,7 @@ impl LogEvent {
 
 const STALE_COPY_ADVICE: &str = ". A deposed leader rarely leaves this many uncommitted entries. \
     They may have been committed, and other members may be running on stale copies of their data \
-    directories. See \"Log divergence\" in docs/operations.md";
+    directories. See docs/tasks/group/log-divergence.md";
 
 /// Returns whether more entries are truncated than a deposed leader normally leaves uncommitted.
 const fn is_large_truncation(first: &LogId, last: &LogId) -> bool {

@@ -190,7 +190,7 @@ pub enum Reason {
     RenewingIncarnation,
     #[error(
         "{0}. This member does not campaign or serve reads until a leader has repaired it. See \
-         \"Lost and swapped databases\" in docs/operations.md"
+         docs/tasks/group/lost-database.md"
     )]
     DatabaseLost(String),
     #[error("the database is ahead of the applied index, because the node has just started")]
@@ -381,7 +381,7 @@ fn describe_divergence(divergence: &LogDivergence) -> String {
          different one. Keep the data directories of all members, because each side may have \
          data that the other lacks. This node stays inactive until you choose a side. If \
          you discard its data for this group, the leader restores it. For the procedure, \
-         see \"Log divergence\" in docs/operations.md. Likely causes: members were \
+         see docs/tasks/group/log-divergence.md. Likely causes: members were \
          started with different initial configurations, or a stale copy of a directory was \
          restored"
     )

@@ -98,8 +98,8 @@ impl NodeReport {
         let direction = if self.wall_ms < group_time_ms { "behind" } else { "ahead of" };
         (difference_ms > MAX_DIFFERENCE_MS).then(|| {
             format!(
-                "wall clock is {} s {direction} the group time; see \"Wrong clocks\" in \
-                 docs/operations.md",
+                "wall clock is {} s {direction} the group time; see \
+                 docs/tasks/wrong-clocks.md",
                 difference_ms.saturating_add(500) / 1000
             )
         })

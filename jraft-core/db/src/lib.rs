@@ -5,7 +5,7 @@
 //! | `sqlite::Sqlite` | `sqlite`; needs a C compiler | SQL | one per group |
 //! | `rows::Rows` | `rows` (default); pure Rust | many groups or writes | one per data directory |
 //!
-//! The page "State in a database" in the guide of `jraft-core` has a complete program.
+//! `docs/develop/database.md` in the repository has a complete program.
 //! [`test_app()`] runs an application in a unit test, without a node.
 //!
 //! For another database, implement `jraft_core::store::Store`, and test it with the module

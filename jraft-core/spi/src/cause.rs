@@ -10,10 +10,10 @@ macro_rules! causes {
     ($($(#[$attribute:meta])+ $name:ident = $text:literal,)+) => {
         /// The reason why a leader stepped down, or why a group has no leader.
         ///
-        /// Logs, metrics, `jraft-admin why` and `docs/operations.md` all use the names returned by
-        /// [`as_str`](Self::as_str). For diagnostics, the name is also sent in `TimeoutNow`
-        /// requests and written to the flight recorder. It is not part of the persistent Raft
-        /// state.
+        /// Logs, metrics, `jraft-admin why` and `docs/tasks/leader-changes.md` all use the names
+        /// returned by [`as_str`](Self::as_str). For diagnostics, the name is also sent in
+        /// `TimeoutNow` requests and written to the flight recorder. It is not part of the
+        /// persistent Raft state.
         #[non_exhaustive]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "String", into = "&'static str")]

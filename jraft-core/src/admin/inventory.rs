@@ -14,7 +14,7 @@ use crate::service::admin::reports::ProcessReport;
 /// only the leader and, on the leader, the configuration.
 pub(super) const SOFAJRAFT: &str = "SOFAJRaft";
 
-pub(super) const SPLIT_BRAIN_ADVICE: &str = "see \"Split brain\" in docs/operations.md";
+pub(super) const SPLIT_BRAIN_ADVICE: &str = "see docs/tasks/group/split-brain.md";
 
 /// The nodes of all groups on some processes, or of a selected one.
 #[derive(Clone, Debug, Default)]

@@ -80,7 +80,7 @@ use crate::state_machine::{ApplyContext, GroupTime};
 /// the leader, applies the command as *decoded* from the log, not the value that was proposed.
 ///
 /// The state, commands and replies are encoded as MessagePack with field names. A command or
-/// snapshot with an unknown field is an error. Read the [upgrade guide](crate::guide::upgrades)
+/// snapshot with an unknown field is an error. Read `docs/develop/upgrades.md`
 /// before you change these types or the behavior of `apply`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not implement `App`",
@@ -170,8 +170,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Increase the version when you add a command or a field, or change the effect of a command.
     /// Return the new version from [`Self::required_version`] for each command that uses an
     /// addition. Until every member runs the new version, the group rejects such a command with an
-    /// error that names a member that is not upgraded yet. See the
-    /// [upgrade guide](crate::guide::upgrades).
+    /// error that names a member that is not upgraded yet. See `docs/develop/upgrades.md`.
     const VERSION: u32 = 1;
 
     /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.

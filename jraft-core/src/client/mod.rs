@@ -44,8 +44,8 @@
 //! The client finds the leader, follows membership changes, and sends concurrent calls in batches.
 //! If its runtime has a member of the group that is ready, it calls that member without an RPC.
 //! After a failure it retries on another member, and the group applies the command only once
-//! (sessions, Raft thesis 6.3). The client never reads its wall clock. The
-//! [guide](crate::guide::clients) covers errors, limits and access control.
+//! (sessions, Raft thesis 6.3). The client never reads its wall clock.
+//! `docs/develop/clients.md` covers errors, limits and access control.
 
 // The simulator checks that a command is applied only once (the invariant `at_most_once`). These
 // tests in `jraft-core/tests/client` check the other guarantees above:

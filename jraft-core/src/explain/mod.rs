@@ -32,7 +32,7 @@ pub struct Diagnosis {
     /// When the leadership ended, in milliseconds since the Unix epoch. If no previous leader is
     /// known, the time at which the cause was recorded.
     pub at: u64,
-    /// The cause. `docs/operations.md` describes each cause and its remedy.
+    /// The cause. `docs/tasks/leader-changes.md` describes each cause and its remedy.
     pub code: Cause,
     /// The member that lost its leadership. `None` in the diagnosis of a missing leader.
     pub old_leader: Option<PeerId>,

@@ -23,7 +23,8 @@
 //! | `handleStepDownTimeout` | `on_step_down_tick` | `election/step_down.rs` |
 //! | `stepDown` | `step_down` | `role.rs` |
 //!
-//! `docs/election.md` explains how they work together. `PORTING.md` maps the rest of the class.
+//! `docs/concepts/election.md` explains how they work together. `PORTING.md` maps the rest of the
+//! class.
 
 use std::fmt;
 use std::sync::{Arc, Weak};

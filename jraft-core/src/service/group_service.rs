@@ -96,7 +96,7 @@ impl<H> RaftGroupService<H> {
     ///
     /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
     /// finer rules, check [`UserRequest::identity`] in the handler. The future that `handler`
-    /// returns runs on the event loop and [must not block](crate::guide::async_code).
+    /// returns runs on the event loop and must not block.
     ///
     /// A request may have up to 1 MiB, and fails with `ENOENT` if it arrives before this call. To
     /// avoid either, use

@@ -108,7 +108,7 @@ impl<'a> Entries<'a> {
     }
 
     /// Returns the position of the last entry yielded, which a state machine
-    /// [on disk](crate::guide::on_disk) stores together with its changes.
+    /// [on disk](crate::StateMachine::on_open) stores together with its changes.
     ///
     /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
     ///

@@ -19,7 +19,7 @@ use super::time::{ApplyContext, GroupTime};
 /// **By default, the state must be empty when the node starts.** The node loads its latest
 /// snapshot, if it has one, and applies all later entries again. A state machine that keeps its
 /// state in a database implements [`on_open`](Self::on_open) and [`on_sync`](Self::on_sync)
-/// instead; see [state on disk](crate::guide::on_disk).
+/// instead; see `docs/develop/database.md`.
 ///
 /// The leadership callbacks run at different points on each member, so they must not change the
 /// replicated state.
@@ -62,7 +62,7 @@ pub trait StateMachine: Send + 'static {
     /// Returns the position that the database holds, or `None` if the state is in memory.
     ///
     /// This is the first call. The default returns `None`. A state machine
-    /// [on disk](crate::guide::on_disk) returns the position that it stored last, and the node
+    /// *on disk* returns the position that it stored last, and the node
     /// resumes after that entry. If no position is stored, it must delete any rows that an
     /// interrupted [`on_snapshot_load`](Self::on_snapshot_load) has left, and return
     /// [`Position::NONE`].
@@ -75,9 +75,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Returns a closure that makes everything applied so far durable.
     ///
-    /// Called only for a state machine [on disk](crate::guide::on_disk), which must implement it:
-    /// once at startup, and before each checkpoint. The log is compacted only after the closure has
-    /// succeeded. If the closure fails, the node stops.
+    /// Called only for a state machine [on disk](crate::StateMachine::on_open), which must
+    /// implement it: once at startup, and before each checkpoint. The log is compacted only after
+    /// the closure has succeeded. If the closure fails, the node stops.
     ///
     /// The closure runs on another thread, concurrently with [`Self::on_apply`].
     fn on_sync(&mut self) -> SyncState {
@@ -91,9 +91,9 @@ pub trait StateMachine: Send + 'static {
     /// entries after the latest snapshot are passed again. The method must take all entries from
     /// `entries`. If it returns `Ok` earlier, the state machine halts.
     ///
-    /// A state machine [on disk](crate::guide::on_disk) is not passed the entries that its database
-    /// holds. It must store its changes and [`Entries::position`] in one transaction, even if the
-    /// batch changes nothing. The transaction need not be fsynced.
+    /// A state machine [on disk](crate::StateMachine::on_open) is not passed the entries that its
+    /// database holds. It must store its changes and [`Entries::position`] in one transaction, even
+    /// if the batch changes nothing. The transaction need not be fsynced.
     ///
     /// # Examples
     /// If a command fails for an ordinary reason, which is the same on all replicas, report the
@@ -151,8 +151,9 @@ pub trait StateMachine: Send + 'static {
     /// The default returns `None`, which disables snapshots: the log is never compacted, and a
     /// restarted node replays all of it.
     ///
-    /// A state machine [on disk](crate::guide::on_disk) must implement this method. It is called
-    /// only for another member, a backup or a hash check, and typically opens a read transaction.
+    /// A state machine [on disk](crate::StateMachine::on_open) must implement this method. It is
+    /// called only for another member, a backup or a hash check, and typically opens a read
+    /// transaction.
     ///
     /// # Examples
     /// ```
@@ -181,9 +182,9 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Called at startup, and when this node needs entries that the leader has already compacted.
     ///
-    /// A state machine [on disk](crate::guide::on_disk) must delete its position first and store
-    /// [`SnapshotReader::position`] last, or replace its database atomically. At startup, it is
-    /// asked to load a snapshot only if its database is behind that snapshot.
+    /// A state machine [on disk](crate::StateMachine::on_open) must delete its position first and
+    /// store [`SnapshotReader::position`] last, or replace its database atomically. At startup, it
+    /// is asked to load a snapshot only if its database is behind that snapshot.
     ///
     /// # Examples
     /// ```

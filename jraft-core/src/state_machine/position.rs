@@ -11,8 +11,8 @@ use super::error::ApplyError;
 
 /// The last log entry whose changes a database holds.
 ///
-/// A state machine that keeps its state [on disk](crate::guide::on_disk) stores the position in the
-/// same transaction as the changes, and returns it from
+/// A state machine that keeps its state [on disk](crate::StateMachine::on_open) stores the position
+/// in the same transaction as the changes, and returns it from
 /// [`StateMachine::on_open`](crate::StateMachine::on_open). Besides the entry's index and term, a
 /// position identifies the group and its history, so that a swapped database is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

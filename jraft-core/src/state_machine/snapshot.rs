@@ -304,8 +304,8 @@ impl SnapshotReader {
         Self { files, position, was_position_read: AtomicBool::new(false) }
     }
 
-    /// Returns the position that a state machine [on disk](crate::guide::on_disk) stores once it
-    /// has loaded the snapshot.
+    /// Returns the position that a state machine [on disk](crate::StateMachine::on_open) stores
+    /// once it has loaded the snapshot.
     pub fn position(&self) -> Position {
         self.was_position_read.store(true, Ordering::Relaxed);
         self.position

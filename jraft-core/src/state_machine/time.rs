@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// A timestamp that all members of a group agree on, in milliseconds since the Unix epoch.
 ///
 /// The leader writes the group time into every command. It advances at the rate of real time,
-/// whatever the wall clocks show, and never decreases. The [guide](crate::guide::time) describes
+/// whatever the wall clocks show, and never decreases. `docs/develop/time.md` describes
 /// its relation to the wall clocks.
 ///
 /// Only groups whose members forward proposals to the leader, such as those that run an

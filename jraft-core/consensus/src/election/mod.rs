@@ -1,6 +1,6 @@
 //! Leader election, step down and leadership transfer.
 //!
-//! `docs/election.md` follows one election through these files, and `cargo run --bin
+//! `docs/concepts/election.md` follows one election through these files, and `cargo run --bin
 //! election-demo` shows it on real nodes.
 //!
 //! | file | topic |

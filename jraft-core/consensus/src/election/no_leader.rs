@@ -396,24 +396,25 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
     }
 }
 
-const SWAP_ADVICE: &str = ". If the members have new addresses, see \"Address changes\" in \
-    docs/operations.md. Otherwise stop the nodes and give each one its own data directory";
+const SWAP_ADVICE: &str = ". If the members have new addresses, see \
+    docs/tasks/group/addresses.md. Otherwise stop the nodes and give each one its own data \
+    directory";
 const REMOVED_ADVICE: &str = ". This node was probably removed from the group. To add it again, discard its data for this group \
- (see \"Discarding a member's data\" in docs/operations.md), start it without initial members, and \
+ (see docs/tasks/group/discard-data.md), start it without initial members, and \
  run `jraft-admin .. add`";
 const FORCED_CONF_ADVICE: &str = ". A forced configuration elects its first leader only when all of its members are up. If \
  one is permanently lost, run `jraft-admin .. reset-peers` without it";
 const STALE_LOG_ADVICE: &str = ". A forced configuration elects the member with the most recent log. If that member does \
  not become leader soon, run `jraft-admin .. reset-peers` on it, listing all running members";
 const REJECTED_LEADER_ADVICE: &str = ". To join that leader's group, stop this node, discard its data for this group, and start it \
- without a backup. Keep a copy, which may hold writes that the group lacks; see \"Split brain\" in \
- docs/operations.md";
+ without a backup. Keep a copy, which may hold writes that the group lacks; see \
+ docs/tasks/group/split-brain.md";
 const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same history, so choose the data to keep; `jraft-admin .. \
  status` shows each member's last entry. Stop each member that has other data, discard its data \
- for this group (see \"Discarding a member's data\" in docs/operations.md), and start it without a \
+ for this group (see docs/tasks/group/discard-data.md), and start it without a \
  backup, or with the chosen one";
 const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
- listing all running members. Otherwise see \"Split brain\" in docs/operations.md";
-const DATABASE_ADVICE: &str = ". See \"Lost and swapped databases\" in docs/operations.md";
+ listing all running members. Otherwise see docs/tasks/group/split-brain.md";
+const DATABASE_ADVICE: &str = ". See docs/tasks/group/lost-database.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \
  `jraft-admin .. reset-peers` on each running member, listing all of them";

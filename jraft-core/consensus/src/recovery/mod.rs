@@ -18,7 +18,7 @@
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
 //! | `lost_database.rs` | a node whose state machine is on disk, and has lost its database | |
 //!
-//! The page `recovery` of the guide in `jraft-core` lists the cases from the operator's side.
+//! `docs/concepts/data-loss.md` lists the cases from the operator's side.
 
 pub(crate) mod divergence;
 pub(crate) mod history_id;

@@ -29,7 +29,7 @@ use crate::failure::{report_dir, test_name};
 ///
 /// A command of a `StoredApp` may fail. A panic fails the test, even if the library catches it.
 ///
-/// The guide of `jraft-cluster` has an example. Use [`Sim`](crate::Sim) as well: only it checks
+/// `docs/develop/sharding.md` has an example. Use [`Sim`](crate::Sim) as well: only it checks
 /// that the state machine is deterministic, and makes a database lose its unsynced transactions.
 #[must_use = "call `run`"]
 pub struct ClusterSim<S: Sharded> {

@@ -32,7 +32,7 @@ pub type ViewOf<A> = <<A as StoredApp>::Store as Store>::View;
 /// A replicated state machine with typed commands and replies, whose state is in a database.
 ///
 /// It has the guarantees, the handle and the remote client of an [`App`](crate::App). Start a group
-/// with [`start_stored`](crate::RaftGroupBuilder::start_stored). [The guide](crate::guide::on_disk)
+/// with [`start_stored`](crate::RaftGroupBuilder::start_stored). `docs/develop/database.md`
 /// has a complete program.
 ///
 /// Only the leader runs these functions. The log carries their writes and the reply, and every

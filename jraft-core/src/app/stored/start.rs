@@ -15,7 +15,7 @@ impl RaftGroupBuilder {
     ///
     /// The database is in the [data directory](Self::data_dir), unless
     /// [`database_dir`](Self::database_dir) names another place. See
-    /// [the guide](crate::guide::on_disk).
+    /// `docs/develop/database.md`.
     ///
     /// # Errors
     /// Returns a [`StartError`] in the same cases as [`start`](Self::start). Returns

@@ -14,8 +14,8 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 ///
 /// A client generates one ID per request and reuses it for retries. An HTTP service can take it
 /// from the `Idempotency-Key` header. Other UUID versions are rejected: the group stores a limited
-/// number of IDs and evicts the lowest first, so the lowest ID must also be the oldest. The
-/// [guide](crate::guide::commands) describes how long IDs are stored, and how accurate the client's
+/// number of IDs and evicts the lowest first, so the lowest ID must also be the oldest.
+/// `docs/develop/commands.md` describes how long IDs are stored, and how accurate the client's
 /// clock must be.
 ///
 /// ```

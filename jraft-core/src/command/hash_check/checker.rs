@@ -286,7 +286,7 @@ impl fmt::Display for HashCheck {
 
 const DIVERGENCE_HINT: &str = ". Check that all members run the same binary and started from the \
     same state and migrations, and that `apply` does not depend on clocks, random numbers or \
-    `HashMap` order. See \"State divergence\" in docs/operations.md";
+    `HashMap` order. See docs/tasks/state-divergence.md";
 
 /// Formats peers as `a, b and c`.
 fn format_peers(peers: &[&PeerId]) -> String {

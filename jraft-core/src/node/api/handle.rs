@@ -231,7 +231,7 @@ impl Node {
     ///
     /// Entries continue to be applied meanwhile. If nothing was applied since the latest snapshot,
     /// the call returns the ID of that snapshot's last entry. If the state machine is
-    /// [on disk](crate::guide::on_disk), this is a full snapshot and not a checkpoint.
+    /// [on disk](crate::StateMachine::on_open), this is a full snapshot and not a checkpoint.
     ///
     /// The snapshot can be copied as a backup. Later snapshots and checkpoints do not replace it
     /// until an hour has passed, this method is called again, or the node stops.
@@ -278,7 +278,7 @@ impl Node {
         self.inner.inbox.send(Event::KeepBackupFor(time));
     }
 
-    /// Returns this member's estimate of the current [group time](crate::guide::time), or `None`
+    /// Returns this member's estimate of the current [group time](crate::GroupTime), or `None`
     /// until it has received one from a leader.
     ///
     /// Use it to display the time until a deadline. The estimates of the members differ by a few
@@ -347,8 +347,8 @@ impl Node {
     /// Runs `f` as a linearizable read, between two calls of the state machine.
     ///
     /// Like [`read_index`](Self::read_index), but `f` cannot observe a half-loaded snapshot, so use
-    /// this for a state machine [on disk](crate::guide::on_disk). No entries are applied while `f`
-    /// runs. For a long read, return a read transaction from `f`.
+    /// this for a state machine [on disk](crate::StateMachine::on_open). No entries are applied
+    /// while `f` runs. For a long read, return a read transaction from `f`.
     ///
     /// # Errors
     /// Returns the same [`Rejection`]s as `read_index`, including [`Rejection::Timeout`] if the

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use super::recovery::Stored;
 use crate::state_machine::{ApplyError, HostedMachine, Position, SnapshotReader};
 
-const GUIDE: &str = "See \"Lost and swapped databases\" in docs/operations.md";
+const GUIDE: &str = "See docs/tasks/group/lost-database.md";
 
 /// A state machine whose `on_open` has returned.
 pub(crate) struct OpenedMachine {

@@ -1,4 +1,4 @@
-//! Tests that a node does not hold its lock across an RPC. See `docs/election.md`.
+//! Tests that a node does not hold its lock across an RPC. See `docs/concepts/election.md`.
 
 use std::sync::Arc;
 

@@ -115,7 +115,7 @@ pub struct RuntimeBuilder {
 
 impl RuntimeBuilder {
     /// Sets the number of event loop threads, to which groups and incoming connections are assigned
-    /// round-robin. Default: 1, which 0 also means. [The guide](crate::guide::groups#sizing) has
+    /// round-robin. Default: 1, which 0 also means. `docs/develop/many-groups.md` has
     /// sizing advice.
     pub const fn loops(mut self, loops: usize) -> Self {
         self.loops = loops;
@@ -209,7 +209,7 @@ impl RuntimeBuilder {
     }
 
     /// Carries the traffic of all nodes and clients over `net` instead of TCP. TLS, if it is
-    /// configured, runs on top of it. [The guide](crate::guide::extending) has an example.
+    /// configured, runs on top of it. `docs/develop/extending.md` has an example.
     #[cfg(feature = "bolt")]
     pub fn transport(mut self, net: Arc<dyn jraft_rpc::Net>) -> Self {
         self.net.transport = Some(Transport::Streams(net));

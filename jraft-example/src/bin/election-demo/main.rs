@@ -1,5 +1,5 @@
 //! `election-demo`: shows the elections of three nodes, and the effect of the option
-//! `step_down_when_vote_timedout`. `docs/election.md` explains the output.
+//! `step_down_when_vote_timedout`. `docs/concepts/election.md` explains the output.
 
 mod group;
 mod network;
@@ -39,7 +39,7 @@ The demo takes a few seconds, and has three parts:
   3. The same happens with step_down_when_vote_timedout = false.
 
 The nodes run in this process, and persist their logs in a temporary directory. Each line that
-has a node's name is from its log. docs/election.md explains the lines.
+has a node's name is from its log. docs/concepts/election.md explains the lines.
 
 Examples:
   election-demo

@@ -64,9 +64,8 @@ impl Demo<'_> {
         );
         timeline.print(&format!("true                          {}", enabled.summary()));
         timeline.print(&format!("false                         {}", disabled.summary()));
-        timeline.print(
-            "\ndocs/election.md explains these lines, and links to the code that logs them.",
-        );
+        timeline
+            .print("\ndocs/concepts/election.md explains these lines, and links to their code.");
         Ok([enabled, disabled])
     }
 

@@ -159,10 +159,8 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
         ProblemKind::NoData if is_quorum_lost => {
             "Keep it running. It is refilled once its groups have a quorum without it."
         }
-        ProblemKind::SplitBrain => {
-            "Stop the clients, and see \"Split brain\" in docs/operations.md."
-        }
-        ProblemKind::Diverged => "See \"State divergence\" in docs/operations.md.",
+        ProblemKind::SplitBrain => "Stop the clients, and see docs/tasks/group/split-brain.md.",
+        ProblemKind::Diverged => "See docs/tasks/state-divergence.md.",
         ProblemKind::NotCreated => {
             "A new cluster needs `cluster init --shards N` or `cluster restore DIR`. If a restore \
              was interrupted, run it again."
@@ -177,8 +175,8 @@ const fn advice(kind: ProblemKind, is_quorum_lost: bool) -> &'static str {
             "Repair the machines of these shards. `status --group N` shows each replica of shard N."
         }
         ProblemKind::Halted => {
-            "Restart the machines with a fixed binary, one at a time. See \"Halted state machines\" \
-             in docs/operations.md."
+            "Restart the machines with a fixed binary, one at a time. See \
+             docs/tasks/halted-state-machines.md."
         }
         ProblemKind::AppFailure => "Fix the application. `can-restart` paces the rollout.",
         ProblemKind::Down => {

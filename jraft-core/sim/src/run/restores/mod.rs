@@ -351,7 +351,7 @@ fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
 /// Returns whether the node reports that its data cannot be used, and what to do about it.
 fn reports_remedy(node: &Node) -> bool {
     let warnings = node.report().warnings.concat();
-    warnings.contains("discard its data for this group") || warnings.contains("\"Log divergence\"")
+    warnings.contains("discard its data for this group") || warnings.contains("log-divergence.md")
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ import com.alipay.sofa.jraft.rpc.RpcProcessor;
 import com.alipay.sofa.jraft.rpc.RpcServer;
 import java.nio.ByteBuffer;
 
-/** The Java snippets of the table in {@code docs/sofajraft.md}. Compiled, but never run. */
+/** The Java snippets of the table in {@code docs/reference/sofajraft.md}. Compiled, but never run. */
 final class Snippets extends StateMachineAdapter {
     private long total;
 

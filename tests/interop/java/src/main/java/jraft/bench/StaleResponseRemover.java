@@ -11,7 +11,7 @@ import java.util.Queue;
  *
  * <p>A follower sends its AppendEntries responses in the order of sequence numbers, which restart
  * when a connection closes. A late response for the closed connection thus duplicates a number,
- * and then blocks the queue. See "Limits of mixed groups" in docs/sofajraft.md.
+ * and then blocks the queue. See "Limits of mixed groups" in docs/reference/sofajraft.md.
  */
 final class StaleResponseRemover implements Runnable {
     private final Map<?, Map<?, ?>> contextsByGroup;

@@ -1,0 +1,49 @@
+# shellcheck shell=bash
+# The situations from which the tasks of the book start. follow.py calls these functions in the
+# project of the tutorial, which defines `start` and `stop`.
+
+# lose NUMBER...: kills these processes if they run, and deletes their data.
+lose() {
+  local n
+  for n in "$@"; do
+    if [[ -e $n.pid ]] && kill -0 "$(cat "$n.pid")" 2>/dev/null; then stop "$n" KILL; fi
+    rm -rf "data/$n" "$n.pid"
+  done
+}
+
+reset_project() {
+  lose 1 2 3 4 5 6
+  rm -rf data backups
+  export JRAFT_PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
+}
+
+add_note() {
+  jraft-admin status --wait 60
+  curl --fail-with-body -sS localhost:9001/ann -d '{"Add": "buy tea"}'
+  # A read waits until its member has the note.
+  curl --fail-with-body -sS localhost:900{1,2,3}/ann
+}
+
+# new_group [PROGRAM]
+new_group() {
+  reset_project
+  for n in 1 2 3; do start "${1:-member-v2}" $n --members "$JRAFT_PEERS"; done
+  add_note
+}
+
+new_cluster() {
+  reset_project
+  for n in 1 2 3; do start machine $n --seeds "$JRAFT_PEERS"; done
+  jraft-admin cluster init --shards 8
+  add_note
+}
+
+# wait_for_status PATTERN
+wait_for_status() {
+  until jraft-admin status 2>&1 | grep -E "$1"; do sleep 0.5; done
+}
+
+# Waits until each of four machines has six replicas, and leads two shards.
+wait_for_moves() {
+  until jraft-admin status | grep -cE ' 6 +2 ' | grep -x 4; do sleep 0.5; done
+}
