@@ -13,7 +13,7 @@ lose() {
 
 reset_project() {
   lose 1 2 3 4 5 6
-  rm -rf data backups
+  rm -rf data backups inspect
   export JRAFT_PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
 }
 
