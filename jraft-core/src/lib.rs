@@ -105,7 +105,6 @@ pub mod client;
 mod command;
 mod error;
 mod explain;
-#[cfg(any(doc, doctest))]
 pub mod memory;
 mod monitor;
 mod node;

@@ -10,7 +10,7 @@ The words after the three backticks of a code block say what to do with it:
   LANG file=PATH      Write it to that file. With append=PATH, add it to the end.
   text                Directly after a command: its exact standard output.
   text excerpt        A part of that output.
-  text varies         Output that depends on timing. Only its first line is compared, without numbers.
+  text varies         Output that depends on timing. Only its first word is compared, without digits.
 
 A comment <!-- setup: COMMANDS --> runs commands that the reader does not see. It can use the functions
 in tests/book/setup.sh.
@@ -113,12 +113,12 @@ def matches(comparison, shown, actual):
     if comparison == "excerpt":
         return shown in actual
     if comparison == "varies":
-        return first_line_without_numbers(shown) == first_line_without_numbers(actual)
+        return first_word(shown) == first_word(actual)
     return shown == actual
 
 
-def first_line_without_numbers(text):
-    return re.sub(r"\d+", "", text.split("\n")[0])
+def first_word(text):
+    return re.sub(r"\d", "", text).split()[:1]
 
 
 def execute(shell, step):

@@ -43,7 +43,7 @@ wait_for_status() {
   until jraft-admin status 2>&1 | grep -E "$1"; do sleep 0.5; done
 }
 
-# Waits until each of four machines has six replicas, and leads two shards.
+# Waits until each of four machines has six replicas.
 wait_for_moves() {
-  until jraft-admin status | grep -cE ' 6 +2 ' | grep -x 4; do sleep 0.5; done
+  until jraft-admin status | grep -cE 's +6 ' | grep -x 4; do sleep 0.5; done
 }

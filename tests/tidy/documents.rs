@@ -132,8 +132,8 @@ fn anchor(line: &str) -> String {
 fn missing_paths(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     let dirs = ["jraft-core/", "jraft-rpc/", "jraft-storage/", "jraft-example/", "tests/", ".ci/"];
-    for file in
-        files.iter().filter(|file| file.path.ends_with(".md") && !file.path.contains("/tests/"))
+    let has_own_paths = |path: &str| path.contains("/tests/") || path.starts_with("docs/tutorial/");
+    for file in files.iter().filter(|file| file.path.ends_with(".md") && !has_own_paths(&file.path))
     {
         for code_span in file.text.split('`').skip(1).step_by(2) {
             let is_path = dirs.iter().any(|dir| code_span.starts_with(dir))

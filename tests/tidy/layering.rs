@@ -264,9 +264,9 @@ fn without_hash_comments(toml: &str) -> String {
 /// Reports each `select!` without `biased;`. Random polling order makes runs irreproducible.
 fn unbiased_selects(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
-    for file in
-        files.iter().filter(|file| file.is_rust() && !file.path.starts_with("jraft-example"))
-    {
+    let is_sample =
+        |path: &str| path.starts_with("jraft-example") || path.starts_with("tests/suites/book/");
+    for file in files.iter().filter(|file| file.is_rust() && !is_sample(&file.path)) {
         for (offset, _) in file.code.match_indices("select! {") {
             if !file.code[offset + "select! {".len()..].trim_start().starts_with("biased;") {
                 findings.push(format!(

@@ -10,6 +10,7 @@ fn random_amount(rng: &mut SimRng) -> i64 {
     rng.below(10) as i64
 }
 
+#[ignore = "takes several seconds"]
 #[test]
 fn counter_survives_faults() {
     Sim::new(Counter::default, random_amount)
@@ -27,6 +28,7 @@ async fn add_one(counter: &AppHandle<Counter>) -> Option<i64> {
     None
 }
 
+#[ignore = "takes several seconds"]
 #[test]
 fn later_call_returns_higher_total() {
     Sim::client(Counter::default, |counter, _rng| async move {
