@@ -6,8 +6,8 @@
 lose() {
   local n
   for n in "$@"; do
-    if [[ -e $n.pid ]] && kill -0 "$(cat "$n.pid")" 2>/dev/null; then stop "$n" KILL; fi
-    rm -rf "data/$n" "$n.pid"
+    stop "$n" KILL
+    rm -rf "data/$n"
   done
 }
 
