@@ -208,8 +208,8 @@ def groups_block(conditions, loads, idle):
         row += [f"{bound['ops_per_s']:,.0f}", f"{ours['ops_per_s'] / bound['ops_per_s']:.0%}"]
         writes.append(row + [f"{result['cpu_us']:.0f} us" for result in [ours, bound]])
     writes_header = (
-        "groups, callers, calls/s, p99, dragonboat calls/s, p99, ratio, bound calls/s, share, "
-        "CPU per call, of the bound"
+        "groups, callers, calls/s, p99, dragonboat calls/s, p99, ratio, bound calls/s, "
+        "share of bound, CPU per call, bound CPU per call"
     )
     columns = "{start_ms:,.0f} ms|{failover_ms:,.0f} ms|{idle_cpu_percent:.1f}%|{rss_mib:,.0f} MiB"
     most = max(idle, key=int)
