@@ -75,7 +75,7 @@ fn machine_restarts_after_sigkill_while_it_creates_its_files() {
 #[test]
 #[ignore = "slow"]
 fn repairs_each_wiped_machine_that_restarts_with_its_original_arguments() {
-    let mut cluster = Cluster::start(3, SMALL_LOG);
+    let mut cluster = Cluster::start(3, &[SMALL_LOG, &["--log-level", "debug"]].concat());
     let mut load = Load::default();
     for index in 0..3 {
         load.add_clients(&cluster[(index + 1) % 3]);

@@ -12,8 +12,10 @@ use super::clients::CLIENT_TIMEOUT;
 use super::network::Network;
 use crate::support::{Cluster, SMALL_LOG, connect};
 
-/// Short timeouts, so that each fault causes elections and errors.
-const TIMEOUTS: &[&str] = &["--timeout-ms", "1000", "--set", "election_timeout_ms=500"];
+/// Short timeouts, so that each fault causes elections and errors. The test counts moves and
+/// snapshots in the logs, where they have the level `debug`.
+const FLAGS: &[&str] =
+    &["--timeout-ms", "1000", "--set", "election_timeout_ms=500", "--log-level", "debug"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -53,7 +55,7 @@ pub(super) struct Injector {
 impl Injector {
     /// Starts a cluster of three machines.
     pub(super) fn start(shards: usize) -> Self {
-        let (cluster, network) = (Cluster::new(3, shards, TIMEOUTS), Network::new());
+        let (cluster, network) = (Cluster::new(3, shards, FLAGS), Network::new());
         let faults = BTreeMap::new();
         let mut this = Self { cluster, network, draining: None, faults, joins: 0, drains: 0 };
         (0..3).for_each(|index| this.spawn_new(index));
