@@ -102,7 +102,7 @@ fn histories_are_linearizable_under_kills_pauses_partitions_and_shard_moves() {
     cluster.wait_until_replicated();
     clients.read_all_keys(&mut cluster[cluster.running()[0]].connect());
     let history = clients.history.lock();
-    let moves = cluster.count_in_logs("deleted a replica");
+    let moves = cluster.count_in_logs("This node was removed");
     let snapshots = cluster.count_in_logs("installed snapshot");
     println!("{elapsed:.0?}, {} successful commands: {:?}", history.successes(), history.outcomes);
     println!("{faults:?}, {joins} joins, {drains} drains, {moves} moves, {snapshots} snapshots");
