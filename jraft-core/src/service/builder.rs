@@ -208,7 +208,7 @@ impl RaftGroupBuilder {
     ///
     /// Remove this call once the new group has started. If left in, it normally has no effect, but
     /// a member that has lost its disk would start from the outdated snapshot. The start fails if
-    /// the directory holds data of this group that is unrelated to the snapshot.
+    /// the directory holds data of this group that was not restored from this snapshot.
     #[cfg(feature = "wal")]
     pub fn recover_from(mut self, snapshot: impl Into<std::path::PathBuf>) -> Self {
         self.recover_from = Some(snapshot.into());

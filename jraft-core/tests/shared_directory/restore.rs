@@ -21,15 +21,20 @@ async fn host_with_backup() -> (Host, RaftGroupService) {
     let (other, lost) = (host.start("other").await, host.start("g").await);
     add(&other, 100).await;
     add(&lost, 5).await;
-    lost.node().snapshot().await.unwrap();
-    host.disk.create_dir_all(BACKUP.as_ref()).unwrap();
-    host.disk.sync_dir("/".as_ref()).unwrap();
-    for path in host.files("-g/snapshot_") {
-        let copy = PathBuf::from(BACKUP).join(path.file_name().unwrap());
-        host.disk.put_file(&copy, &host.disk.bytes(&path));
-    }
+    back_up(&host, &lost, BACKUP).await;
     lost.destroy().await.unwrap();
     (host, other)
+}
+
+/// Saves a snapshot of the group `g`, and copies it to `backup`.
+async fn back_up(host: &Host, service: &RaftGroupService, backup: &str) {
+    let last = service.node().snapshot().await.unwrap();
+    host.disk.create_dir_all(backup.as_ref()).unwrap();
+    host.disk.sync_dir("/".as_ref()).unwrap();
+    for path in host.files(&format!("-g/snapshot_{}/", last.index)) {
+        let copy = PathBuf::from(backup).join(path.file_name().unwrap());
+        host.disk.put_file(&copy, &host.disk.bytes(&path));
+    }
 }
 
 async fn restore(host: &Host, group: &str, backup: &str) -> Result<RaftGroupService, StartError> {
@@ -84,6 +89,34 @@ fn group_with_entries_is_restored_only_after_it_is_destroyed() {
         assert!(error.contains("`Runtime::destroy_stored_group`"), "{error}");
         host.runtime.destroy_stored_group(DIR, &"g".parse().unwrap()).await.unwrap();
         assert_eq!(add(&restore(&host, "g", BACKUP).await.unwrap(), 1).await, 6);
+    });
+}
+
+#[test]
+fn backup_is_ignored_only_by_group_that_was_restored_from_it() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let assert_rejected = async |backup| {
+            let error = restore(&host, "g", backup).await.unwrap_err().to_string();
+            assert!(error.contains("has data that is not from this backup"), "{error}");
+        };
+        let service = host.start("g").await;
+        for backup in ["/monday", "/tuesday"] {
+            add(&service, 5).await;
+            back_up(&host, &service, backup).await;
+        }
+        add(&service, 100).await;
+        service.shutdown().await.unwrap();
+        assert_rejected("/tuesday").await;
+        assert_rejected("/typo").await;
+
+        host.runtime.destroy_stored_group(DIR, &"g".parse().unwrap()).await.unwrap();
+        for total in [11, 12] {
+            let service = restore(&host, "g", "/tuesday").await.unwrap();
+            assert_eq!(add(&service, 1).await, total);
+            service.shutdown().await.unwrap();
+            assert_rejected("/monday").await;
+        }
     });
 }
 

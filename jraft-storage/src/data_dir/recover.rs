@@ -34,8 +34,9 @@ impl DataDir {
     ///
     /// Every member should be initialized from the same snapshot; members reject each other if
     /// their snapshots are from different histories. The call is idempotent: it does nothing if the
-    /// group already has a snapshot, and it can be retried after a crash. An error leaves no new
-    /// group behind. A crash may leave one, but that member cannot bootstrap an empty group.
+    /// group was already restored from this backup, and it can be retried after a crash. An error
+    /// leaves no new group behind. A crash may leave one, but that member cannot bootstrap an empty
+    /// group.
     ///
     /// The file `omitted` is not copied, and need not be in `backup_dir`. The caller imports it
     /// into a database, so that the disk needs no room for both. The snapshot gets an
@@ -46,8 +47,7 @@ impl DataDir {
     /// - [`StorageError::Locked`] if another engine has the directory open.
     /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if `members`
     ///   is empty, if the backup is corrupt or names another group, if `backup_dir` has other
-    ///   snapshots nested in it, or if the group has log entries, which may be newer than the
-    ///   backup, or data of another history.
+    ///   snapshots nested in it, or if the group has data that is not from this backup.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         &self,
@@ -62,7 +62,7 @@ impl DataDir {
         let dir = engine.open_dir()?;
         let logger = &engine.logger;
         if dir.wal.group_number(group).is_some() && !self.needs_restore(&dir, group, logger)? {
-            self.check_same_history(&dir, group, backup_dir)?;
+            self.check_was_restored(&dir, group, backup_dir)?;
             slog::warn!(
                 logger,
                 "data directory already has a snapshot, ignoring the backup";
@@ -118,24 +118,22 @@ impl DataDir {
         Ok(true)
     }
 
-    /// Fails if the stored data of `group` is known to be unrelated to the backup, as after an
-    /// accidental start without it. Ignoring the backup would then look like a successful restore.
-    fn check_same_history(
+    /// Fails if `group` is known not to have started from the backup, as when it still has the data
+    /// from before the disaster. Ignoring the backup would then look like a successful restore.
+    fn check_was_restored(
         &self,
         dir: &OpenDir,
         group: &GroupId,
         backup_dir: &Path,
     ) -> Result<(), StorageError> {
-        // The operator may have deleted the backup after the restore.
-        let Some(table) = FileSnapshot::table_in(&self.disk, backup_dir) else { return Ok(()) };
-        let has_checksums = table.files.iter().all(|file| file.size_and_crc.is_some());
-        let backup_id = history_id_of(&table.last, &table.files).latest();
-
         let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
         let meta = log.storage.load_meta()?.and_then(|bytes| RaftMeta::decode(&bytes).ok());
         let stored_id = meta.unwrap_or_default().history_id;
-        let can_compare = has_checksums && stored_id != HistoryId::UNKNOWN;
-        if !can_compare || [stored_id.current, stored_id.parent].contains(&backup_id) {
+        // The operator may have deleted the backup after the restore.
+        let table = FileSnapshot::table_in(&self.disk, backup_dir);
+        let was_restored =
+            stored_id.parent != 0 && table.is_none_or(|table| starts_at(stored_id, &table));
+        if was_restored || stored_id == HistoryId::UNKNOWN {
             return Ok(());
         }
         Err(StorageError::Other(format!(
@@ -225,6 +223,14 @@ fn meta_during_restore() -> Vec<u8> {
     let mut meta = RaftMeta::default();
     meta.lost_data = true;
     meta.encode()
+}
+
+/// Returns whether `history` has forked from its parent at the snapshot that `table` describes.
+fn starts_at(history: HistoryId, table: &SnapshotTable) -> bool {
+    // The ID of a snapshot of SOFAJRaft is derived from checksums that only a restore computes.
+    let is_id_known = table.files.iter().all(|file| file.size_and_crc.is_some());
+    let snapshot_id = history_id_of(&table.last, &table.files).latest();
+    history.fork == table.last.id && (!is_id_known || history.parent == snapshot_id)
 }
 
 /// Returns the history ID of the snapshot that ends at `last`.
