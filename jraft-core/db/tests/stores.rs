@@ -27,7 +27,12 @@ impl Fixture for OnSqlite {
     type Store = Sqlite;
 
     fn put(db: &sqlite::Transaction, key: u32, value: &str) {
-        db.execute("CREATE TABLE IF NOT EXISTS t(key INT PRIMARY KEY, value TEXT)", []).unwrap();
+        // The store never retains a transaction with `CREATE`, even if the table exists.
+        let sql = "SELECT count(*) FROM sqlite_schema WHERE name = 't'";
+        let has_table: bool = db.query_row(sql, [], |row| row.get(0)).unwrap();
+        if !has_table {
+            db.execute("CREATE TABLE t(key INT PRIMARY KEY, value TEXT)", []).unwrap();
+        }
         db.execute("REPLACE INTO t VALUES(?1, ?2)", (key, value)).unwrap();
     }
 

@@ -122,7 +122,30 @@ impl Encoder {
     }
 }
 
-pub(super) fn replay(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
+impl Writer {
+    /// Makes the changes of `writes`, unless they are the next retained ones.
+    pub(super) fn replay(&self, writes: &[u8]) -> io::Result<()> {
+        if self.retained.borrow_mut().try_claim(writes) {
+            return Ok(());
+        }
+        self.discard_unclaimed()?;
+        self.execute_recording(writes)
+    }
+
+    /// Undoes the retained changes that the current transaction has not claimed.
+    pub(super) fn discard_unclaimed(&self) -> io::Result<()> {
+        let Some(claimed) = self.retained.borrow_mut().take_claimed_prefix() else { return Ok(()) };
+        self.reset().inspect_err(|_| self.abort()).map_err(io_error)?;
+        claimed.iter().try_for_each(|writes| self.execute_recording(writes))
+    }
+
+    fn execute_recording(&self, writes: &[u8]) -> io::Result<()> {
+        self.retained.borrow_mut().mark_other_changes();
+        decode_and_execute(self, writes).inspect_err(|_| self.abort())
+    }
+}
+
+fn decode_and_execute(writer: &Writer, mut input: &[u8]) -> io::Result<()> {
     if input.is_empty() {
         return Ok(());
     }

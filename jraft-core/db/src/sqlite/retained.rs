@@ -5,12 +5,6 @@
 //! recordings, they only *claim* them. Anything else first rolls back, and executes the claimed
 //! recordings, so the delay changes no result. Views use other connections, and do not see it.
 
-use std::io;
-
-use super::connection::io_error;
-use super::recording;
-use super::writer::Writer;
-
 /// A transaction with more recorded bytes is rolled back as soon as it is dropped.
 const MAX_RETAINED_BYTES: usize = 4 << 20;
 
@@ -47,37 +41,21 @@ impl Retained {
         !self.has_other_changes && !self.recordings.is_empty()
     }
 
-    fn try_claim(&mut self, writes: &[u8]) -> bool {
+    /// Claims `writes` if they are the next retained recording.
+    pub(super) fn try_claim(&mut self, writes: &[u8]) -> bool {
         let is_next = self.recordings.get(self.claimed).is_some_and(|next| next == writes);
         self.claimed += usize::from(is_next);
         is_next
     }
-}
 
-impl Writer {
-    /// Makes the changes of `writes`, unless they are the next retained ones.
-    pub(super) fn replay(&self, writes: &[u8]) -> io::Result<()> {
-        if self.retained.borrow_mut().try_claim(writes) {
-            return Ok(());
+    /// If any recording is unclaimed, forgets all, and returns the claimed ones. The caller must roll
+    /// back, and execute them again.
+    pub(super) fn take_claimed_prefix(&mut self) -> Option<Vec<Vec<u8>>> {
+        if self.claimed == self.recordings.len() {
+            return None;
         }
-        self.discard_unclaimed()?;
-        self.execute_recording(writes)
-    }
-
-    /// Undoes the retained changes that the current transaction has not claimed.
-    pub(super) fn discard_unclaimed(&self) -> io::Result<()> {
-        let mut retained = self.retained.borrow_mut();
-        if retained.claimed == retained.recordings.len() {
-            return Ok(());
-        }
-        let Retained { recordings, claimed, .. } = std::mem::take(&mut *retained);
-        drop(retained);
-        self.reset().inspect_err(|_| self.abort()).map_err(io_error)?;
-        recordings[..claimed].iter().try_for_each(|writes| self.execute_recording(writes))
-    }
-
-    fn execute_recording(&self, writes: &[u8]) -> io::Result<()> {
-        self.retained.borrow_mut().mark_other_changes();
-        recording::replay(self, writes).inspect_err(|_| self.abort())
+        let Self { mut recordings, claimed, .. } = std::mem::take(self);
+        recordings.truncate(claimed);
+        Some(recordings)
     }
 }
