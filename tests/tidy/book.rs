@@ -21,9 +21,8 @@ fn uncompiled_samples(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     // `.ci/run tutorial` compiles the tutorial from its pages.
     for page in pages(files).filter(|page| !page.path.starts_with("docs/tutorial/")) {
-        let fences = page.text.lines().filter(|line| line.starts_with("```")).step_by(2);
-        let blocks = fences.zip(code_blocks(&page.text));
-        for (_, lines) in blocks.filter(|(fence, _)| fence.starts_with("```rust")) {
+        for (_, lines) in code_blocks(&page.text).filter(|(fence, _)| fence.starts_with("```rust"))
+        {
             let paragraphs: Vec<String> = lines
                 .split(|line| matches!(line.trim(), "" | "// ..."))
                 .map(|paragraph| normalize(&paragraph.join("\n")))

@@ -19,16 +19,13 @@ pub(super) fn find_file<'a>(files: &'a [Source], path: &str) -> &'a Source {
     files.iter().find(|file| file.path == path).unwrap_or_else(|| panic!("{path} does not exist"))
 }
 
-/// Returns the lines of each code block in a document.
-pub(super) fn code_blocks(text: &str) -> Vec<Vec<&str>> {
-    let mut code_blocks = Vec::new();
+/// Returns the opening fence and the lines of each code block in a document.
+pub(super) fn code_blocks(text: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
     let mut lines = text.lines();
-    while let Some(line) = lines.next() {
-        if line.starts_with("```") {
-            code_blocks.push(lines.by_ref().take_while(|line| !line.starts_with("```")).collect());
-        }
-    }
-    code_blocks
+    std::iter::from_fn(move || {
+        let fence = lines.find(|line| line.starts_with("```"))?;
+        Some((fence, lines.by_ref().take_while(|line| !line.starts_with("```")).collect()))
+    })
 }
 
 /// Compares the last section of a page with `content`. Set `JRAFT_WRITE_TABLES=1` to rewrite it.
@@ -49,7 +46,8 @@ fn quick_start_errors(files: &[Source]) -> Vec<String> {
     for file in files.iter().filter(|file| file.path == "README.md") {
         let runs_tests =
             |block: &Vec<&str>| block.iter().any(|line| line.starts_with("cargo test"));
-        let first = code_blocks(&file.text).into_iter().find(runs_tests).unwrap_or_default();
+        let first =
+            code_blocks(&file.text).map(|(_, block)| block).find(runs_tests).unwrap_or_default();
         let is_valid = matches!(first[..], ["cargo run", "cargo test"]);
         if !is_valid {
             findings.push(format!(
@@ -65,8 +63,7 @@ fn quick_start_errors(files: &[Source]) -> Vec<String> {
 fn uncompiled_samples(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path == "README.md") {
-        let fences = file.text.lines().filter(|line| line.starts_with("```")).step_by(2);
-        for (fence, block) in fences.zip(code_blocks(&file.text)) {
+        for (fence, block) in code_blocks(&file.text) {
             let is_compiled = matches!(fence, "```rust" | "```rust,no_run");
             let has_hidden_line = block.iter().any(|line| line.trim_start().starts_with("# "));
             if fence.starts_with("```rust") && (!is_compiled || has_hidden_line) {
@@ -194,9 +191,12 @@ fn readme_counter_matches_program() {
     let files = repository();
     // The README omits the header, which has the module's documentation and its lint settings.
     let (_header, program) = find_file(files, EXAMPLE).text.split_once("\n\n").unwrap();
-    let readme_blocks = code_blocks(&find_file(files, "README.md").text);
+    let mut readme_blocks = code_blocks(&find_file(files, "README.md").text);
     let lines: Vec<&str> = program.lines().collect();
-    assert!(readme_blocks.contains(&lines), "the README's counter differs from {EXAMPLE}");
+    assert!(
+        readme_blocks.any(|(_, block)| block == lines),
+        "the README's counter differs from {EXAMPLE}"
+    );
 }
 
 #[test]

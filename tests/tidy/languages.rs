@@ -35,10 +35,7 @@ fn heading_levels(text: &str) -> Vec<usize> {
 /// Returns the code blocks with shell comments removed, because a translation may change the
 /// comments.
 fn code(text: &str) -> Vec<Vec<&str>> {
-    code_blocks(text)
-        .into_iter()
-        .map(|block| block.into_iter().map(without_comment).collect())
-        .collect()
+    code_blocks(text).map(|(_, block)| block.into_iter().map(without_comment).collect()).collect()
 }
 
 fn without_comment(line: &str) -> &str {
