@@ -72,8 +72,7 @@ pub trait Sharded: Sized + 'static {
     }
 
     /// Returns the next command that deletes data outside the hash slots `keep`, or `None` if all
-    /// such data is deleted. Implement this to allow a [restore with more
-    /// shards](crate#more-shards).
+    /// such data is deleted. Implement this to allow a restore with more shards.
     ///
     /// In such a restore, each shard starts as a copy of a larger one. Its leader calls this
     /// function without a `previous` reply, proposes the command, and calls the function again with

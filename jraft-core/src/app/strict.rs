@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(convert(&value).as_ref(), Ok(&value));
     }
 
-    /// Serde buffers the input of these types, and skips fields in that buffer. The guide lists
+    /// Serde buffers the input of these types, and skips fields in that buffer. The book lists
     /// them as exceptions.
     #[test]
     fn cannot_detect_unknown_fields_that_serde_buffers() {

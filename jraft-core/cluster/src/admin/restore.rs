@@ -47,7 +47,7 @@ impl RestoreOptions {
 
 impl Admin {
     /// Creates a cluster from the backup in `dir`, like [`init`](Self::init), and waits until it
-    /// serves. It may have other machines, and [more shards](crate#more-shards).
+    /// serves. It may have other machines, and [more shards](crate::Sharded::prune).
     ///
     /// If the cluster exists, this fills only the shards that have no data: after an interrupted
     /// restore, or after a recovery that found no copy of them. The backup may have fewer shards

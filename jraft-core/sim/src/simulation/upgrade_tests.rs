@@ -1,4 +1,4 @@
-//! Runs rolling upgrades that follow the library's upgrade guide, and others that deviate from it.
+//! Runs rolling upgrades that follow the book, and others that deviate from it.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ fn old_command(rng: &mut SimRng) -> OldCommand {
     OldCommand::Add { amount: random_amount(rng) }
 }
 
-/// Version 2 from the guide, unless `MISTAKE` selects a deviation.
+/// Version 2 from the book, unless `MISTAKE` selects a deviation.
 #[derive(Default, Serialize, Deserialize)]
 struct Account<const MISTAKE: u8> {
     balance: i64,

@@ -1,5 +1,5 @@
 //! Measures the disk space and the memory that the groups of a process share, and compares them
-//! with the limits that the guide documents (`disk_budget`, `memory_budget`).
+//! with the limits that the book documents (`disk_budget`, `memory_budget`).
 
 use std::ffi::OsStr;
 

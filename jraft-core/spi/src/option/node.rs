@@ -53,7 +53,7 @@ options! {
         /// The interval between state hash checks, in which the leader compares the states of all
         /// members; 0 disables them. The first check runs an hour after the election, or after this
         /// interval if it is shorter. A check is skipped if it would delay commands by 200 ms or
-        /// more. Only groups started with `start_app` are checked, because other state machines may
+        /// more. Groups started with `start` are not checked, because a raw state machine may
         /// write different snapshot files for equal states, which would give different hashes
         /// (seconds; not in SOFAJRaft).
         hash_check_interval_secs: u64 = 86_400, 0..=JAVA_INT_MAX;
@@ -77,7 +77,7 @@ options! {
         /// How long a member retries a command or a read while there is no leader, and waits for
         /// its outcome or for a busy state machine (milliseconds; not in SOFAJRaft).
         request_timeout_ms: u64 = 5000, 1..=JAVA_INT_MAX;
-        /// How long the SQL of one command of a `StoredApp` may run on the leader. A command that
+        /// How long one command of a `StoredApp` may use the database on the leader. A command that
         /// takes longer fails, and changes nothing. Other commands wait meanwhile. Migrations have
         /// no limit (milliseconds; not in SOFAJRaft).
         evaluation_timeout_ms: u64 = 2000, 1..=JAVA_INT_MAX;

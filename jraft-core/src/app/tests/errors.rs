@@ -398,7 +398,7 @@ fn external_state_must_be_cleared_before_each_start() {
     };
     in_virtual_time(async {
         assert_eq!(totals_after_starts(true).await, [5, 5, 5]);
-        // The limit that the guide describes.
+        // The limit that the book describes.
         assert_eq!(totals_after_starts(false).await, [5, 10, 15]);
     });
 }
