@@ -68,7 +68,10 @@ pub(crate) fn if_not_member(node: &NodeStatus) -> Option<Rejection> {
         return None;
     }
     let message = if conf.is_empty() {
-        format!("{local_id} is not a member of any group yet; a leader must add it")
+        format!(
+            "{local_id} is not a member of any group yet: add it with `jraft-admin add`, or start \
+             it with an initial configuration to create a group"
+        )
     } else {
         format!("{local_id} is not a member of group {}; the members are {conf}", node.group)
     };
@@ -99,8 +102,7 @@ mod tests {
         let describe = |node: &NodeStatus| {
             from_local_status(Status::new(RaftError::EPERM, "Is not leader."), node).to_string()
         };
-        let not_added = "a:1 is not a member of any group yet; a leader must add it";
-        assert_eq!(describe(&node), format!("{not_added} (EPERM)"));
+        assert!(describe(&node).starts_with("a:1 is not a member of any group yet: add it"));
         node.conf = "b:1,c:1".parse().unwrap();
         assert_eq!(
             describe(&node),

@@ -46,7 +46,7 @@ impl Admin {
     fn change_members(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         let voters: Vec<String> = out.lines().map(str::to_owned).collect();
-        let list = format!("start the members with the list {}, or with `-`", voters.join(","));
+        let list = format!("replace them with {}.", voters.join(","));
         assert!(exit == 0 && err.contains(&list) && err.lines().count() == 1, "{command:?}: {err}");
         voters
     }
@@ -206,8 +206,7 @@ fn status_shows_versions_and_whether_rollback_is_possible() {
     block_on(first.shutdown()).unwrap();
     world.until("the port is closed", || TcpStream::connect(&old).is_err());
     let first = block_on(builder(&old, "old").start_app(Number::<2>(0))).unwrap();
-    world.until("the version is raised", || first.handle().common_version() == 2);
-    let (_, status, _) = admin.run(&["status"]);
+    let (_, status, _) = admin.run(&["status", "--wait=120"]);
     let done = "App version 2 is active. A rollback to an earlier version is no longer possible.";
     assert!(status.contains(done), "{status}");
     block_on(first.shutdown()).unwrap();
@@ -293,6 +292,11 @@ fn status_waits_until_the_group_is_healthy() {
     assert!(messages.next().unwrap().unwrap().starts_with("waiting"));
     let member = start_number_member(&world, (&address, &address), dir.path(), None);
     assert!(status.wait().unwrap().success());
+
+    // As in `jraft-admin status | head -1`.
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    assert!(command.stdout(writer).output().unwrap().status.success());
     block_on(member.shutdown()).unwrap();
 }
 

@@ -325,6 +325,8 @@ fn commands_fail_if_a_process_may_host_further_groups() {
         let note = format!("not covered: any group that only {down} hosts");
         assert_prints(&format!("{a},{down} {command}"), 1, &note);
     }
+    let (_, status) = admin(&format!("{a},{down} status"));
+    assert!(status.starts_with("Incomplete."), "{status}");
     let (_, json) = admin(&format!("{a},{down} groups --json"));
     assert!(serde_json::from_str::<Value>(&json).unwrap()["not_covered"][&down].is_string());
     process.stop();

@@ -283,6 +283,8 @@ fn check_upgrade<Old: Sharded<Api = Keys>, New: Sharded<Api = Keys>>() {
     assert_eq!(site.shard_versions(), [1; 4]);
 
     site.deploy::<New>(&[0]);
+    let status = site.wait_for_status(ClusterStatus::is_healthy);
+    assert!(!status.can_roll_back, "{status:?}");
     site.wait_until_active(2);
     site.world.until("all shards have migrated", || site.shard_versions() == [2; 4]);
     assert!(!site.wait_for_status(ClusterStatus::is_healthy).can_roll_back);

@@ -399,6 +399,9 @@ The first line is the verdict:
   Unavailable   some calls cannot succeed
   Inconsistent  replicas disagree, so some calls may return wrong results
 
+It starts with `Incomplete` if the known groups are healthy, but an address in PEERS does not respond.
+With `--wait`, the command waits until all is healthy and no upgrade is in progress.
+
 For a sharded cluster, the problems and the machines follow, and `--group 3` shows the replicas of
 shard 3. Otherwise the members of the group follow, or the processes of several groups.
 

@@ -19,7 +19,8 @@ pub(crate) fn output(status: &ClusterStatus) -> Output {
     ];
     sections.retain(|lines| !lines.is_empty());
     let sections: Vec<String> = sections.iter().map(|lines| lines.join("\n")).collect();
-    Output::new(sections.join("\n\n"), json!(status)).fail_if(!status.is_healthy())
+    let output = Output::new(sections.join("\n\n"), json!(status));
+    Output { is_upgrading: status.is_upgrading, ..output }.fail_if(!status.is_healthy())
 }
 
 fn problem_lines(status: &ClusterStatus) -> Vec<String> {

@@ -25,11 +25,13 @@ pub(crate) struct Output {
     pub(crate) exit_code: u8,
     /// A next step for the operator, printed to stderr, or as the field `hint` with `--json`.
     pub(crate) hint: Option<String>,
+    /// Whether this status shows an upgrade in progress, for which `--wait` waits.
+    pub(crate) is_upgrading: bool,
 }
 
 impl Output {
     pub(crate) fn new(text: String, json: Value) -> Self {
-        Self { text, json, exit_code: 0, hint: None }
+        Self { text, json, exit_code: 0, hint: None, is_upgrading: false }
     }
 
     /// Lists peers one per line, or as a JSON array under `key`.
@@ -40,12 +42,12 @@ impl Output {
 
     /// Lists the voters after a membership change, with a reminder to update the member list in the
     /// nodes' command lines. If nodes with empty disks were started with the old list, they could
-    /// bootstrap a second group. In the reminder, `-` is the empty list, with which a new node
-    /// waits to be added to the group.
+    /// bootstrap a second group.
     pub(crate) fn voters_after_change(voters: &[PeerId]) -> Self {
         let list: Vec<String> = voters.iter().map(PeerId::to_string).collect();
         let hint = format!(
-            "From now on, start the members with the list {}, or with `-`. Do not use the old list.",
+            "If a start command still has the old members as its initial configuration, replace \
+             them with {}.",
             list.join(",")
         );
         Self { hint: Some(hint), ..Self::peers("peers", voters) }
@@ -292,13 +294,17 @@ pub(crate) fn print(
         Ok(output) => output.exit_code,
         Err(failure) => failure.outcome.exit_code(),
     };
-    match result {
-        Ok(output) if json => writeln!(out, "{}", output.into_json())?,
-        Ok(output) => output.print_text(out, err)?,
-        Err(failure) if json => writeln!(out, "{}", failure.to_json())?,
-        Err(failure) => failure.print_text(err)?,
+    let printed = match result {
+        Ok(output) if json => writeln!(out, "{}", output.into_json()),
+        Ok(output) => output.print_text(out, err),
+        Err(failure) if json => writeln!(out, "{}", failure.to_json()),
+        Err(failure) => failure.print_text(err),
+    };
+    match printed {
+        // A reader such as `head` closes the pipe once it has read enough.
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+        _ => Ok(ExitCode::from(exit_code)),
     }
-    Ok(ExitCode::from(exit_code))
 }
 
 /// Lists addresses, separated by commas.

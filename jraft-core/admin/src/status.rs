@@ -16,23 +16,36 @@ use crate::cluster_status;
 use crate::output::{Failure, Output, align, count_of, join, or_dash};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const INCOMPLETE: &str =
+    "Incomplete. A process in PEERS has not listed its groups. The others report:";
 
 impl Admin {
-    /// Returns the first healthy status, or the last one when `--wait` has expired.
+    /// Returns the first status that is healthy and shows no upgrade in progress, or the last one
+    /// when `--wait` has expired.
     pub(crate) async fn wait_until_healthy(&self) -> Result<Output, Failure> {
+        let reason_to_wait = |result: &Result<Output, Failure>| match result {
+            Ok(output) if output.is_upgrading => Some("an upgrade is in progress".to_owned()),
+            Ok(output) if output.exit_code == 0 => None,
+            _ => Some("not everything is healthy".to_owned()),
+        };
+        self.poll(self.status().await, async |_| self.status().await, reason_to_wait).await
+    }
+
+    /// Replaces `result` by the `next` one, until there is no reason to wait or `--wait` has expired.
+    async fn poll<T>(
+        &self,
+        mut result: T,
+        next: impl AsyncFn(T) -> T,
+        reason_to_wait: impl Fn(&T) -> Option<String>,
+    ) -> T {
         let env = self.runtime.env();
         let deadline = env.clock.now() + self.health_wait;
-        let must_wait = |result: &Result<Output, Failure>| {
-            let is_healthy = result.as_ref().is_ok_and(|output| output.exit_code == 0);
-            !is_healthy && env.clock.now() < deadline
-        };
-        let mut result = self.status().await;
-        if must_wait(&result) {
-            eprintln!("waiting until everything is healthy");
+        if let Some(reason) = reason_to_wait(&result).filter(|_| !self.health_wait.is_zero()) {
+            eprintln!("waiting, because {reason}");
         }
-        while must_wait(&result) {
+        while reason_to_wait(&result).is_some() && env.clock.now() < deadline {
             env.sleep(POLL_INTERVAL).await;
-            result = self.status().await;
+            result = next(result).await;
         }
         result
     }
@@ -52,6 +65,7 @@ impl Admin {
         }
         let health = self.assess(&inventory, /* previous */ None);
         let mut output = Output::new(format_processes(&health), json!(health));
+        output.is_upgrading = health.app_versions.is_some_and(|versions| versions.is_upgrading);
         match (&health.groups[..], health.problems.first()) {
             ([group], _) if !group.conf.is_empty() => output.text = format_members(group),
             ([_, _, ..], Some(SharedProblem { example, .. })) => {
@@ -70,34 +84,31 @@ impl Admin {
                 "In a sharded cluster, follow the advice of `status` without `--group` instead.";
             output.hint = Some(hint.to_owned());
         }
-        Ok(self.add_coverage(output.fail_if(!health.is_healthy()), &inventory, &[]))
+        let mut output = self.add_coverage(output, &inventory, &[]);
+        if health.is_healthy() && output.exit_code != 0 {
+            output.text = format!("{INCOMPLETE}\n\n{}", output.text);
+        }
+        Ok(output.fail_if(!health.is_healthy()))
     }
 
     /// Waits until `process`, or any one process, can be stopped.
     pub(crate) async fn can_restart(&self, process: Option<&Endpoint>) -> Result<Output, Failure> {
-        let env = self.runtime.env();
-        let deadline = env.clock.now() + self.health_wait;
         if self.group.is_some() && self.is_cluster().await {
             return Err(Failure::invalid(
                 "a restart affects all shards of a machine: omit `--group`",
             ));
         }
-        let mut problems = match self.restart_problems(process).await {
+        let problems = match self.restart_problems(process).await {
             // One lost request must not skip the wait. If no process runs, waiting would not help.
             Err(_) if !self.health_wait.is_zero() => {
-                env.sleep(POLL_INTERVAL).await;
+                self.runtime.env().sleep(POLL_INTERVAL).await;
                 self.restart_problems(process).await?
             }
             result => result?,
         };
-        if let Some(first) = problems.first().filter(|_| !self.health_wait.is_zero()) {
-            eprintln!("waiting, because {first}");
-        }
-        while !problems.is_empty() && env.clock.now() < deadline {
-            env.sleep(POLL_INTERVAL).await;
-            // A failed request must not end the wait, because Kubernetes would then stop the pod.
-            problems = self.restart_problems(process).await.unwrap_or(problems);
-        }
+        // A failed request must not end the wait, because Kubernetes would then stop the pod.
+        let next = async |previous| self.restart_problems(process).await.unwrap_or(previous);
+        let problems = self.poll(problems, next, |problems| problems.first().cloned()).await;
 
         let subject = process.map_or_else(|| "any one process".to_owned(), Endpoint::to_string);
         let can_restart = problems.is_empty();

@@ -29,6 +29,9 @@ pub struct NodeReport {
     /// has applied. No older binary can run. 0 for a `StateMachine`, and for a `StoredApp` before
     /// its first migration.
     pub active_app_version: u32,
+    /// Whether the application decides when that version rises, with
+    /// `RaftGroupBuilder::version_limit`.
+    pub has_version_limit: bool,
     /// Whether the node is running or replaying a migration of a `StoredApp`.
     pub is_migrating: bool,
     /// Whether the commands of a `StoredApp` cannot run: its first migration has failed, or one

@@ -157,6 +157,9 @@ impl GroupHealth {
             members.iter().any(|member| member.peer == *voter && !member.unhealthy)
         };
         let spare = spare_voters(&status.conf, is_healthy);
+        // It also learns of a recovery only with the next heartbeat.
+        let have_all_recovered = problems.is_empty() && status.old_conf.is_empty();
+        let tolerance = |reported| if have_all_recovered { spare } else { spare.min(reported) };
 
         for (peer, node) in &group.nodes {
             if status.members().all(|member| member != peer) {
@@ -178,10 +181,10 @@ impl GroupHealth {
             leader: leader.cloned(),
             term: status.term,
             conf: status.conf.clone(),
-            failure_tolerance: view.failure_tolerance.map(|reported| reported.min(spare)),
+            failure_tolerance: view.failure_tolerance.map(tolerance),
             committed: status.committed,
             load: Load::default(),
-            app_versions: UpgradeState::of(group.nodes.values(), leader.is_some()),
+            app_versions: UpgradeState::of([group], leader.is_some()),
             problems,
             members,
             metrics: metrics.map(|metrics| (status.id.clone(), metrics.clone())),

@@ -79,7 +79,6 @@ impl InventoryHealth {
         groups.sort_by_key(rank);
 
         let rates = groups.iter().filter_map(|group| group.load.commits_per_s);
-        let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
         let has_leaders = groups.iter().all(|group| group.leader.is_some());
         let mut health = Self {
             verdict: groups.iter().map(|group| group.verdict).max().unwrap_or(Verdict::Unavailable),
@@ -91,7 +90,7 @@ impl InventoryHealth {
                 .filter(|group| group.verdict == Verdict::Unavailable)
                 .count(),
             commits_per_s: previous.map(|_| rates.fold(0.0, |sum, rate| sum + rate)),
-            app_versions: UpgradeState::of(nodes, has_leaders),
+            app_versions: UpgradeState::of(inventory.groups.values(), has_leaders),
             processes: assess_processes(inventory, &groups),
             problems: shared_problems(&groups),
             groups,

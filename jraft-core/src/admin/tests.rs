@@ -342,6 +342,27 @@ fn failed_migration_is_reported_once_and_makes_group_unhealthy() {
 }
 
 #[test]
+fn rollback_is_not_offered_once_nothing_delays_the_upgrade() {
+    let can_roll_back = |inventory: &Inventory| assess_g0(inventory).app_versions?.can_roll_back;
+    let mut inventory = healthy_inventory();
+    for peer in ["a:1", "b:1", "c:1"] {
+        let report = node(&mut inventory, "g0", peer);
+        report.active_app_version = 1;
+        report.app_version = 2;
+        assert_eq!(can_roll_back(&inventory), Some(peer != "c:1"), "after the upgrade of {peer}");
+    }
+    node(&mut inventory, "g0", "a:1").app_failures.push("the migration has failed".into());
+    assert_eq!(can_roll_back(&inventory), Some(true));
+}
+
+#[test]
+fn healthy_members_count_before_the_leader_learns_of_their_recovery() {
+    let mut inventory = healthy_inventory();
+    node(&mut inventory, "g0", "a:1").failure_tolerance = Some(0);
+    assert_eq!(assess_g0(&inventory).failure_tolerance, Some(1));
+}
+
+#[test]
 fn rollback_is_possible_until_any_group_has_raised_its_version() {
     let can_roll_back = |inventory: &Inventory| assess(inventory).app_versions?.can_roll_back;
     let mut inventory = healthy_inventory();
@@ -349,6 +370,7 @@ fn rollback_is_possible_until_any_group_has_raised_its_version() {
     for report in inventory.groups.values_mut().flat_map(|group| group.nodes.values_mut()) {
         report.app_version = 2;
         report.active_app_version = 1;
+        report.has_version_limit = true;
     }
     assert_eq!(can_roll_back(&inventory), Some(true));
     assert_eq!(assess(&inventory).processes[0].app_version, Some(2));

@@ -7,6 +7,8 @@ use std::fmt;
 use jraft_consensus::NodeReport;
 use serde::Serialize;
 
+use super::inventory::Group;
+
 /// The application versions of one group, or the highest ones of several groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct UpgradeState {
@@ -14,8 +16,8 @@ pub struct UpgradeState {
     pub active: u32,
     /// The highest version of any binary.
     pub newest: u32,
-    /// Whether a migration is running. It can commit at any moment.
-    pub is_migrating: bool,
+    /// Whether a migration is running, or is about to start. It can commit at any moment.
+    pub is_upgrading: bool,
     /// Whether the members that run `newest` can still return to `active`. `None` if that is
     /// unknown, because members without a leader may not have applied their log yet.
     pub can_roll_back: Option<bool>,
@@ -24,20 +26,22 @@ pub struct UpgradeState {
 impl UpgradeState {
     /// Returns `None` if no node has an application with a version.
     pub(super) fn of<'a>(
-        nodes: impl Iterator<Item = &'a NodeReport>,
+        groups: impl IntoIterator<Item = &'a Group>,
         has_leaders: bool,
     ) -> Option<Self> {
         let mut active = 0;
         let mut newest = 0;
-        let mut is_migrating = false;
-        for node in nodes {
-            is_migrating |= node.is_migrating;
-            active = active.max(node.active_app_version);
-            newest = newest.max(node.app_version);
+        let mut is_upgrading = false;
+        for group in groups {
+            for node in group.nodes.values() {
+                is_upgrading |= node.is_migrating || will_raise_version(node, group);
+                active = active.max(node.active_app_version);
+                newest = newest.max(node.app_version);
+            }
         }
-        let is_pending = newest > active && !is_migrating;
+        let is_pending = newest > active && !is_upgrading;
         let can_roll_back = (has_leaders || !is_pending).then_some(is_pending);
-        (active > 0).then_some(Self { active, newest, is_migrating, can_roll_back })
+        (active > 0).then_some(Self { active, newest, is_upgrading, can_roll_back })
     }
 
     /// Returns whether the application has ever had a second version. Until then, a status for
@@ -47,13 +51,26 @@ impl UpgradeState {
     }
 }
 
+/// Returns whether `node` leads `group`, and nothing keeps it from raising the version. A new leader
+/// does that only after a delay, which is too short for a rollback.
+fn will_raise_version(node: &NodeReport, group: &Group) -> bool {
+    let is_upgraded = |member| {
+        group.nodes.get(member).is_some_and(|report| report.app_version > node.active_app_version)
+    };
+    node.status.is_leader()
+        && node.active_app_version > 0
+        && !node.has_version_limit
+        && node.app_failures.is_empty()
+        && node.status.members().all(is_upgraded)
+}
+
 impl fmt::Display for UpgradeState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { active, newest, is_migrating, can_roll_back } = *self;
+        let Self { active, newest, is_upgrading, can_roll_back } = *self;
         write!(f, "App version {active} is active. ")?;
         match can_roll_back {
-            _ if is_migrating => {
-                write!(f, "The migration to {newest} is running: do not roll back.")
+            _ if is_upgrading => {
+                write!(f, "The upgrade to version {newest} is in progress: do not roll back.")
             }
             Some(true) => write!(f, "A rollback from version {newest} is still possible."),
             Some(false) => f.write_str("A rollback to an earlier version is no longer possible."),

@@ -69,6 +69,7 @@ impl ForwardingState {
     ) -> Arc<Self> {
         let initial_version = if app_info.has_store { 0 } else { 1 };
         app_info.status.set_active_version(initial_version);
+        app_info.status.set_has_version_limit(version_limit.is_some());
         Arc::new(Self {
             queue: CommandQueue::default(),
             tracker: Tracker::default(),

@@ -8,7 +8,7 @@ use jraft_consensus::health::{EVALUATION_METHOD, LONG_CALL_THRESHOLD, MIGRATION_
 use jraft_spi::env::{Env, MonoTime};
 
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicU32, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// How long the status shows that a command was rejected because of an overload.
 const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(10);
@@ -31,6 +31,7 @@ pub(crate) struct AppStatus {
     /// The application version that all members run, according to the applied log. An `App` starts
     /// at 1. A `StoredApp` starts at 0, because its first schema is in the log too.
     active_version: AtomicU32,
+    has_version_limit: AtomicBool,
     failures: Mutex<BTreeMap<AppPart, String>>,
     /// When this member last rejected a command that had waited too long for its round.
     overloaded_at: Mutex<Option<MonoTime>>,
@@ -43,6 +44,10 @@ impl AppStatus {
 
     pub(crate) fn set_active_version(&self, version: u32) {
         self.active_version.store(version, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_has_version_limit(&self, has_limit: bool) {
+        self.has_version_limit.store(has_limit, Ordering::Relaxed);
     }
 
     /// Records why the last call of `part` has failed, or with `None` that it has succeeded.
@@ -79,6 +84,7 @@ impl AppStatus {
         now: MonoTime,
     ) {
         report.active_app_version = self.active_version();
+        report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
         report.is_migrating = matches!(running_call, Some((MIGRATION_METHOD, _)));
         report.app_failures.extend(self.failures.lock().values().cloned());
         report.are_commands_blocked =

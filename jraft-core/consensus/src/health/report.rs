@@ -30,6 +30,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         app_version: 0,
         active_app_version: 0,
+        has_version_limit: false,
         is_migrating: false,
         are_commands_blocked: false,
         app_failures: Vec::new(),

@@ -207,18 +207,29 @@ impl ClusterStatus {
         let active = reached.fold(survey.placement.app_versions.active, u32::max);
         let newest =
             self.machines.iter().filter_map(|machine| machine.app_version).fold(0, u32::max);
-        let mut replicas = self.groups.iter().flat_map(|status| survey.replicas(status.group));
-        let is_migrating = replicas.any(|replica| replica.is_migrating);
 
         self.active_app_version = active;
-        self.can_roll_back = active > 0 && newest > active && !is_migrating;
-        self.rollback = if is_migrating {
-            format!("the migration to version {newest} is running: do not roll back")
+        self.is_upgrading = self.is_upgrading_to(newest, survey);
+        self.can_roll_back = active > 0 && newest > active && !self.is_upgrading;
+        self.rollback = if self.is_upgrading {
+            format!("the upgrade to version {newest} is in progress: do not roll back")
         } else if self.can_roll_back {
             describe_pending_upgrade(&self.machines, newest)
         } else {
             describe_migration(&self.groups, active)
         };
+    }
+
+    /// Returns whether a shard is migrating, or will do so within moments.
+    fn is_upgrading_to(&self, version: u32, survey: &Survey) -> bool {
+        let are_machines_upgraded =
+            self.machines.iter().all(|machine| machine.app_version == Some(version));
+        let mut replicas = self.shards().iter().flat_map(|shard| survey.replicas(shard.group));
+        replicas.any(|replica| {
+            let is_behind = (1..version).contains(&replica.active_app_version);
+            let can_migrate = replica.status.is_leader() && replica.app_failures.is_empty();
+            replica.is_migrating || (are_machines_upgraded && is_behind && can_migrate)
+        })
     }
 }
 

@@ -26,6 +26,8 @@ pub struct ClusterStatus {
     pub settings: Settings,
     /// The highest application version that a shard has reached. No older binary can run.
     pub active_app_version: u32,
+    /// Whether the shards are migrating to a new version, or are about to.
+    pub is_upgrading: bool,
     /// Whether some machines run a newer version than the active one, and can still return to it.
     pub can_roll_back: bool,
     /// Explains `can_roll_back`, and names the machines for which an upgrade waits.
