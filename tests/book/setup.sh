@@ -38,14 +38,6 @@ new_cluster() {
   add_note
 }
 
-# corrupt_note NUMBER...: changes the note in the logs of these stopped processes.
-corrupt_note() {
-  local n
-  for n in "$@"; do
-    LC_ALL=C sed -i 's/buy tea/buy ale/' "data/$n"/log/*.wal
-  done
-}
-
 # wait_for_status PATTERN
 wait_for_status() {
   until jraft-admin status 2>&1 | grep -E "$1"; do sleep 0.5; done
