@@ -331,8 +331,9 @@ fn check_target(cluster: &Placement, backup: &Manifest) -> Result<()> {
     ensure!(
         cluster.shards.iter().any(|shard| shard.is_missing() || is_loading(shard, backup)),
         InvalidInput,
-        "the cluster exists, and all its shards have data. If you interrupted a restore, it has \
-         completed. Any other restore goes into a new cluster"
+        "nothing was restored, because the cluster exists, and all its shards have data. Unless \
+         they are from an earlier run with this backup, start the machines with empty data \
+         directories, and try again"
     );
     ensure!(
         cluster.restoring.is_none_or(|id| id == backup.id),
