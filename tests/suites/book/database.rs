@@ -80,7 +80,8 @@ impl StoredApp for NewBank {
     fn migrate(db: &Transaction, version: u32) -> Result<(), ApplyError> {
         Ok(db.execute_batch(match version {
             1 => "CREATE TABLE accounts(name TEXT PRIMARY KEY, balance INT)",
-            _ => "ALTER TABLE accounts ADD COLUMN frozen INT DEFAULT 0",
+            2 => "ALTER TABLE accounts ADD COLUMN frozen INT DEFAULT 0",
+            _ => "", // a version that keeps the schema
         })?)
     }
 
