@@ -38,6 +38,18 @@ new_cluster() {
   add_note
 }
 
+# Kills the group, changes the note in the log of each member, and starts it again.
+corrupt_all_logs() {
+  # A corrupt last record would count as an interrupted write.
+  curl --fail-with-body -sS localhost:9001/bob -d '{"Add": "call Ann"}'
+  curl --fail-with-body -sS localhost:900{1,2,3}/bob
+  # Without this, the remaining members would elect a leader.
+  cat {1,2,3}.pid | xargs kill -STOP
+  for n in 1 2 3; do stop $n KILL; done
+  LC_ALL=C sed -i 's/buy tea/buy ale/' data/*/log/*.wal
+  for n in 1 2 3; do start member-v2 $n; done
+}
+
 # wait_for_status PATTERN
 wait_for_status() {
   until jraft-admin status 2>&1 | grep -E "$1"; do sleep 0.5; done

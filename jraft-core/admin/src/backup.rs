@@ -36,7 +36,7 @@ Examples:
   jraft-admin verify-backup ./monday";
 
 const STOPPED_HINT: &str = "The backup may lack acknowledged writes, unless these directories \
-                            include a quorum of each group, and it has not run since.";
+                            include an intact quorum of each group, and it has not run since.";
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct BackupArgs {

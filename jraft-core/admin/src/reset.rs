@@ -64,7 +64,8 @@ impl Admin {
 
         let prompt = format!(
             "This removes the unlisted members from {} without consensus. Writes that only they \
-             stored will be lost. If they are still running, the groups will split in two.\n\
+             stored will be lost, as will those in missing or corrupt files. If they are still \
+             running, the groups will split in two.\n\
              Type yes if they are permanently lost:",
             count_of(resets.len(), "group")
         );
@@ -225,7 +226,8 @@ fn may_be_running(inventory: &Inventory, peer: &PeerId) -> bool {
     inventory.processes.get(peer.endpoint()).is_none_or(Listing::is_reachable)
 }
 
-/// Plans to force `voters` on `nodes`, unless a voter is missing or omitted, or none has data.
+/// Plans to force `voters` on `nodes`, unless a voter is missing or omitted, or their logs lack
+/// data that still exists.
 fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) -> Plan<'a> {
     // Such a voter may have data, and still be starting.
     if let Some(peer) = voters.iter().find(|voter| !group.nodes.contains_key(voter)) {
@@ -236,6 +238,14 @@ fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
         let message = format!(
             "{peer} is running and may have acknowledged writes: include it in SURVIVORS, with \
              `--group` if its address has changed, or stop it"
+        );
+        return Plan::Fail(rejection(RaftError::EINVAL, message));
+    }
+    if let Some(peer) = voter_with_newer_database(group, &voters) {
+        let message = format!(
+            "the database of {peer} has acknowledged writes that no surviving log has. To keep \
+             them, stop the members, run `backup DIR --from DATA_DIR` there, and restore that \
+             backup. See docs/tasks/group/corrupt-files.md"
         );
         return Plan::Fail(rejection(RaftError::EINVAL, message));
     }
@@ -254,6 +264,13 @@ fn omitted_voter<'a>(group: &'a Group, voters: &[PeerId]) -> Option<&'a PeerId> 
     let node =
         omitted.find(|node| best.is_none_or(|best| may_have_newer_writes(node, &best.status)))?;
     Some(&node.status.id)
+}
+
+/// Returns the voter with the newest database, if that is ahead of the logs of all `voters`.
+fn voter_with_newer_database<'a>(group: &Group, voters: &'a [PeerId]) -> Option<&'a PeerId> {
+    let best_log = most_up_to_date(group, voters).map(|node| node.status.last_log);
+    let database_of = |voter: &&PeerId| group.nodes.get(*voter)?.database_ahead_of_log;
+    voters.iter().max_by_key(database_of).filter(|voter| database_of(voter) > best_log)
 }
 
 fn may_vote(node: &NodeReport) -> bool {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{LogIndex, PeerId};
+use jraft_spi::{LogId, LogIndex, PeerId};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;
@@ -25,6 +25,8 @@ pub struct NodeReport {
     pub version: String,
     /// The application's `App::VERSION`.
     pub app_version: u32,
+    /// The highest application version that all members run, as far as this node knows.
+    pub common_app_version: u32,
     /// The application version that the group has reached, according to the entries that this node
     /// has applied. No older binary can run. 0 for a `StateMachine`, and for a `StoredApp` before
     /// its first migration.
@@ -66,6 +68,9 @@ pub struct NodeReport {
     pub lost_data: bool,
     /// Whether the node has its log but not its database, and waits for a snapshot from a leader.
     pub lost_database: bool,
+    /// The last entry that the database holds, if the log has lost it. That entry is committed, so
+    /// forcing a configuration whose logs all lack it would lose acknowledged writes.
+    pub database_ahead_of_log: Option<LogId>,
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,

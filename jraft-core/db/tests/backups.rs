@@ -19,6 +19,7 @@ on_each_table!(
     backup_needs_no_copy_and_keeps_request_ids,
     restore_is_repeated_after_damaged_backup_or_failed_import,
     backup_of_stopped_member_has_writes_that_only_its_log_has,
+    backup_of_stopped_member_has_writes_that_only_its_database_has,
 );
 
 /// More than the buffers of a stream hold.
@@ -213,4 +214,28 @@ fn repeated_backup_deletes_only_its_own_remains() {
     fs::write(&other, "mine").unwrap();
     assert_contains(create().unwrap_err(), "is not empty");
     assert!(other.exists());
+}
+
+fn backup_of_stopped_member_has_writes_that_only_its_database_has<S: Table>() {
+    let mut cluster = Cluster::stopped("a:1");
+    cluster.start::<S, 2, ORIGINAL>(&[0]);
+    let [data_dir, old, backup] = [0, 8, 9].map(|i| cluster.data_dir(i));
+    cluster.member(0).propose(add("in log")).unwrap();
+    cluster.stop(&[0]);
+    copy_dir(&data_dir, &old);
+    cluster.start::<S, 2, ORIGINAL>(&[0]);
+    cluster.member(0).propose(add("in database")).unwrap();
+    let contents = cluster.contents();
+    let last = cluster.member(0).node().status().last_log;
+    cluster.stop(&[0]);
+
+    for name in ["log", "snapshot"] {
+        copy_dir(&old.join(name), &data_dir.join(name));
+    }
+    cluster.start::<S, 2, ORIGINAL>(&[0]);
+    assert_eq!(cluster.member(0).node().report().database_ahead_of_log, Some(last));
+    cluster.stop(&[0]);
+
+    back_up_stopped(&[old, data_dir], &backup).unwrap();
+    assert_eq!(restore::<S, 2>(&backup).contents(), contents);
 }

@@ -351,6 +351,14 @@ fn rollback_is_not_offered_once_nothing_delays_the_upgrade() {
         report.app_version = 2;
         assert_eq!(can_roll_back(&inventory), Some(peer != "c:1"), "after the upgrade of {peer}");
     }
+
+    node(&mut inventory, "g0", "a:1").common_app_version = 2;
+    set_listing(&mut inventory, "c:1", failed(RaftError::EHOSTDOWN));
+    for has_leader_noticed in [true, false] {
+        progress(&mut inventory, "c:1").reachable = !has_leader_noticed;
+        assert_eq!(can_roll_back(&inventory), Some(has_leader_noticed));
+    }
+
     node(&mut inventory, "g0", "a:1").app_failures.push("the migration has failed".into());
     assert_eq!(can_roll_back(&inventory), Some(true));
 }

@@ -54,8 +54,13 @@ impl UpgradeState {
 /// Returns whether `node` leads `group`, and nothing keeps it from raising the version. A new leader
 /// does that only after a delay, which is too short for a rollback.
 fn will_raise_version(node: &NodeReport, group: &Group) -> bool {
-    let is_upgraded = |member| {
-        group.nodes.get(member).is_some_and(|report| report.app_version > node.active_app_version)
+    let is_upgraded = |member| match group.nodes.get(member) {
+        Some(report) => report.app_version > node.active_app_version,
+        // The leader takes an election timeout to notice that a member has crashed.
+        None => {
+            node.common_app_version > node.active_app_version
+                && node.peers.get(member).is_some_and(|peer| peer.reachable)
+        }
     };
     node.status.is_leader()
         && node.active_app_version > 0

@@ -29,12 +29,12 @@ pub use self::standalone::{
     StandaloneApp, command_error_in, decode_replicated, encode_command, required_version,
 };
 #[cfg(feature = "wal")]
-pub(crate) use self::stored::machine::parse_header;
-#[cfg(feature = "wal")]
 pub use self::stored::{
     Backup, Call, CallKind, Interrupt, Recording, Store, Stored, StoredApp, StoredHandle, TestApp,
     TransactionOf, ViewOf,
 };
+#[cfg(feature = "wal")]
+pub(crate) use self::stored::{backup::last_entry_without_members, machine::parse_header};
 use crate::command::Requirements;
 use crate::state_machine::{ApplyContext, GroupTime};
 

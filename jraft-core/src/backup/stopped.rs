@@ -3,6 +3,9 @@
 //! The backup has the latest snapshot, or an export of the database, and the
 //! [rest of the log](crate::state_machine::log_file). It therefore needs no code of the
 //! application.
+//!
+//! If the log has lost entries that the database holds, the backup has only the database. It then
+//! lacks the library's state, such as the request IDs.
 
 use std::fmt;
 use std::io::{self, BufWriter, Write};
@@ -16,10 +19,10 @@ use jraft_spi::snapshot::{
 use jraft_spi::storage::{
     LogEngine, LogReader, OpenedLog, RaftMeta, ReadLimit, Recovered, StorageError,
 };
-use jraft_spi::{ConfigurationEntry, EntryType, GroupId, LogId};
+use jraft_spi::{ConfigurationEntry, EntryType, GroupId, HistoryId, LogId};
 
 use super::{BackupError, Counted, OnBytes, Part, Target};
-use crate::app::{Store, parse_header};
+use crate::app::{Store, last_entry_without_members, parse_header};
 use crate::command::initial_library_state;
 use crate::service::Location;
 use crate::service::backup_dir::{BackupWriter, DataDirEngine, DatabaseDir, real_disk};
@@ -35,6 +38,7 @@ type ExportFn = dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync;
 
 /// The database of a member that is not running, whatever its type of [`Store`].
 pub struct StoppedDatabase {
+    app_version: u32,
     position: Position,
     export: Box<ExportFn>,
 }
@@ -48,8 +52,17 @@ impl StoppedDatabase {
         let store = S::open(location)?;
         let header = store.header()?.map(|header| parse_header(&header)).transpose();
         let header = header.map_err(|error| io::Error::other(error.to_string()))?;
-        let position = header.map_or(Position::NONE, |(_, position)| position);
-        Ok(Self { position, export: Box::new(move |output| S::export(&store.view()?, output)) })
+        let (app_version, position) = header.unwrap_or_default();
+        Ok(Self {
+            app_version,
+            position,
+            export: Box::new(move |output| S::export(&store.view()?, output)),
+        })
+    }
+
+    fn last_entry(&self) -> ConfigurationEntry {
+        let history_id = HistoryId::new(self.position.history_id());
+        ConfigurationEntry { history_id, ..last_entry_without_members(self.position.id()) }
     }
 }
 
@@ -77,6 +90,8 @@ pub struct StoppedReplica {
     recovered: Recovered,
     /// The last entry, and the configuration at that entry.
     last: ConfigurationEntry,
+    /// Whether only `database` is saved, because the log has lost its last entry.
+    is_database_only: bool,
 }
 
 impl StoppedDirectory {
@@ -106,7 +121,8 @@ impl StoppedDirectory {
         &self.groups
     }
 
-    /// Returns the replica of `group` with the newest log among `directories`.
+    /// Returns the replica of `group` with the newest log among `directories`. A database counts
+    /// instead of a log that has lost its entries, once the member has started and recorded that.
     ///
     /// # Errors
     /// Fails if none has the group, or if they have different histories of it. Also fails if the
@@ -131,7 +147,11 @@ impl StoppedDirectory {
 
         replicas.retain(|(_, replica)| replica.last.id == newest.id && newest.id != LogId::NONE);
         let mut error = io::Error::other(format!("none of the directories has data of {group}"));
+        replicas.sort_by_key(|(_, replica)| replica.is_database_only);
         for (directory, replica) in replicas {
+            if replica.is_database_only {
+                return Ok(replica);
+            }
             match directory.database_of(&replica, group) {
                 Ok(database) => return Ok(StoppedReplica { database, ..replica }),
                 Err(reason) => error = directory.error(group, reason),
@@ -143,20 +163,36 @@ impl StoppedDirectory {
     fn open_log(&mut self, group: &GroupId) -> Result<StoppedReplica, StorageError> {
         let OpenedLog { storage, reader, recovered, .. } = self.engine.open(group)?;
         let meta = storage.load_meta()?.map(|bytes| RaftMeta::decode(&bytes)).transpose()?;
-        let start_method = meta.and_then(|meta| meta.start_method);
+        let RaftMeta { start_method, lost_data, .. } = meta.unwrap_or_default();
         let opened = self.engine.dir().snapshots(group, discarding_logger()).open()?;
         let snapshot = opened.newest;
         let base = snapshot.as_ref().map(|files| files.table().last.clone()).unwrap_or_default();
-        let last = last_entry(base, &recovered, opened.is_install_pending)?;
+        let last = last_entry(base, &recovered, opened.is_install_pending);
+
+        let mut database = None;
+        if lost_data && start_method == Some(StartMethod::Stored) {
+            database =
+                self.database_after(group, last.as_ref().map_or(LogId::NONE, |last| last.id));
+        }
+        let last = database.as_ref().map_or(last, |database| Ok(database.last_entry()))?;
         Ok(StoppedReplica {
             start_method,
-            snapshot,
-            database: None,
+            snapshot: snapshot.filter(|_| database.is_none()),
+            is_database_only: database.is_some(),
+            database,
             _storage: storage,
             log: reader,
             recovered,
             last,
         })
+    }
+
+    /// Opens the database of `group`, if it is readable and holds an entry after `last`.
+    fn database_after(&self, group: &GroupId, last: LogId) -> Option<StoppedDatabase> {
+        let database =
+            (self.open_database)(&Location::new(&self.database_dir, group.clone())).ok()?;
+        let is_in_group = database.position.matches(Position::new(group, &database.last_entry()));
+        (is_in_group && database.position.id() > last).then_some(database)
     }
 
     /// Opens the database of `replica`, unless its snapshot and its log have the whole state.
@@ -247,9 +283,10 @@ impl StoppedReplica {
             output.flush()?;
         }
         let Some(snapshot) = &self.snapshot else {
-            let initial_version = match self.start_method {
-                Some(StartMethod::Stored) => 0,
-                Some(StartMethod::App) => 1,
+            let initial_version = match (self.start_method, &self.database) {
+                (_, Some(database)) if self.is_database_only => database.app_version,
+                (Some(StartMethod::Stored), _) => 0,
+                (Some(StartMethod::App), _) => 1,
                 _ => return Ok(()),
             };
             writer.start_file(LIBRARY_STATE_FILE)?;
@@ -323,7 +360,9 @@ impl Target {
         let on_bytes = Arc::clone(&self.on_bytes);
         self.run(move |_, _| {
             replica.write_state(&mut writer, &on_bytes)?;
-            replica.write_log(&mut writer, &on_bytes)?;
+            if !replica.is_database_only {
+                replica.write_log(&mut writer, &on_bytes)?;
+            }
             writer.finish(replica.last, name)
         })
         .await

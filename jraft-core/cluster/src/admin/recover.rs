@@ -301,10 +301,11 @@ fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
     replicas.retain(|group, state| {
         let newest_log = newest_copy(survey, *group).map(|copy| copy.status.last_log);
         // A replica that is receiving a snapshot has no database, but is behind its sender.
-        let is_newest_without_database = survey.replica(*group, machine).is_some_and(|replica| {
-            replica.lost_database && Some(replica.status.last_log) > newest_log
+        let is_newest_but_incomplete = survey.replica(*group, machine).is_some_and(|replica| {
+            (replica.lost_database && Some(replica.status.last_log) > newest_log)
+                || replica.database_ahead_of_log > newest_log
         });
-        (is_newest_without_database || *state == ReplicaState::Failed)
+        (is_newest_but_incomplete || *state == ReplicaState::Failed)
             && survey.leader(*group).is_none()
     });
     let groups = Group::describe(&replicas.into_keys().collect::<Vec<_>>());

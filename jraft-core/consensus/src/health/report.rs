@@ -29,6 +29,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         status,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         app_version: 0,
+        common_app_version: 0,
         active_app_version: 0,
         has_version_limit: false,
         is_migrating: false,
@@ -44,6 +45,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         state_divergence: None,
         lost_data: false,
         lost_database: false,
+        database_ahead_of_log: None,
         removed: false,
         failed_checks: BTreeMap::new(),
         peers: BTreeMap::new(),
@@ -66,6 +68,7 @@ impl NodeState {
     /// Fills in `report`. `applied` is the state machine's applied index.
     pub fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
+        report.common_app_version = self.common_version().app_version;
         let halt_reason = self.halted().map(|halted| &halted.reason);
         let low_space_warning = self.low_space_warning();
         let warnings = [
@@ -85,6 +88,14 @@ impl NodeState {
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();
+        let database = self.snapshots.checkpoints.as_ref().map(|on_disk| on_disk.replay_until);
+        report.database_ahead_of_log = database.filter(|last| *last > self.last_log());
+        report.warnings.extend(report.database_ahead_of_log.map(|last| {
+            format!(
+                "its database holds the entries up to {}, but its log has lost them",
+                last.index
+            )
+        }));
         report.removed = self.is_removed(now);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;

@@ -12,8 +12,8 @@ use crate::node_state::NodeState;
 /// What the application's database held at startup.
 #[derive(Clone, Debug)]
 pub struct Database {
-    /// The index of the last entry that it held.
-    pub index: LogIndex,
+    /// The last entry that it held.
+    pub last: LogId,
     /// Whether the node can resume from it.
     pub state: DatabaseState,
     /// Whether the latest snapshot is a checkpoint.
@@ -45,9 +45,9 @@ pub enum SnapshotKind {
 /// The checkpoint state of a node whose state machine is on disk.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
-    /// Nothing can be saved until this index is applied, because the database is ahead of the
+    /// Nothing can be saved until this entry is applied, because the database is ahead of the
     /// library's state.
-    pub(crate) replay_until: LogIndex,
+    pub(crate) replay_until: LogId,
     /// The last entry that the database held at startup, if the log has it too. Otherwise zero.
     pub(crate) committed_at_start: LogIndex,
     /// Whether the latest snapshot is a full one, which a checkpoint must replace.
@@ -74,8 +74,8 @@ impl Checkpoints {
         let is_full = last != LogId::NONE && !database.has_checkpoint;
         let is_in_log = database.state == DatabaseState::Current;
         Self {
-            replay_until: database.index,
-            committed_at_start: if is_in_log { database.index } else { LogIndex::ZERO },
+            replay_until: database.last,
+            committed_at_start: if is_in_log { database.last.index } else { LogIndex::ZERO },
             is_due: is_full,
             full: is_full.then_some(KeptSnapshot { last, keep_until: now }),
             full_bytes: if is_full { bytes } else { 0 },

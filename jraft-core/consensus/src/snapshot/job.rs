@@ -163,7 +163,7 @@ impl NodeState {
         if needs_loading {
             // The snapshot replaces the database, even one that is further ahead.
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
-                checkpoints.replay_until = LogIndex::ZERO;
+                checkpoints.replay_until = LogId::NONE;
             }
             self.membership.lost_database = None;
             step.push(Effect::LoadSnapshot(job_id));

@@ -368,7 +368,7 @@ impl Snapshots {
     /// applied index after a restart, and behind the latest snapshot during an install.
     pub(crate) fn can_capture(&self, applied: LogIndex) -> bool {
         self.checkpoints.as_ref().is_none_or(|checkpoints| {
-            applied >= checkpoints.replay_until && applied >= self.last.index
+            applied >= checkpoints.replay_until.index && applied >= self.last.index
         })
     }
 

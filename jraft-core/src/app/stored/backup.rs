@@ -26,6 +26,12 @@ pub struct Backup {
     export_bytes: u64,
 }
 
+/// Returns the last entry of a backup whose members are unknown. A restore replaces them anyway.
+pub(crate) fn last_entry_without_members(id: LogId) -> ConfigurationEntry {
+    let members = PLACEHOLDER_MEMBER.parse().expect("the placeholder is a valid address");
+    ConfigurationEntry::new(id, members, Configuration::default())
+}
+
 impl Backup {
     /// Creates the directory `dir` with a backup, from which a group of any name can start with
     /// [`recover_from`](crate::RaftGroupBuilder::recover_from).
@@ -47,11 +53,10 @@ impl Backup {
             let message = "the application version must be at least 1, but is 0";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-        let members = PLACEHOLDER_MEMBER.parse::<Configuration>().map_err(io::Error::other)?;
         let id = LogId::new(LogIndex(1), Term(1));
         // Without a history ID, a restore derives one from the checksums. Members that were given
         // different data then reject each other.
-        let last = ConfigurationEntry::new(id, members, Configuration::default());
+        let last = last_entry_without_members(id);
         std::fs::create_dir(dir).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot create {}: {error}", dir.display()))
         })?;

@@ -1,7 +1,7 @@
 //! Typed state in a database: an application whose commands run in the transactions of a `Store`.
 
 mod backoff;
-mod backup;
+pub(super) mod backup;
 mod evaluation;
 pub(super) mod machine;
 mod space;

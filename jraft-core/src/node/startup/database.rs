@@ -107,7 +107,7 @@ impl OpenedMachine {
             stored.check_repairable(id, description)?;
         }
         let has_checkpoint = self.checkpoint.is_some();
-        Ok(Some(Database { index: position.id().index, state, has_checkpoint }))
+        Ok(Some(Database { last: position.id(), state, has_checkpoint }))
     }
 }
 

@@ -9,7 +9,7 @@ fn follower(mib: u64, index: u64) -> SingleNode {
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = (20 * mib) << 20;
     let state = DatabaseState::Current;
-    let database = Some(Database { index: LogIndex(index), state, has_checkpoint: false });
+    let database = Some(Database { last: data(index, 3).id, state, has_checkpoint: false });
     let snapshot = OpenedSnapshot { supported: true, database, ..Default::default() };
     let mut node = SingleNode::recover(recovered, snapshot, |_| {});
     node.step(NodeState::on_start);

@@ -12,7 +12,7 @@ fn follower() -> SingleNode {
     let mut recovered = Recovered::empty();
     (1..=5).for_each(|index| recovered.push(&data(index, 3)));
     let state = DatabaseState::Current;
-    let database = Some(Database { index: LogIndex(2), state, has_checkpoint: false });
+    let database = Some(Database { last: data(2, 3).id, state, has_checkpoint: false });
     let snapshot = OpenedSnapshot { supported: true, database, ..Default::default() };
     let mut node = SingleNode::recover(recovered, snapshot, |_| {});
     node.step(NodeState::on_start);
