@@ -241,6 +241,14 @@ fn plan_force<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
         );
         return Plan::Fail(rejection(RaftError::EINVAL, message));
     }
+    // That node would refuse, possibly after the others have changed.
+    if let Some(peer) = nodes.iter().find(|peer| group.nodes[**peer].lost_database) {
+        let message = format!(
+            "the database of {peer} is lost or stale: stop that member, and omit it. See \
+             docs/tasks/group/lost-database.md"
+        );
+        return Plan::Fail(rejection(RaftError::EINVAL, message));
+    }
     if let Some(peer) = voter_with_newer_database(group, &voters) {
         let message = format!(
             "the database of {peer} has acknowledged writes that no surviving log has. To keep \

@@ -229,13 +229,29 @@ fn backup_of_stopped_member_has_writes_that_only_its_database_has<S: Table>() {
     let last = cluster.member(0).node().status().last_log;
     cluster.stop(&[0]);
 
+    let assert_rescued = |dirs: &[PathBuf]| {
+        back_up_stopped(dirs, &backup).unwrap();
+        assert_eq!(restore::<S, 2>(&backup).contents(), contents);
+        fs::remove_dir_all(&backup).unwrap();
+    };
+
     for name in ["log", "snapshot"] {
         copy_dir(&old.join(name), &data_dir.join(name));
     }
     cluster.start::<S, 2, ORIGINAL>(&[0]);
     assert_eq!(cluster.member(0).node().report().database_ahead_of_log, Some(last));
     cluster.stop(&[0]);
+    assert_rescued(&[old.clone(), data_dir.clone()]);
 
-    back_up_stopped(&[old, data_dir], &backup).unwrap();
-    assert_eq!(restore::<S, 2>(&backup).contents(), contents);
+    // This directory has recorded no loss, and would refuse to start.
+    copy_dir(&data_dir.join("database"), &old.join("database"));
+    assert_rescued(&[old]);
+
+    // Unlike `jraft-admin`, a node cannot check the logs of the other members.
+    cluster.start::<S, 2, ORIGINAL>(&[0]);
+    let node = cluster.member(0).node().clone();
+    block_on(node.reset_peers(node.status().conf)).unwrap();
+    wait_until(|| node.status().halted.is_some());
+    cluster.stop(&[0]);
+    assert_rescued(&[data_dir]);
 }

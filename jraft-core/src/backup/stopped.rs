@@ -122,7 +122,7 @@ impl StoppedDirectory {
     }
 
     /// Returns the replica of `group` with the newest log among `directories`. A database counts
-    /// instead of a log that has lost its entries, once the member has started and recorded that.
+    /// instead of a log that has lost its entries.
     ///
     /// # Errors
     /// Fails if none has the group, or if they have different histories of it. Also fails if the
@@ -163,17 +163,22 @@ impl StoppedDirectory {
     fn open_log(&mut self, group: &GroupId) -> Result<StoppedReplica, StorageError> {
         let OpenedLog { storage, reader, recovered, .. } = self.engine.open(group)?;
         let meta = storage.load_meta()?.map(|bytes| RaftMeta::decode(&bytes)).transpose()?;
-        let RaftMeta { start_method, lost_data, .. } = meta.unwrap_or_default();
+        let RaftMeta { start_method, lost_data, history_id, .. } = meta.unwrap_or_default();
         let opened = self.engine.dir().snapshots(group, discarding_logger()).open()?;
         let snapshot = opened.newest;
         let base = snapshot.as_ref().map(|files| files.table().last.clone()).unwrap_or_default();
         let last = last_entry(base, &recovered, opened.is_install_pending);
 
-        let mut database = None;
-        if lost_data && start_method == Some(StartMethod::Stored) {
-            database =
-                self.database_after(group, last.as_ref().map_or(LogId::NONE, |last| last.id));
-        }
+        let is_missing_from_log = |position: Position| match &last {
+            Ok(last) => {
+                position.id() > last.id || position.check_not_after_fork(history_id).is_err()
+            }
+            // Until a start has recorded the loss, the operator may not know about it.
+            Err(_) => lost_data,
+        };
+        let database = self
+            .own_database(group, start_method)
+            .filter(|database| is_missing_from_log(database.position));
         let last = database.as_ref().map_or(last, |database| Ok(database.last_entry()))?;
         Ok(StoppedReplica {
             start_method,
@@ -187,12 +192,19 @@ impl StoppedDirectory {
         })
     }
 
-    /// Opens the database of `group`, if it is readable and holds an entry after `last`.
-    fn database_after(&self, group: &GroupId, last: LogId) -> Option<StoppedDatabase> {
+    /// Opens the database of `group`, if it has one that is readable and not empty.
+    fn own_database(
+        &self,
+        group: &GroupId,
+        start_method: Option<StartMethod>,
+    ) -> Option<StoppedDatabase> {
+        if start_method != Some(StartMethod::Stored) {
+            return None;
+        }
         let database =
             (self.open_database)(&Location::new(&self.database_dir, group.clone())).ok()?;
         let is_in_group = database.position.matches(Position::new(group, &database.last_entry()));
-        (is_in_group && database.position.id() > last).then_some(database)
+        is_in_group.then_some(database)
     }
 
     /// Opens the database of `replica`, unless its snapshot and its log have the whole state.
@@ -233,7 +245,8 @@ fn last_entry(
     is_install_pending: bool,
 ) -> Result<ConfigurationEntry, StorageError> {
     if let Some(loss) = &log.data_loss {
-        return Err(StorageError::Other(format!("its log is damaged: {loss}")));
+        let advice = "To save what is intact, first start and stop its process";
+        return Err(StorageError::Other(format!("its log is damaged: {loss}. {advice}")));
     }
     if !log.continues(base.id) {
         let gap = StorageError::Other("its log does not continue its snapshot".to_owned());

@@ -98,7 +98,7 @@ impl Admin {
     ///
     /// # Errors
     /// Fails unless all other machines and seeds are up, and none of them or this process reaches
-    /// any of `lost`.
+    /// any of `lost`. Also fails if a surviving database has writes that no surviving log has.
     pub async fn plan_recovery(&self, lost: &[Endpoint]) -> Result<Recovery> {
         self.plan_recovery_boxed(lost).await
     }
@@ -159,6 +159,7 @@ impl Admin {
         let mut deadline = None;
         loop {
             let survey = self.retry(|| self.survey_once_started(lost)).await??;
+            check_no_newer_database(&survey)?;
             let plan = plan(&survey, lost);
             if plan.recovery.is_within(accepted) {
                 return Ok(plan);
@@ -243,6 +244,25 @@ fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Resu
     Err(Error::from_probes(message, machines.values().filter_map(|report| report.as_ref().err())))
 }
 
+/// Fails if a shard would continue from a log that lacks entries of one of its databases. That would
+/// lose writes that still exist, and halt the replica that has them.
+fn check_no_newer_database(survey: &Survey) -> Result<()> {
+    for (group, _) in survey.placement.groups() {
+        let newest_log = newest_copy(survey, group).map(|copy| copy.status.last_log);
+        for replica in survey.replicas(group) {
+            ensure!(
+                survey.leader(group).is_some() || replica.database_ahead_of_log <= newest_log,
+                InvalidInput,
+                "the database of {group} on {} has acknowledged writes that no surviving log has. \
+                 To keep them, stop the machines, run `backup DIR` with `--from DATA_DIR` for each, \
+                 and restore that backup. See docs/tasks/cluster/lost-machines.md",
+                machine_of(replica)
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Plans the recovery from the loss of `lost`, according to one survey.
 pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
     let mut placement = Placement::clone(&survey.placement);
@@ -301,11 +321,10 @@ fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
     replicas.retain(|group, state| {
         let newest_log = newest_copy(survey, *group).map(|copy| copy.status.last_log);
         // A replica that is receiving a snapshot has no database, but is behind its sender.
-        let is_newest_but_incomplete = survey.replica(*group, machine).is_some_and(|replica| {
-            (replica.lost_database && Some(replica.status.last_log) > newest_log)
-                || replica.database_ahead_of_log > newest_log
+        let is_newest_without_database = survey.replica(*group, machine).is_some_and(|replica| {
+            replica.lost_database && Some(replica.status.last_log) > newest_log
         });
-        (is_newest_but_incomplete || *state == ReplicaState::Failed)
+        (is_newest_without_database || *state == ReplicaState::Failed)
             && survey.leader(*group).is_none()
     });
     let groups = Group::describe(&replicas.into_keys().collect::<Vec<_>>());
