@@ -111,3 +111,27 @@ fn shard_is_restored_although_its_survivors_have_logs_without_databases() {
     site.wait_until_balanced(3);
     assert_eq!(sum(&site.connect(0), "cash"), -paid);
 }
+
+#[test]
+#[ignore = "starts real processes"]
+fn database_that_is_newer_than_all_logs_is_restored_rather_than_recovered() {
+    let mut site = Site::new(&[""]);
+    site.admin("init --shards=1 --machines=1");
+    let paid = Load::start(site.connect(0)).finish();
+    site.kill(0);
+    let segment = site.path("0/raft/log/00000000000000000001.wal");
+    let mut log = fs::read(&segment).unwrap();
+    let first_payment = log.windows(4).position(|bytes| bytes == b"cash").unwrap();
+    log[first_payment] ^= 1;
+    fs::write(&segment, log).unwrap();
+
+    site.start(0);
+    site.wait_for_status(|status| status["machines"][0]["is_up"] == true);
+    site.assert_rejected("recover --yes", "writes that no surviving log has");
+
+    site.kill(0);
+    let backup = site.path("backup");
+    let output = run("jraft-admin", &["backup", &backup, "--from", &site.path(0)]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(restore_and_check(&backup), paid);
+}
