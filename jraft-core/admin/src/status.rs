@@ -31,7 +31,7 @@ impl Admin {
         self.poll(self.status().await, async |_| self.status().await, reason_to_wait).await
     }
 
-    /// Replaces `result` by the `next` one, until there is no reason to wait or `--wait` has expired.
+    /// Replaces `result` by the `next` one, until there is no reason to wait or `--wait` expires.
     async fn poll<T>(
         &self,
         mut result: T,

@@ -51,8 +51,8 @@ impl UpgradeState {
     }
 }
 
-/// Returns whether `node` leads `group`, and nothing keeps it from raising the version. A new leader
-/// does that only after a delay, which is too short for a rollback.
+/// Returns whether `node` leads `group`, and nothing keeps it from raising the version. A new
+/// leader does that only after a delay, which is too short for a rollback.
 fn will_raise_version(node: &NodeReport, group: &Group) -> bool {
     let is_upgraded = |member| match group.nodes.get(member) {
         Some(report) => report.app_version > node.active_app_version,

@@ -244,8 +244,8 @@ fn check_lost(directory: &Directory, survey: &Survey, lost: &[Endpoint]) -> Resu
     Err(Error::from_probes(message, machines.values().filter_map(|report| report.as_ref().err())))
 }
 
-/// Fails if a shard would continue from a log that lacks entries of one of its databases. That would
-/// lose writes that still exist, and halt the replica that has them.
+/// Fails if a shard would continue from a log that lacks entries of one of its databases. That
+/// would lose writes that still exist, and halt the replica that has them.
 fn check_no_newer_database(survey: &Survey) -> Result<()> {
     for (group, _) in survey.placement.groups() {
         let newest_log = newest_copy(survey, group).map(|copy| copy.status.last_log);

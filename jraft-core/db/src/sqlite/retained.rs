@@ -48,8 +48,8 @@ impl Retained {
         is_next
     }
 
-    /// If any recording is unclaimed, forgets all, and returns the claimed ones. The caller must roll
-    /// back, and execute them again.
+    /// If any recording is unclaimed, forgets all, and returns the claimed ones. The caller must
+    /// roll back, and execute them again.
     pub(super) fn take_claimed_prefix(&mut self) -> Option<Vec<Vec<u8>>> {
         if self.claimed == self.recordings.len() {
             return None;
