@@ -64,8 +64,8 @@ impl Admin {
 
         let prompt = format!(
             "This removes the unlisted members from {} without consensus. Writes that only they \
-             stored will be lost, as will those in missing or corrupt files. If they are still \
-             running, the groups will split in two.\n\
+             stored will be lost, as will those in missing or corrupt files. If those members \
+             are still running, the groups will split in two.\n\
              Type yes if they are permanently lost:",
             count_of(resets.len(), "group")
         );

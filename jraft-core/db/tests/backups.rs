@@ -247,6 +247,13 @@ fn backup_of_stopped_member_has_writes_that_only_its_database_has<S: Table>() {
     copy_dir(&data_dir.join("database"), &old.join("database"));
     assert_rescued(&[old]);
 
+    let mut unrelated = Cluster::of_one::<S>();
+    unrelated.member(0).propose(add("unrelated")).unwrap();
+    unrelated.stop(&[0]);
+    copy_dir(&data_dir.join("database"), &unrelated.data_dir(0).join("database"));
+    let error = back_up_stopped(&[unrelated.data_dir(0)], &backup).unwrap_err();
+    assert_contains(error, "database is lost or incomplete");
+
     // Unlike `jraft-admin`, a node cannot check the logs of the other members.
     cluster.start::<S, 2, ORIGINAL>(&[0]);
     let node = cluster.member(0).node().clone();

@@ -147,6 +147,7 @@ impl StoppedDirectory {
 
         replicas.retain(|(_, replica)| replica.last.id == newest.id && newest.id != LogId::NONE);
         let mut error = io::Error::other(format!("none of the directories has data of {group}"));
+        // A replica with a log also has the request IDs.
         replicas.sort_by_key(|(_, replica)| replica.is_database_only);
         for (directory, replica) in replicas {
             if replica.is_database_only {
@@ -163,7 +164,7 @@ impl StoppedDirectory {
     fn open_log(&mut self, group: &GroupId) -> Result<StoppedReplica, StorageError> {
         let OpenedLog { storage, reader, recovered, .. } = self.engine.open(group)?;
         let meta = storage.load_meta()?.map(|bytes| RaftMeta::decode(&bytes)).transpose()?;
-        let RaftMeta { start_method, lost_data, history_id, .. } = meta.unwrap_or_default();
+        let meta = meta.unwrap_or_default();
         let opened = self.engine.dir().snapshots(group, discarding_logger()).open()?;
         let snapshot = opened.newest;
         let base = snapshot.as_ref().map(|files| files.table().last.clone()).unwrap_or_default();
@@ -171,17 +172,17 @@ impl StoppedDirectory {
 
         let is_missing_from_log = |position: Position| match &last {
             Ok(last) => {
-                position.id() > last.id || position.check_not_after_fork(history_id).is_err()
+                position.id() > last.id || position.check_not_after_fork(meta.history_id).is_err()
             }
             // Until a start has recorded the loss, the operator may not know about it.
-            Err(_) => lost_data,
+            Err(_) => meta.lost_data,
         };
         let database = self
-            .own_database(group, start_method)
+            .own_database(group, &meta)
             .filter(|database| is_missing_from_log(database.position));
         let last = database.as_ref().map_or(last, |database| Ok(database.last_entry()))?;
         Ok(StoppedReplica {
-            start_method,
+            start_method: meta.start_method,
             snapshot: snapshot.filter(|_| database.is_none()),
             is_database_only: database.is_some(),
             database,
@@ -192,19 +193,17 @@ impl StoppedDirectory {
         })
     }
 
-    /// Opens the database of `group`, if it has one that is readable and not empty.
-    fn own_database(
-        &self,
-        group: &GroupId,
-        start_method: Option<StartMethod>,
-    ) -> Option<StoppedDatabase> {
-        if start_method != Some(StartMethod::Stored) {
+    /// Opens the database of `group`, if it is readable, and of the history that `meta` records.
+    fn own_database(&self, group: &GroupId, meta: &RaftMeta) -> Option<StoppedDatabase> {
+        if meta.start_method != Some(StartMethod::Stored) {
             return None;
         }
         let database =
             (self.open_database)(&Location::new(&self.database_dir, group.clone())).ok()?;
         let is_in_group = database.position.matches(Position::new(group, &database.last_entry()));
-        is_in_group.then_some(database)
+        let HistoryId { current, parent, .. } = meta.history_id;
+        let is_in_history = [current, parent].contains(&database.position.history_id());
+        (is_in_group && is_in_history).then_some(database)
     }
 
     /// Opens the database of `replica`, unless its snapshot and its log have the whole state.
