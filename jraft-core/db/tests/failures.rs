@@ -282,13 +282,13 @@ fn unique_index_is_created_once_duplicates_are_deleted() {
     let dir = tempdir().unwrap();
     let service = start::<Sql<1>>(single(&dir));
     write(&service, "INSERT INTO notes VALUES(1, 'same'), (2, 'same')").unwrap();
-    block_on(service.shutdown()).unwrap();
+    service.stop();
 
     let service = start::<Sql<2>>(single(&dir));
     let violation = "UNIQUE constraint failed: notes.text";
     wait_until(|| service.node().report().warnings.concat().contains(violation));
     assert_eq!(write(&service, "DELETE FROM notes WHERE id = 2").unwrap(), 1);
-    block_on(service.shutdown()).unwrap();
+    service.stop();
 
     let service = start::<Sql<2>>(single(&dir));
     wait_until(|| service.handle().common_version() == 2);

@@ -1,6 +1,7 @@
 //! Groups of `StoredApp`s in one process.
 
 use std::marker::PhantomData;
+use std::ops::Deref;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc;
@@ -39,7 +40,40 @@ impl<F: Fixture> StoredApp for Text<F> {
     }
 }
 
-pub(crate) type Service<A> = RaftGroupService<StoredHandle<A>>;
+/// A service that waits for its shutdown when it is dropped.
+///
+/// A dropped `RaftGroupService` stops in the background. It would write its last checkpoint while
+/// the test deletes the temporary directory, and the directory would be left behind.
+pub(crate) struct Service<A: StoredApp>(Option<RaftGroupService<StoredHandle<A>>>);
+
+impl<A: StoredApp> Service<A> {
+    pub(crate) fn stop(self) {
+        block_on(self.into_inner().shutdown()).unwrap();
+    }
+
+    fn into_inner(mut self) -> RaftGroupService<StoredHandle<A>> {
+        self.0.take().unwrap()
+    }
+}
+
+impl<A: StoredApp> Deref for Service<A> {
+    type Target = RaftGroupService<StoredHandle<A>>;
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_ref().unwrap()
+    }
+}
+
+impl<A: StoredApp> Drop for Service<A> {
+    fn drop(&mut self) {
+        // A failed test may have left a call blocked.
+        if let Some(service) = self.0.take()
+            && !thread::panicking()
+        {
+            block_on(service.shutdown()).unwrap();
+        }
+    }
+}
 
 pub(crate) fn runtime(network: &Network, is_low_on_space: bool) -> Runtime {
     let mut options = RuntimeOptions::default();
@@ -55,7 +89,7 @@ pub(crate) fn single(dir: impl AsRef<Path>) -> RaftGroupBuilder {
 }
 
 pub(crate) fn start<A: StoredApp>(builder: RaftGroupBuilder) -> Service<A> {
-    block_on(builder.start_stored()).unwrap()
+    Service(Some(block_on(builder.start_stored()).unwrap()))
 }
 
 fn set<F: Fixture>(service: &Service<Text<F>>, text: &str) -> Result<u64, Error> {
@@ -100,7 +134,7 @@ fn retry_gets_reply_from_log_if_database_is_ahead_of_checkpoint<F: Fixture>() {
     };
     let replies = propose_all(&service);
     set(&service, "new").unwrap();
-    block_on(service.shutdown()).unwrap();
+    service.stop();
     fs::remove_dir_all(dir.path().join("snapshot")).unwrap();
     let service = start::<Text<F>>(single(&dir));
     assert_eq!((propose_all(&service), get(&service)), (replies, Some("new".into())));
@@ -121,9 +155,9 @@ fn destroy_deletes_database<F: Fixture>() {
         set(&service, "text").unwrap();
         assert!(place.join("groups/g").exists());
         if is_running {
-            block_on(service.destroy()).unwrap();
+            block_on(service.into_inner().destroy()).unwrap();
         } else {
-            block_on(service.shutdown()).unwrap();
+            service.stop();
             let runtime = Runtime::new().unwrap();
             block_on(runtime.destroy_stored_group(&data, handle.node().group())).unwrap();
         }
@@ -175,7 +209,7 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
     assert_contains(block_on(a.node().snapshot()).unwrap_err(), "no room for a copy");
     assert!(a.node().metrics().log.is_low_on_space && !c.node().metrics().log.is_low_on_space);
 
-    block_on(b.shutdown()).unwrap();
+    b.stop();
     wait_until(|| {
         drop(block_on(
             c.node().transfer_leadership(Some(a.node().id().clone()), Duration::from_secs(1)),
@@ -199,7 +233,7 @@ fn older_binary_refuses_migrated_database() {
     let dir = tempdir().unwrap();
     let service = start::<Bank>(single(&dir));
     block_on(service.handle().propose(Command::Reward)).unwrap();
-    block_on(service.shutdown()).unwrap();
+    service.stop();
     let error = block_on(single(&dir).start_stored::<OldBank>()).unwrap_err();
     assert_contains(error, "the database has version 2");
     assert_eq!(block_on(start::<Bank>(single(&dir)).handle().read(total)).unwrap(), 0);

@@ -413,7 +413,7 @@ impl<S: Table, const V: u32, const RELEASE: u8> Member for Running<S, V, RELEASE
     }
 
     fn stop(self: Box<Self>) {
-        block_on(self.0.shutdown()).unwrap();
+        self.0.stop();
     }
 }
 

@@ -10,14 +10,14 @@ use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::store::{Backup, Location};
 use jraft_core::{App, ApplyContext, ApplyError, RaftError, RaftGroupBuilder, RaftGroupService};
-use jraft_core::{Node, Runtime, StoredApp, StoredHandle, block_on};
+use jraft_core::{Node, Runtime, StoredApp, block_on};
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::rusqlite::types::Value;
 use jraft_db::sqlite::rusqlite::{self, Connection};
 use jraft_db::sqlite::{FileOptions, Sqlite, Transaction, backup_to_file, file_to_backup};
 use tempfile::{TempDir, tempdir};
 
-use crate::groups::single;
+use crate::groups::{Service, single, start};
 use crate::notes::{Cluster, ORIGINAL};
 use crate::support::{assert_contains, wait_until};
 
@@ -28,7 +28,7 @@ pub(crate) type Script = (u32, String);
 
 /// Three members of an application that executes scripts.
 pub(crate) struct Group<A: StoredApp> {
-    members: Vec<RaftGroupService<StoredHandle<A>>>,
+    members: Vec<Service<A>>,
     network: Network,
     version_limit: Arc<AtomicU32>,
     dir: TempDir,
@@ -48,7 +48,7 @@ impl<A: StoredApp<Command = Script, Reply = ()>> Group<A> {
             if let Some(backup) = backup {
                 builder = builder.recover_from(backup);
             }
-            group.members.push(block_on(builder.start_stored::<A>()).unwrap());
+            group.members.push(start(builder));
         }
         group.migrate_to(version);
         group
@@ -96,9 +96,9 @@ impl<A: StoredApp<Command = Script, Reply = ()>> Group<A> {
 
     /// Restarts `member` with an empty disk.
     pub(crate) fn wipe(&mut self, member: usize) {
-        block_on(self.members.remove(member).shutdown()).unwrap();
+        self.members.remove(member).stop();
         fs::remove_dir_all(self.data_dir(member)).unwrap();
-        let service = block_on(self.builder(member).start_stored::<A>()).unwrap();
+        let service = start(self.builder(member));
         self.members.insert(member, service);
     }
 
@@ -379,7 +379,7 @@ fn rejects_backup_of_rows_or_app() {
     wait_until(|| block_on(app.handle().propose(())).is_ok());
     assert_contains(paths.file_error(&save_backup(app.node())), "it is of an `App`");
 
-    let rows = block_on(builder("rows").start_stored::<OnRows>()).unwrap();
+    let rows = start::<OnRows>(builder("rows"));
     wait_until(|| block_on(rows.handle().propose(())).is_ok());
     assert_contains(paths.file_error(&save_backup(rows.node())), "jraft rows");
 }
