@@ -66,6 +66,14 @@ case_power-loss() {
   check_no_data_loss
   check_writes
 }
+# Members that have the same warning share a line.
+reports_lost_databases() {
+  local i warnings
+  warnings=$(admin status | grep 'database is lost or stale')
+  for i in 1 2 3; do
+    [[ $warnings == *"${host[$i]}"* ]] || return 1
+  done
+}
 case_lost() {
   local i
   sleep 3 # for a checkpoint
@@ -83,8 +91,7 @@ case_lost() {
   stop_all
   for i in 1 2 3; do mv "$work_dir/data$i"/{node/database,aside}; done
   restart 1 2 3
-  sleep 2
-  check "without databases, \`status\` names the cause for each member" "$(admin status | grep -c 'database is lost or stale') >= 3"
+  check_within 10 "without databases, \`status\` names the cause for each member" reports_lost_databases
   stop_all
   for i in 1 2 3; do rm -r "$work_dir/data$i/node/database"; mv "$work_dir/data$i"/{aside,node/database}; done
   restart 1 2 3
