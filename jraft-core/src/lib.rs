@@ -122,7 +122,8 @@ pub mod timer;
 mod worker;
 
 pub use crate::command::RequestId;
-#[cfg(fuzzing)]
+// The tests compile the checks of the fuzz targets too, so that they keep compiling.
+#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub use crate::command::fuzz::fuzz_forwarding;
 pub use crate::state_machine::{
@@ -131,7 +132,7 @@ pub use crate::state_machine::{
 pub use app::{App, AppHandle};
 #[cfg(feature = "wal")]
 pub use app::{StoredApp, StoredHandle};
-#[cfg(fuzzing)]
+#[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub use client::fuzz::fuzz_client;
 pub use error::{CommandError, Error};

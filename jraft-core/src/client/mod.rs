@@ -58,7 +58,7 @@
 
 mod api;
 mod call;
-#[cfg(fuzzing)]
+#[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod handle;
 mod local;

@@ -34,10 +34,8 @@ pub fn fuzz_forwarding(input: &[u8]) {
     }
     if let Ok((header, commands)) = batch::decode_request(input) {
         let encoded = batch::encode_request(&header, &commands);
-        assert_eq!(
-            batch::decode_request(&encoded).ok().map(|(_, decoded)| decoded),
-            Some(commands)
-        );
+        let (_, decoded) = batch::decode_request(&encoded).expect("an encoded request is valid");
+        assert_eq!(decoded.as_slice(), commands.as_slice());
     }
     if let Ok(response) = batch::BatchResponse::decode(input) {
         assert!(batch::BatchResponse::decode(&response.encode()).is_ok());

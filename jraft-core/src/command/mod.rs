@@ -47,7 +47,7 @@ mod dedup;
 mod envelope;
 mod evaluated;
 mod forward;
-#[cfg(fuzzing)]
+#[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod handle;
 pub(crate) mod hash_check;
