@@ -91,7 +91,9 @@ case_lost() {
   stop_all
   for i in 1 2 3; do mv "$work_dir/data$i"/{node/database,aside}; done
   restart 1 2 3
-  check_within 10 "without databases, \`status\` names the cause for each member" reports_lost_databases
+  sleep 2
+  reports_lost_databases
+  check "without databases, \`status\` names the cause for each member" "$? == 0"
   stop_all
   for i in 1 2 3; do rm -r "$work_dir/data$i/node/database"; mv "$work_dir/data$i"/{aside,node/database}; done
   restart 1 2 3
