@@ -362,7 +362,6 @@ pub(crate) trait Member {
     fn read(&self) -> Result<Contents, Rejection>;
     fn read_local(&self) -> Result<Contents, Rejection>;
     fn serve_clients(&self);
-    fn stop(self: Box<Self>);
 
     fn propose(&self, command: Command) -> Result<u64, Error> {
         self.propose_all(vec![command]).remove(0)
@@ -410,10 +409,6 @@ impl<S: Table, const V: u32, const RELEASE: u8> Member for Running<S, V, RELEASE
 
     fn serve_clients(&self) {
         self.0.serve::<NotesApi>(|_, _| true, |_, ()| ()).unwrap();
-    }
-
-    fn stop(self: Box<Self>) {
-        self.0.stop();
     }
 }
 
@@ -477,9 +472,8 @@ impl Cluster {
 
     pub(crate) fn stop(&mut self, members: &[usize]) {
         for i in members {
-            if let Some(member) = self.members.remove(i) {
-                member.stop();
-            }
+            // A dropped member waits for its shutdown.
+            self.members.remove(i);
         }
     }
 
