@@ -309,8 +309,9 @@ impl Subject<'_> {
                 .and_then(|report| report.failed_checks.get(&Check::Member))
                 .map(String::as_str),
         };
+        // A warning may already quote the reason, for example to explain a missing leader.
         if let Some(reason) = reason
-            && !warnings.iter().any(|warning| warning == reason)
+            && !warnings.iter().any(|warning| warning.ends_with(reason))
         {
             warnings.push(reason.to_owned());
         }

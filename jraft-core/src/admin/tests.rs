@@ -72,6 +72,16 @@ fn problems(inventory: &Inventory) -> Vec<String> {
 }
 
 #[test]
+fn reason_that_a_warning_quotes_is_not_repeated() {
+    let warning = "no leader since it started: the database is lost";
+    let mut inventory = healthy_inventory();
+    let member = node(&mut inventory, "g0", "b:1");
+    member.warnings = vec![warning.to_owned()];
+    member.failed_checks.insert(Check::Member, "the database is lost".to_owned());
+    assert_eq!(assess_g0(&inventory).members[1].warnings, [warning]);
+}
+
+#[test]
 fn reports_shared_cause_once_and_worst_groups_first() {
     let mut inventory = healthy_inventory();
     assert_eq!(
