@@ -177,8 +177,9 @@ impl StoppedDirectory {
             // Until a start has recorded the loss, the operator may not know about it.
             Err(_) => meta.lost_data,
         };
+        let logged_id = last.as_ref().map_or(HistoryId::UNKNOWN, |last| last.history_id);
         let database = self
-            .own_database(group, &meta)
+            .own_database(group, &meta, logged_id)
             .filter(|database| is_missing_from_log(database.position));
         let last = database.as_ref().map_or(last, |database| Ok(database.last_entry()))?;
         Ok(StoppedReplica {
@@ -193,16 +194,22 @@ impl StoppedDirectory {
         })
     }
 
-    /// Opens the database of `group`, if it is readable, and of the history that `meta` records.
-    fn own_database(&self, group: &GroupId, meta: &RaftMeta) -> Option<StoppedDatabase> {
+    /// Opens the database of `group`, if it is readable, and of the history that `meta` or the log
+    /// records.
+    fn own_database(
+        &self,
+        group: &GroupId,
+        meta: &RaftMeta,
+        logged_id: HistoryId,
+    ) -> Option<StoppedDatabase> {
         if meta.start_method != Some(StartMethod::Stored) {
             return None;
         }
         let database =
             (self.open_database)(&Location::new(&self.database_dir, group.clone())).ok()?;
         let is_in_group = database.position.matches(Position::new(group, &database.last_entry()));
-        let HistoryId { current, parent, .. } = meta.history_id;
-        let is_in_history = [current, parent].contains(&database.position.history_id());
+        let is_in_history =
+            database.position.check_in_history([logged_id, meta.history_id]).is_ok();
         (is_in_group && is_in_history).then_some(database)
     }
 

@@ -414,7 +414,7 @@ where
         let Some(expected) = expected else { return Ok(()) };
         let node = self.member.node();
         let own = node.inner().view.with_status(|status| status.history_id);
-        if [own.current, own.parent].contains(&expected.get()) {
+        if own.includes(expected.get()) {
             return Ok(());
         }
         if own.latest() == 0 {

@@ -67,6 +67,18 @@ impl Position {
         self.group_hash == other.group_hash
     }
 
+    /// Fails if this entry belongs to another history than a node that has stored `own_ids`. As in
+    /// [`Self::matches`], an unknown history ID matches any other.
+    pub(crate) fn check_in_history(self, own_ids: [HistoryId; 2]) -> Result<(), String> {
+        let Some(known_id) = own_ids.iter().map(|id| id.latest()).find(|id| *id != 0) else {
+            return Ok(());
+        };
+        if self.history_id == 0 || own_ids.iter().any(|id| id.includes(self.history_id)) {
+            return Ok(());
+        }
+        Err(format!("its database holds {self}, but it is in history {known_id:016x}"))
+    }
+
     /// Fails if this entry was lost in the recovery with which the history `history_id` began. A
     /// database that holds it may have the only copy of those writes, and must not be replaced.
     pub(crate) fn check_not_after_fork(self, history_id: HistoryId) -> Result<(), String> {
@@ -176,6 +188,20 @@ impl fmt::Debug for SyncState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn is_in_history_unless_all_known_ids_differ() {
+        let is_in_history = |history_id, own_ids| {
+            Position { history_id, ..Position::NONE }.check_in_history(own_ids).is_ok()
+        };
+        let unknown = HistoryId::UNKNOWN;
+        let recovered = HistoryId { current: 2, parent: 1, fork: LogId::NONE };
+        for own_ids in [[recovered, unknown], [unknown, recovered]] {
+            let results = [0, 1, 2, 3].map(|history_id| is_in_history(history_id, own_ids));
+            assert_eq!(results, [true, true, true, false]);
+        }
+        assert!(is_in_history(3, [unknown, unknown]));
+    }
 
     #[test]
     fn encoding_is_stable() {

@@ -372,7 +372,7 @@ fn plan_shard(
 fn ancestors_of(copy: &NodeReport, known: &[Ancestor]) -> Vec<Ancestor> {
     let id = copy.status.history_id;
     // If only an old copy has survived, the histories that followed its own are lost.
-    let is_older = |ancestor: &&Ancestor| ![id.parent, id.current].contains(&ancestor.history);
+    let is_older = |ancestor: &&Ancestor| !id.includes(ancestor.history);
     let mut ancestors: Vec<_> = known.iter().take_while(is_older).copied().collect();
     if id.current != 0 && id.parent != 0 {
         ancestors.push(Ancestor { history: id.parent, fork: id.fork });

@@ -63,7 +63,7 @@ pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Res
     let node = host.node(&request.group)?;
     let members = node.members()?;
     let id = node.status().history_id;
-    if request.is_from_ancestor && ![id.current, id.parent].contains(&request.history) {
+    if request.is_from_ancestor && !id.includes(request.history) {
         // The sender has acknowledged no entry of this history, so no quorum relies on its log.
         node.read_index().await?;
         return Ok(());

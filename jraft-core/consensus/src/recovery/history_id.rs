@@ -85,7 +85,7 @@ pub(crate) fn check_history(
             Err(HistoryMismatch::EntriesAfterFork(sender.fork.index))
         };
     }
-    let has_forked = own.parent != 0 && [sender.current, sender.parent].contains(&own.parent);
+    let has_forked = sender.includes(own.parent);
     Err(if has_forked { HistoryMismatch::Forked } else { HistoryMismatch::Unrelated })
 }
 

@@ -66,6 +66,11 @@ impl HistoryId {
         if self.current == 0 { self.parent } else { self.current }
     }
 
+    /// Returns whether `id` is the current ID or its parent. Returns `false` for 0, the unknown ID.
+    pub const fn includes(self, id: u64) -> bool {
+        id != 0 && (id == self.current || id == self.parent)
+    }
+
     /// Returns whether both IDs are known and differ, which means that the nodes belong to separate
     /// groups.
     pub const fn conflicts_with(self, other: Self) -> bool {
@@ -86,6 +91,16 @@ mod tests {
         for other in [root, root.child(FORK), HistoryId::UNKNOWN] {
             assert!(!root.conflicts_with(other) && !other.conflicts_with(root));
         }
+    }
+
+    #[test]
+    fn includes_current_id_and_parent_but_not_unknown_id() {
+        let included =
+            |history: HistoryId| Vec::from_iter((0..4).filter(|id| history.includes(*id)));
+        assert_eq!(included(HistoryId::new(1)), [1]);
+        assert_eq!(included(HistoryId::new(1).child(FORK)), [1]);
+        assert_eq!(included(HistoryId { current: 2, parent: 1, fork: FORK }), [1, 2]);
+        assert_eq!(included(HistoryId::UNKNOWN), [0; 0]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use jraft_consensus::snapshot::checkpoint::{Database, DatabaseState};
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
 use jraft_spi::storage::{RaftMeta, StorageError};
-use jraft_spi::{HistoryId, LogIndex, NodeId, NodeOptions};
+use jraft_spi::{LogIndex, NodeId, NodeOptions};
 use tokio::sync::oneshot;
 
 use super::recovery::Stored;
@@ -140,7 +140,11 @@ fn compare(
     if found != Position::NONE && !found.is_in_group_of(snapshot) {
         return Err(format!("its database belongs to another group, and holds {found}"));
     }
-    check_same_history(found, [stored.latest_conf().history_id, meta.history_id])?;
+    let own_ids = [stored.latest_conf().history_id, meta.history_id];
+    for own_id in own_ids {
+        found.check_not_after_fork(own_id)?;
+    }
+    found.check_in_history(own_ids)?;
 
     let is_behind = found.id().index < expected.id().index;
     match checkpoint {
@@ -155,21 +159,4 @@ fn compare(
             stored.log.last
         )),
     }
-}
-
-/// Fails if a database at `found` belongs to another history than the node, or holds entries that
-/// the node's history lost in a recovery. `own_ids` are the IDs that the node has stored.
-fn check_same_history(found: Position, own_ids: [HistoryId; 2]) -> Result<(), String> {
-    for own_id in own_ids {
-        found.check_not_after_fork(own_id)?;
-    }
-    let known_ids: Vec<u64> =
-        own_ids.iter().flat_map(|id| [id.current, id.parent]).filter(|id| *id != 0).collect();
-    if let Some(own_id) = known_ids.first()
-        && found.history_id() != 0
-        && !known_ids.contains(&found.history_id())
-    {
-        return Err(format!("its database holds {found}, but it is in history {own_id:016x}"));
-    }
-    Ok(())
 }
