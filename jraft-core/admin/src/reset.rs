@@ -269,8 +269,7 @@ fn omitted_voter<'a>(group: &'a Group, voters: &[PeerId]) -> Option<&'a PeerId> 
     let best = most_up_to_date(group, voters);
     let mut omitted =
         group.nodes.values().filter(|node| may_vote(node) && !voters.contains(&node.status.id));
-    let node =
-        omitted.find(|node| best.is_none_or(|best| may_have_newer_writes(node, &best.status)))?;
+    let node = omitted.find(|node| best.is_none_or(|best| may_have_newer_writes(node, best)))?;
     Some(&node.status.id)
 }
 
@@ -287,11 +286,11 @@ fn may_vote(node: &NodeReport) -> bool {
 
 /// Returns whether `node` is in the group of `best`, and may have acknowledged writes that `best`
 /// lacks.
-fn may_have_newer_writes(node: &NodeReport, best: &NodeStatus) -> bool {
-    !best.history_id.conflicts_with(node.status.history_id)
-        && (is_voter(best, &node.status.id)
+fn may_have_newer_writes(node: &NodeReport, best: &NodeReport) -> bool {
+    !best.is_in_other_history(node)
+        && (is_voter(&best.status, &node.status.id)
             || node.is_sofajraft()
-            || node.status.last_log > best.last_log)
+            || node.status.last_log > best.status.last_log)
 }
 
 /// Returns the node among `peers` with the most recent log, if any of them has a log.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{LogId, LogIndex, PeerId};
+use jraft_spi::{HistoryId, LogId, LogIndex, PeerId};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;
@@ -71,6 +71,9 @@ pub struct NodeReport {
     /// The last entry that the database holds, if the log has lost it. That entry is committed, so
     /// forcing a configuration whose logs all lack it would lose acknowledged writes.
     pub database_ahead_of_log: Option<LogId>,
+    /// The history in which the node takes part. It is later than [`NodeStatus::history_id`] if the
+    /// log lacks the entry that records a recovery, for example after a corruption.
+    pub latest_history_id: HistoryId,
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,
@@ -88,6 +91,14 @@ impl NodeReport {
     /// form a quorum.
     pub fn is_ready(&self) -> bool {
         self.failed_checks.keys().all(|check| !check.affects_readiness())
+    }
+
+    /// Returns whether the history IDs show that `other` belongs to a separate group.
+    pub fn is_in_other_history(&self, other: &Self) -> bool {
+        // The logs of two members record different IDs if one has lost its later entries.
+        let latest = self.latest_history_id.latest();
+        let is_in_same_history = latest != 0 && latest == other.latest_history_id.latest();
+        !is_in_same_history && self.status.history_id.conflicts_with(other.status.history_id)
     }
 
     /// Returns the members that do not respond, lag or are not ready. Empty except on the leader.

@@ -142,10 +142,9 @@ impl Group {
     pub fn view(&self) -> &NodeReport {
         let view = self.current_nodes().max_by_key(|node| {
             let status = &node.status;
-            let has_leader = self.current_nodes().any(|other| {
-                other.status.is_leader()
-                    && !other.status.history_id.conflicts_with(status.history_id)
-            });
+            let has_leader = self
+                .current_nodes()
+                .any(|other| other.status.is_leader() && !other.is_in_other_history(node));
             // The term of a SOFAJRaft leader is unknown, so assume that it is the highest.
             let is_sofajraft_leader = node.is_sofajraft() && status.is_leader();
             let rank = (status.term, status.is_leader(), status.last_log.index);
@@ -224,7 +223,7 @@ fn check_same_group(nodes: &[&NodeReport]) -> Result<(), Status> {
 
 pub(super) fn are_in_different_groups(one: &NodeReport, other: &NodeReport) -> bool {
     if !one.is_sofajraft() && !other.is_sofajraft() {
-        return one.status.history_id.conflicts_with(other.status.history_id);
+        return one.is_in_other_history(other);
     }
     // SOFAJRaft has no history ID. Assume different groups for two leaders without a common member.
     let one = &one.status;

@@ -252,6 +252,19 @@ fn only_a_different_known_history_id_is_another_group() {
 }
 
 #[test]
+fn member_whose_log_has_lost_a_recovery_is_in_the_same_group() {
+    let mut inventory = healthy_inventory();
+    for peer in ["a:1", "b:1", "c:1"] {
+        node(&mut inventory, "g0", peer).latest_history_id = HistoryId::new(1);
+    }
+    node(&mut inventory, "g0", "c:1").status.history_id = HistoryId::new(2);
+    assert!(group(&mut inventory, "g0").check_same_group().is_ok());
+
+    node(&mut inventory, "g0", "c:1").latest_history_id = HistoryId::new(2);
+    assert!(group(&mut inventory, "g0").check_same_group().is_err());
+}
+
+#[test]
 fn sofajraft_leaders_without_common_member_are_different_groups() {
     for (conf, is_same_group) in [("b:1,c:1", true), ("c:1,d:1", false)] {
         let mut inventory = healthy_inventory();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Configuration, LogIndex, PeerId};
+use jraft_spi::{Configuration, HistoryId, LogIndex, PeerId};
 
 use crate::node_state::NodeState;
 use crate::node_status::NodeStatus;
@@ -46,6 +46,7 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         lost_data: false,
         lost_database: false,
         database_ahead_of_log: None,
+        latest_history_id: HistoryId::UNKNOWN,
         removed: false,
         failed_checks: BTreeMap::new(),
         peers: BTreeMap::new(),
@@ -96,6 +97,7 @@ impl NodeState {
                 last.index
             )
         }));
+        report.latest_history_id = self.history_id();
         report.removed = self.is_removed(now);
         let backup = self.snapshots.backup.map(|backup| backup.last);
         report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
