@@ -20,6 +20,7 @@ on_each_table!(
     restore_is_repeated_after_damaged_backup_or_failed_import,
     backup_of_stopped_member_has_writes_that_only_its_log_has,
     backup_of_stopped_member_has_writes_that_only_its_database_has,
+    backup_of_stopped_member_refuses_database_from_before_restore,
 );
 
 /// More than the buffers of a stream hold.
@@ -214,6 +215,25 @@ fn repeated_backup_deletes_only_its_own_remains() {
     fs::write(&other, "mine").unwrap();
     assert_contains(create().unwrap_err(), "is not empty");
     assert!(other.exists());
+}
+
+fn backup_of_stopped_member_refuses_database_from_before_restore<S: Table>() {
+    let mut cluster = Cluster::stopped("a:1");
+    cluster.start::<S, 2, ORIGINAL>(&[0]);
+    let [data_dir, monday, backup] = [0, 8, 9].map(|i| cluster.data_dir(i));
+    cluster.member(0).propose(add("in backup")).unwrap();
+    cluster.stop(&[0]);
+    back_up_stopped(std::slice::from_ref(&data_dir), &monday).unwrap();
+    cluster.start::<S, 2, ORIGINAL>(&[0]);
+    cluster.member(0).propose(add("undone")).unwrap();
+    cluster.stop(&[0]);
+
+    let mut restored = restore::<S, 2>(&monday);
+    restored.member(0).propose(add("after restore")).unwrap();
+    restored.stop(&[0]);
+    copy_dir(&data_dir.join("database"), &restored.data_dir(0).join("database"));
+    let error = back_up_stopped(&[restored.data_dir(0)], &backup).unwrap_err();
+    assert_contains(error, "database is lost or incomplete");
 }
 
 fn backup_of_stopped_member_has_writes_that_only_its_database_has<S: Table>() {

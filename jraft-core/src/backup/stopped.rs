@@ -170,17 +170,18 @@ impl StoppedDirectory {
         let base = snapshot.as_ref().map(|files| files.table().last.clone()).unwrap_or_default();
         let last = last_entry(base, &recovered, opened.is_install_pending);
 
-        let is_missing_from_log = |position: Position| match &last {
-            Ok(last) => {
-                position.id() > last.id || position.check_not_after_fork(meta.history_id).is_err()
+        let replaces_log = |position: Position| match &last {
+            Ok(last) if position.id() > last.id => true,
+            // A recovery has discarded the database's writes. Do not give up newer ones for them.
+            Ok(_) if position.check_not_after_fork(meta.history_id).is_err() => {
+                has_no_command_after(meta.history_id.fork, &recovered, &*reader)
             }
+            Ok(_) => false,
             // Until a start has recorded the loss, the operator may not know about it.
             Err(_) => meta.lost_data,
         };
-        let logged_id = last.as_ref().map_or(HistoryId::UNKNOWN, |last| last.history_id);
-        let database = self
-            .own_database(group, &meta, logged_id)
-            .filter(|database| is_missing_from_log(database.position));
+        let database =
+            self.own_database(group, &meta).filter(|database| replaces_log(database.position));
         let last = database.as_ref().map_or(last, |database| Ok(database.last_entry()))?;
         Ok(StoppedReplica {
             start_method: meta.start_method,
@@ -194,22 +195,15 @@ impl StoppedDirectory {
         })
     }
 
-    /// Opens the database of `group`, if it is readable, and of the history that `meta` or the log
-    /// records.
-    fn own_database(
-        &self,
-        group: &GroupId,
-        meta: &RaftMeta,
-        logged_id: HistoryId,
-    ) -> Option<StoppedDatabase> {
+    /// Opens the database of `group`, if it is readable, and of the history that `meta` records.
+    fn own_database(&self, group: &GroupId, meta: &RaftMeta) -> Option<StoppedDatabase> {
         if meta.start_method != Some(StartMethod::Stored) {
             return None;
         }
         let database =
             (self.open_database)(&Location::new(&self.database_dir, group.clone())).ok()?;
         let is_in_group = database.position.matches(Position::new(group, &database.last_entry()));
-        let is_in_history =
-            database.position.check_in_history([logged_id, meta.history_id]).is_ok();
+        let is_in_history = database.position.is_known_in_history(meta.history_id);
         (is_in_group && is_in_history).then_some(database)
     }
 
@@ -261,6 +255,24 @@ fn last_entry(
     let last_term = log.terms.last().map(|&(_, term)| term).unwrap_or_default();
     let id = LogId::new(log.last, last_term).max(base.id);
     Ok(ConfigurationEntry { id, ..log.conf_at(base, id.index) })
+}
+
+/// Returns whether the log has all entries after `start`, and none of them is a command.
+fn has_no_command_after(start: LogId, log: &Recovered, reader: &dyn LogReader) -> bool {
+    let mut next = start.index.next();
+    if next < log.first {
+        return false;
+    }
+    while next <= log.last {
+        let mut entries = Vec::new();
+        let is_read = reader.read(next, READ_LIMIT, &mut entries).is_ok();
+        let has_command = entries.iter().any(|entry| entry.kind == EntryType::Data);
+        match entries.last() {
+            Some(last) if is_read && !has_command => next = last.id.index.next(),
+            _ => return false,
+        }
+    }
+    true
 }
 
 fn discarding_logger() -> slog::Logger {

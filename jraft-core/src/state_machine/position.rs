@@ -79,6 +79,12 @@ impl Position {
         Err(format!("its database holds {self}, but it is in history {known_id:016x}"))
     }
 
+    /// Like [`Self::check_in_history`], but an unknown ID matches only an unknown one. Use this if
+    /// no log can confirm the entry.
+    pub(crate) const fn is_known_in_history(self, own_id: HistoryId) -> bool {
+        own_id.includes(self.history_id) || own_id.latest() == self.history_id
+    }
+
     /// Fails if this entry was lost in the recovery with which the history `history_id` began. A
     /// database that holds it may have the only copy of those writes, and must not be replaced.
     pub(crate) fn check_not_after_fork(self, history_id: HistoryId) -> Result<(), String> {
@@ -201,6 +207,18 @@ mod tests {
             assert_eq!(results, [true, true, true, false]);
         }
         assert!(is_in_history(3, [unknown, unknown]));
+    }
+
+    #[test]
+    fn unknown_id_does_not_prove_history() {
+        let matches = |own_id| {
+            [0, 1, 2, 3].map(|history_id| {
+                Position { history_id, ..Position::NONE }.is_known_in_history(own_id)
+            })
+        };
+        let recovered = HistoryId { current: 2, parent: 1, fork: LogId::NONE };
+        assert_eq!(matches(recovered), [false, true, true, false]);
+        assert_eq!(matches(HistoryId::UNKNOWN), [true, false, false, false]);
     }
 
     #[test]
