@@ -438,7 +438,7 @@ fn clusters_that_share_address_stay_apart() {
 
 #[test]
 #[ignore = "starts real processes"]
-fn recovery_needs_all_seeds_and_names_unreadable_copy() {
+fn recovery_needs_all_seeds_and_consent_to_discard_unreadable_copy() {
     let mut site = Site::new(&[""; 3]);
     site.admin("init --shards=1");
     let bank = site.connect(0);
@@ -458,7 +458,8 @@ fn recovery_needs_all_seeds_and_names_unreadable_copy() {
         String::from_utf8_lossy(&output.stderr).contains(&format!("down: {unknown}")),
         "{output:?}"
     );
-    let plan = site.admin(&format!("recover {lost} --yes"));
+    site.assert_rejected(&format!("recover {lost} --yes"), "Repair the machine first");
+    let plan = site.admin(&format!("recover {lost} --yes --discard-unreadable"));
     assert!(plan["warnings"].to_string().contains("cannot read its copy of shard 0"), "{plan}");
     assert_eq!(sum(&site.connect(2), "cash"), 0);
 }

@@ -85,7 +85,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Use this if `status` shows groups without a quorum, and `drain` otherwise. All other
     /// machines must be up. It shows what may be lost, and asks before it acts. It can be repeated.
-    /// Exits with 1 if some shards have no surviving copy.
+    /// Exits with 1 if some shards have no surviving copy, or do not serve afterwards.
     ///
     /// It is refused while any other machine still reaches a lost one. Do not use it to read the
     /// data of an old machine: `backup --from` does that without a change.
@@ -96,6 +96,9 @@ pub(crate) enum ClusterCommand {
         /// Only show what would be done
         #[arg(long, conflicts_with = "yes")]
         dry_run: bool,
+        /// Continue from an older copy of a shard, although a machine has one that it cannot read
+        #[arg(long)]
+        discard_unreadable: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -243,10 +246,13 @@ impl ClusterCommand {
             Self::Readdress { dir, mapping } => {
                 Ok(readdress_output(dir, &admin.readdress(dir, mapping).await?))
             }
-            Self::Recover { lost, dry_run, yes } => {
+            Self::Recover { lost, dry_run, discard_unreadable, yes } => {
                 let plan = admin.plan_recovery(lost).await?;
                 if *dry_run {
                     return Ok(Output::new(format_recovery(&plan), json!(plan)));
+                }
+                if !discard_unreadable {
+                    check_no_unreadable_copy(&plan)?;
                 }
                 bar.suspend(|| {
                     eprintln!("{}", format_recovery(&plan));
@@ -288,6 +294,22 @@ fn format_replacement(time: Option<Duration>) -> String {
         Some(time) => format!("an unhealthy replica is rebuilt after {time}"),
         None => "unhealthy replicas are not rebuilt automatically".to_owned(),
     }
+}
+
+/// Fails if `plan` would give up a copy that a repair may still make readable.
+fn check_no_unreadable_copy(plan: &Recovery) -> Result<(), Failure> {
+    let shards = plan.forced.iter().filter(|shard| shard.has_unreadable_copy);
+    let groups: Vec<_> = shards.map(|shard| shard.group).collect();
+    if groups.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} would continue from a copy that may be older: {}. Repair the machine first, because \
+         its copy cannot be used afterwards. If you cannot, add `--discard-unreadable`",
+        Group::describe(&groups),
+        plan.warnings.join("; ")
+    );
+    Err(Failure::invalid(message))
 }
 
 fn format_recovery(plan: &Recovery) -> String {

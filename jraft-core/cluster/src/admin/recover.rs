@@ -55,6 +55,9 @@ pub struct ForcedShard {
     pub last_index: LogIndex,
     /// Whether that copy was a voter. Any other was still being filled, or had been removed.
     pub was_voter: bool,
+    /// Whether a surviving machine cannot read a copy that may be newer. Repair that machine before
+    /// the recovery, because the shard cannot use that copy afterwards.
+    pub has_unreadable_copy: bool,
 }
 
 impl Recovery {
@@ -113,7 +116,8 @@ impl Admin {
     ///
     /// # Errors
     /// Fails like [`plan_recovery`](Self::plan_recovery), or if more would be lost than planned.
-    /// After any error, plan and recover again.
+    /// Returns [`Error::Incomplete`] if a shard does not serve within a minute, for example because
+    /// its application has halted. After any error, plan and recover again.
     pub async fn recover(&self, accepted: &Recovery) -> Result<()> {
         self.recover_boxed(accepted).await
     }
@@ -128,19 +132,17 @@ impl Admin {
                 "more would be lost than planned: recover again"
             );
 
-            // A recovery that was executed before has nothing left to do.
+            // A recovery that was executed before needs no new placement.
             let current = self.directory.current()?;
             let missing = current.groups_where(Assignment::is_missing);
             recovery.lost.retain(|machine| current.machines.contains_key(machine));
-            if recovery == (Recovery { missing, ..Recovery::default() }) {
-                return Ok(());
+            let mut version = current.version;
+            if recovery != (Recovery { missing, ..Recovery::default() }) {
+                self.start_generation(&mut placement)?;
+                version = placement.version;
+                self.install(placement).await?;
             }
-
-            self.start_generation(&mut placement)?;
-            let version = placement.version;
-            self.install(placement).await?;
-            self.wait(version, "groups have a leader", 3 * RETRY_TIME, count_groups_not_serving)
-                .await
+            self.wait(version, "groups serve", 3 * RETRY_TIME, count_groups_not_serving).await
         })
     }
 
@@ -206,10 +208,11 @@ impl Admin {
     }
 }
 
-/// Counts the groups that have a copy, but are being created or have no leader.
+/// Counts the groups that have a copy, but are being created, have no leader, or have halted.
 fn count_groups_not_serving(survey: &Survey) -> usize {
+    let serves = |group| survey.leader(group).is_some_and(|leader| leader.status.halted.is_none());
     let not_serving = survey.placement.groups().filter(|(group, assignment)| {
-        assignment.is_new() || (!assignment.is_missing() && survey.leader(*group).is_none())
+        assignment.is_new() || (!assignment.is_missing() && !serves(*group))
     });
     not_serving.count()
 }
@@ -317,20 +320,25 @@ pub(super) fn plan(survey: &Survey, lost: &[Endpoint]) -> Plan {
 
 /// Describes the replicas on `machine` that a recovery would need, but that cannot run.
 fn unreadable_copies(survey: &Survey, machine: &Endpoint) -> Option<String> {
-    let mut replicas = survey.machines[machine].as_ref().ok()?.replicas.clone();
-    replicas.retain(|group, state| {
-        let newest_log = newest_copy(survey, *group).map(|copy| copy.status.last_log);
-        // A replica that is receiving a snapshot has no database, but is behind its sender.
-        let is_newest_without_database = survey.replica(*group, machine).is_some_and(|replica| {
-            replica.lost_database && Some(replica.status.last_log) > newest_log
-        });
-        (is_newest_without_database || *state == ReplicaState::Failed)
-            && survey.leader(*group).is_none()
-    });
-    let groups = Group::describe(&replicas.into_keys().collect::<Vec<_>>());
+    let report = survey.machines[machine].as_ref().ok()?;
+    let groups = report.replicas.keys().copied();
+    let groups: Vec<_> = groups.filter(|group| is_unreadable(survey, *group, report)).collect();
+    let groups = Group::describe(&groups);
     (!groups.is_empty()).then(|| {
         format!("{machine} cannot read its copy of {groups}, which may be the newest: see its log")
     })
+}
+
+/// Returns whether `group` has no leader, and the machine of `report` cannot run a replica of it
+/// that may be the newest.
+fn is_unreadable(survey: &Survey, group: Group, report: &Report) -> bool {
+    let newest_log = newest_copy(survey, group).map(|copy| copy.status.last_log);
+    // A replica that is receiving a snapshot has no database, but is behind its sender.
+    let is_newest_without_database = survey
+        .replica(group, &report.address)
+        .is_some_and(|replica| replica.lost_database && Some(replica.status.last_log) > newest_log);
+    let has_failed = report.replicas.get(&group) == Some(&ReplicaState::Failed);
+    (is_newest_without_database || has_failed) && survey.leader(group).is_none()
 }
 
 /// Decides how a shard continues. Adds it to `recovery` if it has no quorum.
@@ -351,11 +359,13 @@ fn plan_shard(
         recovery.missing.push(group);
         return ShardPlan::default();
     };
+    let mut reports = survey.machines.values().flatten();
     recovery.forced.push(ForcedShard {
         group,
         machine: machine_of(newest),
         last_index: newest.status.last_log.index,
         was_voter: !newest.lost_data && is_in_own_configuration(survey, newest),
+        has_unreadable_copy: reports.any(|report| is_unreadable(survey, group, report)),
     });
 
     // All copies must vote, so the newest one wins even if it grows after the survey.
