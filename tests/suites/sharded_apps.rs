@@ -324,6 +324,19 @@ fn machine_refuses_data_directory_of_single_group() {
 }
 
 #[test]
+fn single_group_refuses_data_directory_of_machine() {
+    let mut site = Site::create::<Database<1>>(/* machines */ 3, /* shards */ 1);
+    site.stop(0);
+    let dir = site.dir.path().join("0");
+    let builder = jraft_core::RaftGroupService::builder("keys", address(0).as_str())
+        .runtime(&site.runtime())
+        .data_dir(&dir);
+    let error = site.world.block_on(builder.start_stored::<Database<1>>()).unwrap_err();
+    assert!(error.to_string().contains("data directory of a cluster's machine"), "{error}");
+    assert!(!dir.join("FORMAT").exists() && !dir.join("database").exists());
+}
+
+#[test]
 fn init_fails_if_first_migration_does() {
     let site = Site::new();
     let admin = site.admin();
@@ -411,6 +424,22 @@ fn call_to_halted_shard_fails_with_one_sentence() {
         let message = site.world.block_on(shard.propose(key.into())).unwrap_err().to_string();
         assert_eq!(message.matches("halted").count(), 1, "{message}");
         assert!(message.len() < 250 && !message.contains(". "), "{message}");
+    }
+}
+
+#[test]
+fn recovery_reports_halted_shard() {
+    let mut site = Site::create::<Memory<1>>(/* machines */ 3, /* shards */ 1);
+    site.world.block_on(site.local_client().shard(0).propose(HALT.into())).unwrap_err();
+    site.stop(1);
+    site.stop(2);
+    let admin = site.admin().timeout(Duration::from_secs(20));
+    let lost = [1, 2].map(|machine| address(machine).parse().unwrap());
+    // The second recovery has nothing left to change.
+    for _ in 0..2 {
+        let plan = site.world.block_on(admin.plan_recovery(&lost)).unwrap();
+        let error = site.world.block_on(admin.recover(&plan)).unwrap_err();
+        assert!(error.to_string().contains("halted in shard 0"), "{error}");
     }
 }
 

@@ -144,6 +144,14 @@ pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
 /// `FORMAT` has a temporary name until the log is durable. A directory with `FORMAT` therefore must
 /// have a log, and a log without either name is not the remains of an interrupted call.
 fn create(Engine { disk, path, options, logger, .. }: &Engine) -> Result<(), StorageError> {
+    if disk.exists(&path.join(MACHINE_MARKER)).context("stat", path)? {
+        return Err(StorageError::Other(format!(
+            "{} is the data directory of a cluster's machine, whose data a single group cannot \
+             use: start the machine's program, or choose an empty directory",
+            path.display()
+        )));
+    }
+
     let format = path.join(FORMAT);
     let temporary = path.join(INCOMPLETE_FORMAT);
     let file = if disk.exists(&temporary).context("stat", &temporary)? {
@@ -188,4 +196,6 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const INCOMPLETE_FORMAT: &str = "FORMAT.new";
+/// Exists in the directory of a machine of `jraft-cluster`, which has its log in a subdirectory.
+const MACHINE_MARKER: &str = "machine.json";
 const FORMAT_PREFIX: &str = "jraft data directory, format 3, number ";
