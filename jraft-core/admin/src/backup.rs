@@ -69,7 +69,7 @@ impl Admin {
         let Some(data_dir) = args.from.first() else {
             if self.selects_shards().await? {
                 if self.group.is_some() {
-                    return Err(invalid(
+                    return Err(Failure::invalid(
                         "one shard cannot be restored alone: omit `--group` to save the whole cluster",
                     ));
                 }
@@ -110,7 +110,7 @@ impl Admin {
         let name = self.choose_group(&inventory.groups.keys().collect::<Vec<_>>())?;
         let view = inventory.groups[&name].view();
         if view.is_sofajraft() {
-            return Err(invalid(
+            return Err(Failure::invalid(
                 "SOFAJRaft cannot stream a backup: run `snapshot`, and copy its directory",
             ));
         }
@@ -156,12 +156,13 @@ impl Admin {
     fn choose_group(&self, groups: &[&GroupId]) -> Result<GroupId, Failure> {
         match (&self.group, groups) {
             (Some(group), _) if groups.contains(&group) => Ok(group.clone()),
-            (Some(group), _) => Err(invalid(format!("there is no group {group}"))),
+            (Some(group), _) => Err(Failure::invalid(format!("there is no group {group}"))),
             (None, [group]) => Ok((*group).clone()),
-            (None, []) => Err(invalid("there is no group")),
-            (None, _) => {
-                Err(invalid(format!("choose one group with `--group`: {}", list_names(groups))))
-            }
+            (None, []) => Err(Failure::invalid("there is no group")),
+            (None, _) => Err(Failure::invalid(format!(
+                "choose one group with `--group`: {}",
+                list_names(groups)
+            ))),
         }
     }
 }
@@ -173,8 +174,4 @@ fn group_output(action: &str, table: &SnapshotTable) -> Output {
     let bytes = table.bytes();
     let text = format!("{action} {name} up to entry {index} ({})", HumanBytes(bytes));
     Output::new(text, json!({ "group": table.group, "index": index, "bytes": bytes }))
-}
-
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::rejected(Status::new(RaftError::EINVAL, message.into()))
 }

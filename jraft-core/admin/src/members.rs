@@ -135,9 +135,12 @@ impl Members<'_> {
             if !members.contains(new) {
                 return Err(Failure::invalid(format!("{old} is not a voter of {group}")));
             }
-            // This is a retry, or `old` is misspelled.
+            // This is a retry, or `old` is misspelled, or the arguments are swapped.
             self.check_change_committed().await?;
-            let note = format!("Nothing was changed: {old} is not a voter, and {new} already is. ");
+            let note = format!(
+                "Nothing was changed: {old} is not a voter, and {new} already is. To remove {new}, \
+                 name it first. "
+            );
             let mut output = Output::voters_after_change(members.peers());
             output.hint.get_or_insert_default().insert_str(0, &note);
             return Ok(output);

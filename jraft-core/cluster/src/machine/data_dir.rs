@@ -92,9 +92,10 @@ impl DataDir {
         ensure!(
             owner == *address,
             InvalidInput,
-            "{path} belongs to the machine {owner}, but this is {address}. If the addresses of \
-             the cluster have changed, stop all its machines, and run `jraft-admin cluster \
-             readdress` on each data directory: see its `--help`"
+            "{path} belongs to the machine {owner}, but this is {address}. If the directory or the \
+             address is a mistake, correct it. If the addresses of the cluster have changed, stop \
+             all its machines, and run `jraft-admin cluster readdress` on each data directory: see \
+             its `--help`"
         );
         if let Some(membership) = &membership {
             membership.placement.validate().map_err(Error::storage)?;

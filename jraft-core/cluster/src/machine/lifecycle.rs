@@ -133,7 +133,13 @@ async fn join(host: &Host) -> Result<Membership> {
         if let Err(error) = result
             && attempts % ATTEMPTS_PER_LOG_LINE == FIRST_LOGGED_ATTEMPT
         {
-            warn!(host.env.log, "waiting to join a cluster, or for `cluster init`: {error}");
+            let has_seeds = host.directory.seeds.iter().any(|seed| *seed != host.me);
+            let advice =
+                if has_seeds { "" } else { ". To join a cluster, give this machine seeds" };
+            warn!(
+                host.env.log,
+                "waiting to join a cluster, or for `cluster init`: {error}{advice}"
+            );
         }
         host.env.sleep(INTERVAL).await;
     }

@@ -40,7 +40,8 @@ impl FsmWorker {
         }
         let mut description = &snapshot.read(OMITTED_FILE)?[..];
         let expected = (description.try_get_u64()?, description.try_get_u32()?);
-        let message = "its restore was interrupted: start again with `recover_from`";
+        let message = "its restore was interrupted: start again with `recover_from`. To restore \
+                       another backup, use an empty data directory";
         let file = export.ok_or_else(|| io::Error::other(message))?.await?;
         let file = VerifiedFile { file, checksum: FileChecksum::default(), expected };
         self.import(snapshot.members(), &mut BufReader::with_capacity(BUFFER_BYTES, file))
