@@ -85,7 +85,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Use this if `status` shows groups without a quorum, and `drain` otherwise. All other
     /// machines must be up. It shows what may be lost, and asks before it acts. It can be repeated.
-    /// Exits with 1 if some shards have no surviving copy, or do not serve afterwards.
+    /// Exits with 1 if some shards have no surviving copy, and with 3 if others do not serve yet.
     ///
     /// It is refused while any other machine still reaches a lost one. Do not use it to read the
     /// data of an old machine: `backup --from` does that without a change.
