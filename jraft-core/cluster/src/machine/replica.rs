@@ -40,7 +40,13 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
         let name = placement.group_name(group);
         let origin = host.own_origin(&placement, group);
         let mode = Mode::of(&placement, group);
-        let is_gone = match start(host, group, &name, origin, mode, start_shard).await {
+        let mut started = start(host, group, &name, origin, mode, start_shard).await;
+        if started.is_err() && origin.is_some() {
+            // A node refuses a backup while it has other data. `run_once` deletes an abandoned log.
+            let abandoned = start_if_abandoned(host, group, &name, mode, start_shard).await;
+            started = abandoned.map_or(started, Ok);
+        }
+        let is_gone = match started {
             Ok(service) => run_once(host, group, service, origin, mode).await?,
             Err(error) => {
                 host.record(group, "start its replica", Err(error));
@@ -130,6 +136,26 @@ fn is_abandoned(placement: &Placement, group: Group, node: &Node) -> bool {
         !assignment.is_missing() && LogId::NONE < last_log && last_log <= assignment.abandoned_log
     });
     is_replaced && node.report().lost_database
+}
+
+/// Starts the stored replica of `group` without its origin, and returns it if it [`is_abandoned`].
+async fn start_if_abandoned(
+    host: &Arc<Host>,
+    group: Group,
+    name: &GroupId,
+    mode: Mode,
+    start_shard: &StartShard,
+) -> Option<Service> {
+    let placement = host.placement().ok()?;
+    if placement.assignment(group)?.abandoned_log == LogId::NONE {
+        return None;
+    }
+    let stored = host.runtime.stored_groups(host.data.raft()).await.ok()?;
+    if !stored.contains(name) {
+        return None;
+    }
+    let service = start(host, group, name, /* origin */ None, mode, start_shard).await.ok()?;
+    is_abandoned(&placement, group, &service.node).then_some(service)
 }
 
 /// Returns whether a replica has only entries from before the last two recoveries, all of which the
