@@ -41,8 +41,9 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
         let origin = host.own_origin(&placement, group);
         let mode = Mode::of(&placement, group);
         let mut started = start(host, group, &name, origin, mode, start_shard).await;
-        if started.is_err() && origin.is_some() {
-            // A node refuses a backup while it has other data. `run_once` deletes an abandoned log.
+        if started.is_err() && origin.and_then(Origin::backup_id).is_some() {
+            // A node refuses a backup while it has other data. Only a node that runs can tell
+            // whether that is an abandoned log, which `run_once` then deletes.
             let abandoned = start_if_abandoned(host, group, &name, mode, start_shard).await;
             started = abandoned.map_or(started, Ok);
         }
@@ -120,11 +121,11 @@ async fn delete(
 
 /// Deletes this machine's upload of the backup from which `origin` bootstraps a shard, if any.
 pub(super) async fn delete_upload(host: &Host, group: Group, origin: Option<&Origin>) {
-    if let Some(Origin::Bootstrap { source: Source::Backup(backup_id), .. }) = origin
+    if let Some(backup_id) = origin.and_then(Origin::backup_id)
         && let Group::Shard(shard) = group
     {
         // If this fails, the upload is deleted at the end of the restore.
-        drop(host.data.upload(*backup_id, shard).remove().await);
+        drop(host.data.upload(backup_id, shard).remove().await);
     }
 }
 
@@ -187,20 +188,16 @@ async fn start(
         .listen(host.listen.to_string())
         .data_dir(host.data.raft())
         .options(host.options.clone());
-    let mut backup_id = None;
-    if let Some(Origin::Bootstrap {
-        source: source @ (Source::Empty | Source::Backup(_)), ..
-    }) = origin
-    {
+    if let Some(Origin::Bootstrap { source: Source::Empty | Source::Backup(_), .. }) = origin {
         builder = builder.initial_conf(host.me.to_string());
-        if let (Source::Backup(id), Group::Shard(shard)) = (source, group) {
-            builder = builder.recover_from(host.data.upload(*id, shard).path);
-            backup_id = Some(*id);
-        }
     }
     match group {
         Group::Placement => services::start_placement(host, builder).await,
         Group::Shard(shard) => {
+            let backup_id = origin.and_then(Origin::backup_id);
+            if let Some(backup_id) = backup_id {
+                builder = builder.recover_from(host.data.upload(backup_id, shard).path);
+            }
             let builder = builder.version_limit(version_limit(host));
             let start = |builder| start_shard(builder, shard, mode);
             start_with_import(host, shard, name, backup_id, builder, start).await

@@ -269,6 +269,16 @@ pub(crate) enum Origin {
     Forced { voters: BTreeSet<Endpoint>, history: u64 },
 }
 
+impl Origin {
+    /// Returns the ID of the backup from which the group is bootstrapped, if there is one.
+    pub(crate) const fn backup_id(&self) -> Option<u64> {
+        match self {
+            Self::Bootstrap { source: Source::Backup(backup_id), .. } => Some(*backup_id),
+            _ => None,
+        }
+    }
+}
+
 /// The first state of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Source {
