@@ -19,7 +19,7 @@ use jraft_spi::snapshot::{
 use jraft_spi::storage::{
     LogEngine, LogReader, OpenedLog, RaftMeta, ReadLimit, Recovered, StorageError,
 };
-use jraft_spi::{ConfigurationEntry, EntryType, GroupId, HistoryId, LogId};
+use jraft_spi::{ConfigurationEntry, EntryType, GroupId, HistoryId, LogEntry, LogId, LogIndex};
 
 use super::{BackupError, Counted, OnBytes, Part, Target};
 use crate::app::{Store, last_entry_without_members, parse_header};
@@ -259,20 +259,29 @@ fn last_entry(
 
 /// Returns whether the log has all entries after `start`, and none of them is a command.
 fn has_no_command_after(start: LogId, log: &Recovered, reader: &dyn LogReader) -> bool {
-    let mut next = start.index.next();
-    if next < log.first {
-        return false;
-    }
-    while next <= log.last {
-        let mut entries = Vec::new();
-        let is_read = reader.read(next, READ_LIMIT, &mut entries).is_ok();
-        let has_command = entries.iter().any(|entry| entry.kind == EntryType::Data);
-        match entries.last() {
-            Some(last) if is_read && !has_command => next = last.id.index.next(),
-            _ => return false,
-        }
-    }
-    true
+    let first = start.index.next();
+    let has_no_command = |batch: io::Result<Vec<_>>| batch.is_ok_and(|batch| batch.is_empty());
+    log.first <= first && read_commands(reader, first, log.last).all(has_no_command)
+}
+
+/// Reads the log from `first` through `last` in batches, and yields the commands of each batch.
+/// The caller must stop at the first error.
+fn read_commands(
+    reader: &dyn LogReader,
+    first: LogIndex,
+    last: LogIndex,
+) -> impl Iterator<Item = io::Result<Vec<LogEntry>>> {
+    let mut next = first;
+    std::iter::from_fn(move || {
+        (next <= last).then(|| {
+            let mut entries = Vec::new();
+            reader.read(next, READ_LIMIT, &mut entries).map_err(io::Error::other)?;
+            let missing = || io::Error::other(format!("the log lacks entry {next}"));
+            next = entries.last().ok_or_else(missing)?.id.index.next();
+            entries.retain(|entry| entry.kind == EntryType::Data);
+            Ok(entries)
+        })
+    })
 }
 
 fn discarding_logger() -> slog::Logger {
@@ -339,14 +348,8 @@ impl StoppedReplica {
         if is_started {
             self.start_log_file(writer)?;
         }
-        let mut next = self.base().index.next();
-        while next <= self.last.id.index {
-            let mut entries = Vec::new();
-            self.log.read(next, READ_LIMIT, &mut entries).map_err(io::Error::other)?;
-            let missing = || io::Error::other(format!("the log lacks entry {next}"));
-            next = entries.last().ok_or_else(missing)?.id.index.next();
-
-            entries.retain(|entry| entry.kind == EntryType::Data);
+        for entries in read_commands(&*self.log, self.base().index.next(), self.last.id.index) {
+            let entries = entries?;
             if !entries.is_empty() && !std::mem::replace(&mut is_started, true) {
                 self.start_log_file(writer)?;
             }
