@@ -73,15 +73,15 @@ impl Position {
         let Some(known_id) = own_ids.iter().map(|id| id.latest()).find(|id| *id != 0) else {
             return Ok(());
         };
-        if self.history_id == 0 || own_ids.iter().any(|id| id.includes(self.history_id)) {
+        if self.history_id == 0 || own_ids.iter().any(|id| self.is_known_in_history(*id)) {
             return Ok(());
         }
         Err(format!("its database holds {self}, but it is in history {known_id:016x}"))
     }
 
-    /// Like [`Self::check_in_history`], but an unknown ID matches only an unknown one. Use this if
-    /// no log can confirm the entry.
-    pub(crate) const fn is_known_in_history(self, own_id: HistoryId) -> bool {
+    /// Returns whether this entry belongs to the history `own_id` or to its parent. An unknown ID
+    /// matches only an unknown one, so the result can be trusted if no log confirms the entry.
+    pub(crate) fn is_known_in_history(self, own_id: HistoryId) -> bool {
         own_id.includes(self.history_id) || own_id.latest() == self.history_id
     }
 

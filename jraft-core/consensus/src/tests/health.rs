@@ -13,7 +13,7 @@ use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
 
 impl Group {
-    fn report(&self, i: usize) -> NodeReport {
+    pub(super) fn report(&self, i: usize) -> NodeReport {
         let mut report = new_report(NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap()));
         self.state(i).add_to_report(self.now, self.members[i].applied, &mut report);
         report

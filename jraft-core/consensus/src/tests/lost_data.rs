@@ -235,6 +235,27 @@ fn adopts_history_id_of_recovery_after_losing_entries() {
 }
 
 #[test]
+fn reports_history_id_of_recovery_that_its_log_has_lost() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    group.commit_one(0);
+    let kept = group.disk(0).durable.log.len();
+    let original = group.state(0).history_id();
+    [1, 2].into_iter().for_each(|i| group.crash(i));
+    group.restart(0);
+    group.act(0, |state, step| state.on_reset_peers("a:1".parse().unwrap(), step)).unwrap();
+    group.advance_ms(3000);
+    group.fire(0, TimerKind::Election);
+    group.settle();
+    group.commit_one(0);
+    let recovered = group.state(0).history_id();
+    assert!(recovered.conflicts_with(original), "the history must have forked");
+
+    group.restart_after_loss(0, kept, /* forgets_term */ false);
+    assert_eq!(group.state(0).log.last_conf().history_id, original);
+    assert_eq!(group.report(0).latest_history_id, recovered);
+}
+
+#[test]
 fn learner_is_repaired_and_votes_after_promotion() {
     let mut group =
         Group::with_initial_members(4, &[0, 1, 2]).with_assigned_directory_ids_and_leader();
