@@ -235,6 +235,9 @@ pub mod storage {
     #[doc(inline)]
     pub use jraft_spi::{EntryType, LogEntry};
     #[cfg(feature = "wal")]
+    #[doc(hidden)]
+    pub use jraft_storage::MACHINE_FILE;
+    #[cfg(feature = "wal")]
     #[doc(inline)]
     pub use jraft_storage::{Disk, DiskFile, DiskLock};
 }

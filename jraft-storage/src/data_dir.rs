@@ -14,6 +14,11 @@ use crate::snapshot::FileSnapshotStorage;
 use crate::wal::{Wal, WalOptions};
 use open::{Engine, OpenDir};
 
+/// The file that identifies the data directory of a machine of `jraft-cluster`.
+///
+/// Such a directory has its log in a subdirectory, so a [`DataDirEngine`] refuses to use it.
+pub const MACHINE_FILE: &str = "machine.json";
+
 /// A [`LogEngine`] that stores the entries and the Raft metadata of any number of groups in one
 /// write-ahead log, so that one fsync serves all of them.
 ///

@@ -54,6 +54,8 @@ mod wal;
 #[cfg(test)]
 mod testing;
 
+#[doc(hidden)]
+pub use data_dir::MACHINE_FILE;
 pub use data_dir::{DataDir, DataDirEngine};
 pub use database_dir::DatabaseDir;
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};

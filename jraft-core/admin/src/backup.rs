@@ -6,6 +6,7 @@ use indicatif::{HumanBytes, ProgressBar};
 use jraft_core::admin::health::NodeReportExt;
 use jraft_core::backup::{self, BackupError, Part, StoppedDirectory, Target};
 use jraft_core::snapshot::SnapshotTable;
+use jraft_core::storage::MACHINE_FILE;
 use jraft_core::{GroupId, RaftError, Status};
 use jraft_db::open_stopped;
 use serde_json::json;
@@ -78,7 +79,7 @@ impl Admin {
             return self.download_group(&args.dir, bar).await;
         };
 
-        let output = if self.group.is_none() && data_dir.join("machine.json").exists() {
+        let output = if self.group.is_none() && data_dir.join(MACHINE_FILE).exists() {
             backup_output(
                 "saved",
                 cluster.backup_stopped(&args.from, &args.dir, open_stopped).await?,

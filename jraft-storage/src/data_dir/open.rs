@@ -13,6 +13,7 @@ use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use parking_lot::Mutex;
 use slog::Logger;
 
+use super::MACHINE_FILE;
 use crate::database_dir::DatabaseDir;
 use crate::disk::{
     Context, Disk, DiskLock, check_exists, create_dir_durable, read_small_file, removed_error,
@@ -144,7 +145,7 @@ pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
 /// `FORMAT` has a temporary name until the log is durable. A directory with `FORMAT` therefore must
 /// have a log, and a log without either name is not the remains of an interrupted call.
 fn create(Engine { disk, path, options, logger, .. }: &Engine) -> Result<(), StorageError> {
-    if disk.exists(&path.join(MACHINE_MARKER)).context("stat", path)? {
+    if disk.exists(&path.join(MACHINE_FILE)).context("stat", path)? {
         return Err(StorageError::Other(format!(
             "{} is the data directory of a cluster's machine, whose data a single group cannot \
              use: start the machine's program, or choose an empty directory",
@@ -196,6 +197,4 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const INCOMPLETE_FORMAT: &str = "FORMAT.new";
-/// Exists in the directory of a machine of `jraft-cluster`, which has its log in a subdirectory.
-const MACHINE_MARKER: &str = "machine.json";
 const FORMAT_PREFIX: &str = "jraft data directory, format 3, number ";

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use jraft_core::backup::{OpenDatabase, StoppedDirectory};
 use jraft_core::members::Endpoint;
-use jraft_core::storage::{Disk, DiskLock};
+use jraft_core::storage::{Disk, DiskLock, MACHINE_FILE};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -22,13 +22,12 @@ use crate::files::DiskPath;
 use crate::placement::{AddressMapping, Placement};
 use crate::sync::random_id;
 
-const FILE: &str = "machine.json";
 const FORMAT: u32 = 1;
 const LOST_MARKER: &str = "LOST";
 /// Exists in the data directory of groups that run without a cluster.
 const GROUP_DIRECTORY_MARKER: &str = "FORMAT";
 
-/// The content of [`FILE`].
+/// The content of [`MACHINE_FILE`].
 #[derive(Clone, Serialize, Deserialize)]
 struct Stored {
     format: u32,
@@ -67,7 +66,7 @@ impl DataDir {
             return Err(Error::Lost);
         }
 
-        let file = root.join(FILE);
+        let file = root.join(MACHINE_FILE);
         let id = random_id(&root.runtime.env(), "data directory");
         let dir = Self { root, address: address.clone(), id, lock };
         if !file.exists().await? {
@@ -111,7 +110,7 @@ impl DataDir {
             directory_id: self.id,
             membership,
         };
-        self.root.join(FILE).write_json(stored).await
+        self.root.join(MACHINE_FILE).write_json(stored).await
     }
 
     /// Keeps the machine from starting again, even if it cannot reach any other.
@@ -171,12 +170,12 @@ pub(crate) async fn readdress_directory(
     root: DiskPath,
     mapping: AddressMapping,
 ) -> Result<Endpoint> {
-    let file = root.join(FILE);
+    let file = root.join(MACHINE_FILE);
     let path = root.path.display();
     ensure!(
         file.exists().await?,
         InvalidInput,
-        "{path} is not the data directory of a machine: it has no {FILE}"
+        "{path} is not the data directory of a machine: it has no {MACHINE_FILE}"
     );
     let Stored { address, .. } = file.read_json().await?;
     let (mut dir, membership) = DataDir::open(root.clone(), &address).await?;
@@ -200,7 +199,7 @@ pub(crate) async fn open_stopped(
     root: DiskPath,
     open_database: OpenDatabase,
 ) -> Result<(Arc<Placement>, StoppedDirectory)> {
-    let Stored { membership, .. } = root.join(FILE).read_json().await?;
+    let Stored { membership, .. } = root.join(MACHINE_FILE).read_json().await?;
     let not_joined = || format!("the machine of {} has not joined a cluster", root.path.display());
     let placement = membership.ok_or_else(|| Error::InvalidInput(not_joined().into()))?.placement;
     placement.validate().map_err(Error::storage)?;
