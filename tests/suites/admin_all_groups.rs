@@ -62,6 +62,12 @@ fn wait_until_healthy(world: &World, seed: &str) {
     world.until("all groups are healthy", is_healthy);
 }
 
+/// Returns whether all groups lack a leader. A group is reported as unavailable before that: its
+/// leader steps down only an election timeout after it has lost its quorum.
+fn has_no_leaders(seed: &str) -> bool {
+    admin(&format!("{seed} status")).1.contains("6 groups (such as g1): no leader")
+}
+
 /// Rebalances until each of three processes leads two groups. One pass skips the members that are
 /// not ready at that moment.
 fn rebalance(world: &World, seed: &str) {
@@ -173,8 +179,8 @@ fn recovers_all_groups_from_two_lost_disks() {
     let (addresses, [first, second, third]) = start_three(&world);
     let ([a, b, c], peers) = (&addresses, addresses.join(","));
     [second, third].into_iter().for_each(Process::stop);
+    world.until("no group has a leader", || has_no_leaders(a));
     let status = format!("{a} status");
-    world.until("no group has a leader", || admin(&status).1.contains("6 unavailable"));
     let reset = format!("{a} --all reset-peers {peers} --yes");
     let wiped = [b, c].map(|me| Process::start(&world, me, &peers, &GROUPS));
     assert_prints(&status, 1, &format!("6 groups (such as g1): {b} has no data"));
@@ -192,11 +198,10 @@ fn forces_configuration_of_all_groups_only_after_quorum_loss() {
     let reset = format!("{a} --all reset-peers {a}");
     assert_prints(&format!("{reset} --yes"), 1, "is a running voter of g1");
     [second, third].into_iter().for_each(Process::stop);
-    let has_no_leaders = || admin(&format!("{a} status")).1.contains("6 unavailable");
-    world.until("no group has a leader", has_no_leaders);
+    world.until("no group has a leader", || has_no_leaders(&a));
     assert_prints(&format!("{a} snapshot {a}"), 1, "may lack acknowledged writes");
     assert_prints(&reset, 1, "not confirmed");
-    assert!(has_no_leaders());
+    assert!(has_no_leaders(&a));
     assert_prints(&format!("{reset} --yes"), 0, "forced the configuration of 6 groups");
     wait_until_healthy(&world, &a);
     assert_prints(&reset, 0, "nothing changed");
