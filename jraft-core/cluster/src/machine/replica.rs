@@ -42,8 +42,8 @@ pub(super) async fn run(host: &Arc<Host>, group: Group, start_shard: &StartShard
         let mode = Mode::of(&placement, group);
         let mut started = start(host, group, &name, origin, mode, start_shard).await;
         if started.is_err() && origin.and_then(Origin::backup_id).is_some() {
-            // A node refuses a backup while it has other data. Only a node that runs can tell
-            // whether that is an abandoned log, which `run_once` then deletes.
+            // A restore fails if the replica already has unrelated data. Detecting an abandoned log
+            // requires a running node, so start one without the backup. `run_once` deletes the log.
             let abandoned = start_if_abandoned(host, group, &name, mode, start_shard).await;
             started = abandoned.map_or(started, Ok);
         }
