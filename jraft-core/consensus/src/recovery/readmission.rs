@@ -14,10 +14,11 @@
 //! have the same effect again (see `Sender::min_snapshot_index_for`).
 //!
 //! Once the voter has caught up, a joint configuration readmits it: the old voter set omits the
-//! voter, and the new set contains it with its new incarnation. Committing that entry requires a
-//! majority of the other *n - 1* voters. Such a majority and any majority of all *n* voters have at
-//! least one voter in common that kept its data. It therefore does not matter what the old
-//! incarnation acknowledged or voted for, or whether its directory reappears.
+//! voter, and the new set contains it with its new incarnation. Committing that entry, or any
+//! earlier one that is still uncommitted, requires a majority of the other *n - 1* voters. Such a
+//! majority and any majority of all *n* voters have at least one voter in common that kept its
+//! data. It therefore does not matter what the old incarnation acknowledged or voted for, or
+//! whether its directory reappears.
 //!
 //! # Backoff
 //!
@@ -149,6 +150,7 @@ impl NodeState {
             leadership.awaiting_readmission.push(peer.clone());
         }
         leadership.last_exclusion_at = step.now;
+        leadership.ballot_box.forget(peer);
         let version = leadership.next_replicator_version();
         let replicator = leadership.replicators.get_mut(peer).expect("a voter has a replicator");
         replicator.reset_after_data_loss(incarnation, version, self.log.last().index, step.now);

@@ -1,20 +1,11 @@
 //! Computes the commit index: the highest index that a quorum has persisted.
 //!
-//! SOFAJRaft's `BallotBox` keeps one ballot per entry. This implementation keeps one range of
-//! entries per configuration, and the match index of each peer. The two are equivalent, because
-//! acknowledging an entry also acknowledges all earlier ones.
-
-use std::collections::VecDeque;
-use std::sync::Arc;
+//! Every uncommitted entry needs a quorum of the leader's *latest* configuration (Raft thesis 4.1).
+//! SOFAJRaft's `BallotBox` instead keeps one ballot per entry, with the configuration at that
+//! entry. That is unsafe here: a [readmitted](crate::recovery) voter would count for entries whose
+//! configuration names its previous incarnation, which can still elect a leader without them.
 
 use jraft_spi::{Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap};
-
-/// Uncommitted entries that share a configuration.
-#[derive(Debug)]
-struct PendingRange {
-    last: LogIndex,
-    conf: Arc<ConfigurationEntry>,
-}
 
 /// Counts the acknowledgements that a leader receives in its term.
 #[derive(Debug)]
@@ -25,7 +16,6 @@ pub(crate) struct BallotBox {
     pending_index: LogIndex,
     /// The last result of [`Self::commit_at`], or zero.
     committed: LogIndex,
-    ranges: VecDeque<PendingRange>,
     match_indexes: PeerMap<LogIndex>,
 }
 
@@ -33,7 +23,7 @@ impl BallotBox {
     /// Creates a ballot box for the entries starting at `pending_index`.
     pub(crate) const fn new(pending_index: LogIndex) -> Self {
         let committed = LogIndex::ZERO;
-        Self { pending_index, committed, ranges: VecDeque::new(), match_indexes: PeerMap::new() }
+        Self { pending_index, committed, match_indexes: PeerMap::new() }
     }
 
     /// Returns the last entry of this term that a quorum has persisted, or zero.
@@ -41,51 +31,36 @@ impl BallotBox {
         self.committed
     }
 
-    fn last_index(&self) -> LogIndex {
-        self.ranges.back().map_or_else(|| self.pending_index.prev(), |range| range.last)
-    }
-
-    /// Adds the entries up to `last`, which need a quorum of `conf`.
-    pub(crate) fn append_pending(&mut self, last: LogIndex, conf: &Arc<ConfigurationEntry>) {
-        assert!(last > self.last_index(), "pending entries must be added in index order");
-        match self.ranges.back_mut() {
-            Some(range) if Arc::ptr_eq(&range.conf, conf) => range.last = last,
-            _ => self.ranges.push_back(PendingRange { last, conf: Arc::clone(conf) }),
-        }
-    }
-
     /// Records that `peer` has persisted the log up to `last`. Returns the commit index if it
-    /// advanced. The name is from SOFAJRaft's `BallotBox#commitAt`.
-    pub(crate) fn commit_at(&mut self, last: LogIndex, peer: &PeerId) -> Option<LogIndex> {
-        assert!(last <= self.last_index(), "an acknowledged entry must be in the leader's log");
+    /// advanced. `conf` is the latest configuration. The name is from SOFAJRaft's
+    /// `BallotBox#commitAt`.
+    pub(crate) fn commit_at(
+        &mut self,
+        last: LogIndex,
+        peer: &PeerId,
+        conf: &ConfigurationEntry,
+    ) -> Option<LogIndex> {
         match self.match_indexes.get_mut(peer) {
             Some(match_index) if *match_index >= last => return None,
             Some(match_index) => *match_index = last,
             None => self.match_indexes.insert(peer.clone(), last),
         }
-        if last < self.pending_index { None } else { self.advance() }
+        if last < self.pending_index {
+            return None;
+        }
+
+        let quorum_index = self.quorum_index(conf);
+        if quorum_index < self.pending_index {
+            return None;
+        }
+        self.committed = quorum_index;
+        self.pending_index = quorum_index.next();
+        Some(quorum_index)
     }
 
-    /// Commits all entries up to the highest one that a quorum has persisted. Each entry needs a
-    /// quorum of the configuration of its range.
-    fn advance(&mut self) -> Option<LogIndex> {
-        let mut first = self.pending_index;
-        let mut commit_index = None;
-        for range in &self.ranges {
-            let quorum_index = self.quorum_index(&range.conf).min(range.last);
-            if quorum_index >= first {
-                commit_index = Some(quorum_index);
-            }
-            first = range.last.next();
-        }
-
-        let committed = commit_index?;
-        self.committed = committed;
-        self.pending_index = committed.next();
-        while self.ranges.front().is_some_and(|range| range.last <= committed) {
-            self.ranges.pop_front();
-        }
-        Some(committed)
+    /// Discards the acknowledgements of `peer`, because another incarnation has sent them.
+    pub(crate) fn forget(&mut self, peer: &PeerId) {
+        self.match_indexes.retain(|other, _| other != peer);
     }
 
     /// Returns the highest index persisted by a quorum, which in a joint configuration is a

@@ -81,19 +81,11 @@ impl NodeState {
         }
     }
 
-    /// Appends new entries to the leader's log and registers them with the ballot box.
+    /// Appends new entries to the leader's log.
     pub(crate) fn append_as_leader(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
-        // The ballot box counts all of these entries with the same configuration.
-        debug_assert!(
-            entries.len() == 1 || entries.iter().all(|entry| entry.conf.is_none()),
-            "a configuration entry must be appended alone"
-        );
-        let slice = EntrySlice::new(EntryBatch::new(entries));
-        let last = slice.last();
-        self.log.append(slice);
+        assert!(self.leadership.is_some(), "only a leader may create entries");
+        self.log.append(EntrySlice::new(EntryBatch::new(entries)));
         self.activate_latest_conf(step);
-        let leadership = self.leadership.required_mut();
-        leadership.ballot_box.append_pending(last, &self.conf);
     }
 
     /// Appends an entry without a command, because the leader needs its log to advance.

@@ -359,11 +359,12 @@ impl NodeState {
     /// Records that `peer` has persisted the log up to `last`, and commits what has reached a
     /// quorum.
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
+        assert!(last <= self.log.last().index, "an acknowledged entry must be in the leader's log");
         let leadership = self.leadership.required_mut();
         if last > self.log.durable() && self.conf.contains(peer) {
             self.health.disk.record_lag(step.now);
         }
-        let new_quorum_index = leadership.ballot_box.commit_at(last, peer);
+        let new_quorum_index = leadership.ballot_box.commit_at(last, peer, &self.conf);
         if new_quorum_index.is_some_and(|index| index > self.log.durable()) {
             self.health.disk.record_commit_without_own_disk(step.now);
         }

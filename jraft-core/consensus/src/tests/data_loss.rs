@@ -616,3 +616,29 @@ fn original_directory_that_returns_forms_quorum_while_another_voter_is_down() {
     group.settle();
     assert_eq!(group.outcome(task), "committed");
 }
+
+/// Like `vote_from_old_incarnation_does_not_lose_committed_entries`, but the entry is older than
+/// the readmission.
+#[test]
+fn readmitted_member_does_not_commit_older_entry() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    group.run_heartbeat_rounds(0, 12, 100);
+    let original = Disk::from_image(group.disk(1).durable.clone());
+    group.wipe(1);
+    group.advance_ms(100);
+    group.fire(0, TimerKind::Heartbeat);
+    group.settle();
+    group.cut_links.extend([(0, 2), (2, 0)]);
+    let task = group.propose(0, 1);
+    group.settle();
+    group.run_heartbeat_rounds(0, 8, 50);
+    assert!(!group.state(0).conf().is_stable(), "the readmission must have started");
+    assert_eq!(group.outcome(task), "pending", "the commit must need node 2");
+    group.isolate(0);
+    restart_with_original_directory(&mut group, 1, original);
+    group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    group.settle();
+    assert_eq!(group.state(2).role(), Role::Leader);
+    group.heal();
+    group.settle();
+}
