@@ -47,7 +47,7 @@ scripts! {
     fn dead_peer_does_not_delay_commits() {}
     fn dead_peers_do_not_delay_election() {}
     fn duplicate_append_waits_for_fsync() {}
-    fn duplicate_vote_waits_for_fsync() {}
+    fn duplicate_vote_is_rejected() {}
     fn figure_8() {}
     fn follower_in_error_state() {}
     fn isolated_candidate_stops_campaigning() {}

@@ -28,7 +28,7 @@
 //! 4. A candidate with the votes of a quorum becomes the leader.
 //!
 //! A vote must be persisted before it is sent. Likewise, a candidate counts its own vote only after
-//! persisting it (tests `votes::repeated_vote_request_is_granted_once_vote_is_persisted` and
+//! persisting it (tests `votes::vote_is_granted_once_it_is_persisted` and
 //! `elections::own_vote_counts_only_when_durable`).
 //!
 //! A node that granted a pre-vote rejects the pre-votes of other candidates for a tenth of an

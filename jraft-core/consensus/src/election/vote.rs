@@ -191,29 +191,27 @@ impl NodeState {
             self.step_down(request.term, reason, step);
         }
 
-        // Check the log even if this node has already voted for this candidate: SOFAJRaft 1.3.14
-        // can request a vote twice in one term, the second time with a shorter log.
         if let Some(rejection) = self.check_candidate_log(request, step.now) {
             self.reject_vote(request, rejection, reply, step);
             return;
         }
-
-        if self.voted_for.is_none() {
-            let candidate = request.server.clone();
-            // Stepping down within the same term ends any campaign of this node.
-            self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
-            self.set_term_and_vote(self.term, Some(candidate.clone()));
-            self.election.pre_vote_grant.grant(&candidate, step.now);
-            // An election has begun, even if the term has not changed.
-            self.election.early_campaign_term = None;
-            step.record(LogEvent::VoteGranted { candidate, term: self.term });
-        }
-        if self.voted_for.as_ref() != Some(&request.server) {
+        // Unlike in the Raft paper, a vote is not repeated for the same candidate. A candidate asks
+        // once per term, so a second request from its address may be from another incarnation.
+        if self.voted_for.is_some() {
             self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
             return;
         }
 
-        let grant = Deferred::Vote { term: self.term, candidate: request.server.clone(), reply };
+        let candidate = request.server.clone();
+        // Stepping down within the same term ends any campaign of this node.
+        self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
+        self.set_term_and_vote(self.term, Some(candidate.clone()));
+        self.election.pre_vote_grant.grant(&candidate, step.now);
+        // An election has begun, even if the term has not changed.
+        self.election.early_campaign_term = None;
+        step.record(LogEvent::VoteGranted { candidate: candidate.clone(), term: self.term });
+
+        let grant = Deferred::Vote { term: self.term, candidate, reply };
         self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
     }
 

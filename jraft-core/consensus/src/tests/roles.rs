@@ -131,9 +131,7 @@ impl Voter {
 
     fn request_vote(&mut self, from: usize, term: u64, last: LogId) -> bool {
         self.observe(term);
-        let is_granted = term == self.term
-            && last >= at(2, 1)
-            && self.vote.is_none_or(|candidate| candidate == from);
+        let is_granted = term == self.term && last >= at(2, 1) && self.vote.is_none();
         if is_granted {
             self.vote = Some(from);
         }

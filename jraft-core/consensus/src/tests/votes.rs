@@ -48,7 +48,6 @@ fn check_vote(group: &mut Group, from: usize, term: u64, last: LogId, granted: b
 fn grants_one_vote_per_term() {
     let mut group = voter(4, None, &[]);
     check_vote(&mut group, 1, 4, LogId::NONE, GRANTED);
-    check_vote(&mut group, 1, 4, LogId::NONE, GRANTED);
     check_vote(&mut group, 2, 4, LogId::NONE, REJECTED);
     check_vote(&mut group, 2, 3, LogId::NONE, REJECTED);
     assert_eq!(group.state(0).term().0, 4);
@@ -72,11 +71,12 @@ fn rejects_vote_for_stale_log() {
     }
 }
 
+/// The second request may be from another incarnation of the candidate.
 #[test]
-fn grants_repeated_request_only_if_log_is_up_to_date() {
-    let mut group = voter(5, Some(1), &[1, 2, 2]);
+fn does_not_repeat_vote_for_same_address() {
+    let mut group = voter(5, None, &[1, 2, 2]);
     check_vote(&mut group, 1, 5, at(3, 2), GRANTED);
-    check_vote(&mut group, 1, 5, at(2, 2), REJECTED);
+    check_vote(&mut group, 1, 5, at(3, 2), REJECTED);
     assert_eq!(group.disk(0).durable.meta.voted_for, Some(peer(1)));
 }
 
@@ -128,7 +128,7 @@ fn vote_survives_restart() {
     check_vote(&mut group, 1, 100, LogId::NONE, GRANTED);
     group.restart(0);
     check_vote(&mut group, 2, 100, LogId::NONE, REJECTED);
-    check_vote(&mut group, 1, 100, LogId::NONE, GRANTED);
+    check_vote(&mut group, 1, 100, LogId::NONE, REJECTED);
 }
 
 #[test]
@@ -147,16 +147,16 @@ fn own_vote_survives_crash_right_after_save() {
 }
 
 #[test]
-fn repeated_vote_request_is_granted_once_vote_is_persisted() {
+fn vote_is_granted_once_it_is_persisted() {
     let mut group = voter(1, None, &[]);
     group.pause_disk(0);
     let mut first = group.vote(1, 0, 2, LogId::NONE);
     let mut duplicate = group.vote(1, 0, 2, LogId::NONE);
     let mut other = group.vote(2, 0, 2, LogId::NONE);
-    assert_eq!((first.vote_result(), duplicate.vote_result()), (None, None));
+    assert_eq!((first.vote_result(), duplicate.vote_result()), (None, Some((2, false))));
     assert_eq!(other.vote_result(), Some((2, false)));
     group.resume_disk(0);
-    assert_eq!((first.vote_result(), duplicate.vote_result()), (Some((2, true)), Some((2, true))));
+    assert_eq!(first.vote_result(), Some((2, true)));
 }
 
 #[test]

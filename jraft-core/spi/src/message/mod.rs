@@ -161,7 +161,7 @@ pub enum VoteRejection {
     /// The node has granted a leader lease that has not expired, or it has just started and may
     /// have granted one before the restart.
     LeaseActive = 4,
-    /// The node has voted for another candidate, or is in a later term.
+    /// The node has already voted in this term, or is in a later term.
     AlreadyVoted = 5,
     /// The candidate has an empty log and would bootstrap a new group. The node rejects this if it
     /// knows that the group already has data, or if the request does not set
