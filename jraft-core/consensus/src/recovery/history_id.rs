@@ -12,7 +12,8 @@
 //! lost. The node persists an ID whose `parent` is the old ID and whose `current` is 0, and rejects
 //! the leaders of the old history from then on. The first leader needs the votes of all members,
 //! which must have the same parent. It generates the new ID, and records its last entry as the
-//! `fork`.
+//! `fork`. A node without data has no ID to fork. If it receives one while its configuration is
+//! still forced, it forks that one.
 //!
 //! A node follows a leader of a child history only if its own log does not go beyond the fork, in
 //! the order that elections use. Its entries then have lower terms than all entries of the child,
@@ -193,14 +194,17 @@ impl NodeState {
     pub(crate) fn history_id(&self) -> HistoryId {
         let logged = self.log.last_conf().history_id;
         let stored = self.membership.history_id;
-        if supersedes(logged, stored) {
-            return logged;
+        let known = if supersedes(logged, stored) { logged } else { stored };
+        // A node can learn an ID after its configuration was forced, for example if it had no data
+        // then. That configuration must not elect a leader within the history of that ID.
+        if self.has_forced_conf() && known.current != 0 {
+            return known.child(self.log.last());
         }
         // If the forced configuration has ended without a new ID, the entry that ended it came from
         // a SOFAJRaft leader. A data loss also ends a forced configuration, but leaves the history
         // unchanged.
         let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
-        if stored.current == 0 && is_stripped { HistoryId::UNKNOWN } else { stored }
+        if known.current == 0 && is_stripped { HistoryId::UNKNOWN } else { known }
     }
 
     /// Returns the history ID that a new leader records in its log: the known one, or a newly
