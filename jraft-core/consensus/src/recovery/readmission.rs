@@ -124,9 +124,13 @@ impl NodeState {
         };
 
         // Incarnation 0 means that the peer does not report one.
+        let previous_incarnation = leadership.incarnations.get(peer).filter(|_| incarnation != 0);
+        let has_changed = previous_incarnation.is_some_and(|previous| previous != incarnation);
+        if has_changed {
+            // This includes a peer that is not a voter, because it may become one.
+            leadership.ballot_box.forget(peer);
+        }
         if incarnation != 0 && self.conf.contains(peer) {
-            let previous_incarnation = leadership.incarnations.get(peer);
-            let has_changed = previous_incarnation.is_some_and(|previous| previous != incarnation);
             // If the recorded incarnation returns, it replaces the pending one. It must catch up
             // too, because it may be an old copy of the directory.
             let is_pending = replicator.is_awaiting_readmission();
@@ -150,7 +154,6 @@ impl NodeState {
             leadership.awaiting_readmission.push(peer.clone());
         }
         leadership.last_exclusion_at = step.now;
-        leadership.ballot_box.forget(peer);
         let version = leadership.next_replicator_version();
         let replicator = leadership.replicators.get_mut(peer).expect("a voter has a replicator");
         replicator.reset_after_data_loss(incarnation, version, self.log.last().index, step.now);
