@@ -1,0 +1,46 @@
+//! The repair of a `StoredApp`, in which a member discards its database before it has the new one.
+//! It votes and acknowledges entries in the meantime.
+
+use super::require;
+use crate::log::{Address, Index};
+use crate::state::{LeadershipId, State};
+
+impl State {
+    /// A member discards its database for a leader's snapshot that ends at `last`. Stands for
+    /// `on_ready_to_import`.
+    pub(super) fn discard_database(
+        &self,
+        member: Address,
+        from: LeadershipId,
+        last: Index,
+    ) -> Option<Self> {
+        let sender = self.leadership(from);
+        let own = &self.members[member];
+        let lacks_entry = own.disk.log.term_at(last) != sender.log.term_at(last);
+        require(own.committed < last && last <= sender.committed)?;
+        require(lacks_entry || own.disk.lacks_database)?;
+
+        let mut next = self.heartbeat(member, from)?;
+        next.members[member].disk.lacks_database = true;
+        next.members[member].import = Some((from, last));
+        Some(next)
+    }
+
+    /// The snapshot has arrived. It replaces the log, unless that has its last entry. Stands for
+    /// `on_published`.
+    pub(super) fn finish_import(&self, member: Address) -> Option<Self> {
+        let (from, last) = self.members[member].import?;
+        let own_term = self.members[member].disk.log.term_at(last);
+        let has_entry = own_term == self.leadership(from).log.term_at(last);
+
+        let mut next = self.clone();
+        next.copy_entries(member, from, if has_entry { last } else { 0 }, last);
+        let repaired = &mut next.members[member];
+        repaired.import = None;
+        repaired.disk.lacks_database = false;
+        repaired.disk.snapshot = last;
+        repaired.committed = last;
+        repaired.adopt_committed_conf(member);
+        Some(next)
+    }
+}
