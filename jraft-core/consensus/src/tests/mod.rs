@@ -34,6 +34,7 @@ mod priorities;
 mod random;
 mod reads;
 mod reconfiguration;
+mod replay;
 mod replication;
 mod replicator_access;
 mod responses;
