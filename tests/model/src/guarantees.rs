@@ -2,7 +2,7 @@
 //! users.
 //!
 //! The checks do not rely on the protocol's own means. They compare entries by their authors and
-//! histories by their origins, and never read an incarnation or a history ID.
+//! histories by their origins, and read no incarnation or history ID.
 
 use crate::log::{Address, Addresses, Writes};
 use crate::member::{Candidacy, Member};
@@ -32,9 +32,9 @@ pub enum Exception {
     RolledBackDirectory,
     /// A SOFAJRaft member has lost its directory. It has no incarnation that would show this.
     JavaMemberLostDirectory,
-    /// A member has lost its directory or its vote, in a group in which a SOFAJRaft member wins an
-    /// election. SOFAJRaft counts any incarnation, and strips them from the entries that it sends.
-    JavaLeaderAndLostVotes,
+    /// A jraft member has lost its directory or its vote, and a leader at that time or later has no
+    /// incarnation for it. That leader runs SOFAJRaft, or has its entries from one that does.
+    LeaderWithoutIncarnation,
     /// A SOFAJRaft member has voted for two incarnations at one address in one term.
     JavaVotedForTwoIncarnations,
     /// A group with a SOFAJRaft member has begun a second history. SOFAJRaft has no history ID that
@@ -53,6 +53,7 @@ pub(crate) struct Record {
     pub(crate) lost_data: bool,
     /// The members that have lost their term and vote, with or without the rest of the directory.
     pub(crate) lost_votes: Addresses,
+    pub(crate) leader_missed_loss: bool,
     pub(crate) rolled_back: bool,
     pub(crate) java_voted_for_two_incarnations: bool,
 }
@@ -73,7 +74,6 @@ impl State {
     /// Returns the exceptions that apply.
     pub fn exceptions(&self) -> impl Iterator<Item = Exception> {
         let Record { lost_votes, rolled_back, java_voted_for_two_incarnations, .. } = self.record;
-        let java_has_led = self.leaderships.iter().any(|past| self.is_java(past.leader));
         let java_has_lost_directory = lost_votes.iter().any(|member| self.is_java(member));
         let has_java = !self.group.java.is_empty();
         let has_two_histories =
@@ -81,11 +81,30 @@ impl State {
         let checks = [
             (Exception::RolledBackDirectory, rolled_back),
             (Exception::JavaMemberLostDirectory, java_has_lost_directory),
-            (Exception::JavaLeaderAndLostVotes, java_has_led && !lost_votes.is_empty()),
+            (Exception::LeaderWithoutIncarnation, has_java && self.record.leader_missed_loss),
             (Exception::JavaVotedForTwoIncarnations, java_voted_for_two_incarnations),
             (Exception::JavaMemberAndTwoHistories, has_java && has_two_histories),
         ];
         checks.into_iter().filter_map(|(exception, applies)| applies.then_some(exception))
+    }
+
+    pub(crate) fn record_lost_votes(&mut self, member: Address) {
+        self.record.lost_votes = self.record.lost_votes.with(member);
+        let is_missed = self.leaders().any(|leader| self.misses_loss(leader));
+        self.record.leader_missed_loss |= is_missed;
+    }
+
+    /// Returns whether `leader` has no incarnation for a jraft member that has lost its votes.
+    pub(crate) fn misses_loss(&self, leader: Address) -> bool {
+        let conf = self.conf(leader);
+        let is_unrecorded =
+            |voter| conf.all_voters().contains(voter) && conf.incarnations[voter] == 0;
+        let lost = self.record.lost_votes.minus(self.group.java);
+        lost.iter().any(|member| self.is_java(leader) || is_unrecorded(member))
+    }
+
+    fn leaders(&self) -> impl Iterator<Item = Address> {
+        (0..self.group.size).filter(|member| self.leadership_of(*member).is_some())
     }
 
     fn has_one_leader_per_term(&self) -> bool {
@@ -124,9 +143,7 @@ impl State {
             let mut intact = self.members.iter().filter(|member| !member.disk.lacks_database);
             intact.any(|member| member.disk.log.shared_length(&past.log) >= past.committed)
         };
-        let mut leaders =
-            (0..self.group.size).filter(|member| self.leadership_of(*member).is_some());
-        leaders.all(has_database)
+        self.leaders().all(has_database)
             && (self.record.lost_data || self.leaderships.iter().all(has_copy))
     }
 

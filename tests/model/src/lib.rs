@@ -21,7 +21,8 @@
 //! There are no message queues either. Whatever a leader has appended can reach any member at any
 //! later time, even after that leader has failed. A vote or an acknowledgement stays available
 //! until its recipient counts it, even after its sender has lost its disk. This covers messages
-//! that are lost, late, reordered or duplicated.
+//! that are lost, late, reordered or duplicated. Only a vote request ends with its campaign: a vote
+//! for it could no longer count, and its term can still arrive, with `StepDown`.
 //!
 //! A step persists its changes at once. The simulator checks crashes during a write.
 

@@ -87,17 +87,23 @@ impl Member {
         self.disk.log.is_empty() || self.forced_voters().is_some()
     }
 
-    /// Returns the history ID that the member sends. Stands for `history_id`.
+    /// Returns the history to which the member belongs. Stands for `history_id`.
     pub fn history(&self) -> HistoryId {
         let logged = self.disk.log.last_conf().history;
         let stored = self.disk.history;
-        let known = if logged.supersedes(stored) { logged } else { stored };
-        let is_forced = self.forced_voters().is_some();
-        if is_forced && known.current != 0 {
-            return known.child(self.disk.log.last_id());
+        if logged.supersedes(stored) {
+            return logged;
         }
-        let is_stripped = known.current == 0 && !is_forced && !self.disk.lost_data;
-        if is_stripped { HistoryId::default() } else { known }
+        let is_stripped = self.forced_voters().is_none() && !self.disk.lost_data;
+        if stored.current == 0 && is_stripped { HistoryId::default() } else { stored }
+    }
+
+    /// Returns the history ID in its vote requests. Stands for `history_id_for_candidate`.
+    pub(crate) fn history_as_candidate(&self) -> HistoryId {
+        match self.forced_voters() {
+            Some(_) => self.history().child(self.disk.log.last_id()),
+            None => self.history(),
+        }
     }
 
     /// Returns whether the member processes a request of the history `sender`. Stands for

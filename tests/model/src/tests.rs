@@ -32,6 +32,12 @@ fn assert_violates(guarantee: Guarantee, bounds: Bounds) {
 mod small {
     use super::*;
 
+    /// Four terms suffice for figure 8 of the Raft paper.
+    #[test]
+    fn elections() {
+        assert_holds(bounds(voters(3), 4, 3));
+    }
+
     #[test]
     fn restarts() {
         assert_holds(bounds(voters(3), 2, 3).allow_any(&[
@@ -108,11 +114,15 @@ mod large {
     fn corruption() {
         let detected = bounds(voters(3), 2, 3).allow(1, LoseEntries).allow(1, RenewIncarnation);
         assert_holds(detected.allow_any(&[LearnCommit]));
+        assert_holds(bounds(voters(3), 2, 5).allow(1, LoseEntries).allow_any(&[LearnCommit]));
     }
 
     #[test]
     #[ignore = "takes minutes"]
     fn membership_changes() {
+        assert_holds(
+            bounds(voters(2).with_spare(), 2, 5).allow(1, ChangeVoters).allow(1, LoseDirectory),
+        );
         assert_holds(bounds(voters(3), 2, 4).allow(1, ChangeVoters).allow(1, LoseDirectory));
         assert_holds(
             bounds(voters(3).with_spare(), 2, 3).allow(1, ChangeVoters).allow(1, LoseDirectory),
@@ -131,6 +141,7 @@ mod large {
     fn forced_configurations() {
         assert_holds(bounds(voters(3), 3, 3).allow(1, ResetPeers).allow(1, LoseDirectory));
         assert_holds(bounds(voters(3), 3, 3).allow(1, ResetPeers).allow(1, LoseEntries));
+        assert_holds(bounds(voters(3), 4, 4).allow(1, ResetPeers));
         let two_recoveries = bounds(voters(2), 5, 4).allow(2, ResetPeers);
         assert_holds(two_recoveries.allow(1, LearnCommit).allow(1, Restart));
     }
@@ -147,6 +158,9 @@ mod large {
     #[ignore = "takes minutes"]
     fn java_members() {
         assert_holds(bounds(voters(3).with_java(2), 3, 4).allow(1, LoseEntries));
+        assert_holds(
+            bounds(voters(3).with_java(2), 3, 4).allow(1, LoseDirectory).allow(1, ReturnDirectory),
+        );
         let migrating = voters(1).with_java(0).with_spare().with_spare();
         assert_holds(bounds(migrating, 2, 6).allow(1, ChangeVoters).allow(1, LoseEntries));
     }
@@ -180,7 +194,7 @@ mod violations {
     fn lost_directory_in_mixed_group_elects_two_leaders() {
         for exception in [
             Exception::JavaMemberLostDirectory,
-            Exception::JavaLeaderAndLostVotes,
+            Exception::LeaderWithoutIncarnation,
             Exception::JavaVotedForTwoIncarnations,
         ] {
             let bounds = Bounds::new(voters(3).with_java(2), 2, 3).allow(1, LoseDirectory);

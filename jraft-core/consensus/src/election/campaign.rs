@@ -177,7 +177,7 @@ impl NodeState {
                 needs_all_votes: self.needs_all_votes(),
                 initial_conf: self.bootstrap_conf().cloned(),
                 voter_incarnation: self.conf.incarnation(&peer),
-                history_id: self.history_id(),
+                history_id: self.history_id_for_candidate(),
             });
             let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
             let timeout = self.timing().election_timeout;

@@ -195,8 +195,8 @@ impl NodeState {
             self.reject_vote(request, rejection, reply, step);
             return;
         }
-        // Unlike in the Raft paper, a vote is not repeated for the same candidate. A candidate asks
-        // once per term, so a second request from its address may be from another incarnation.
+        // Unlike in the Raft paper, a vote is not repeated for the same address, because the second
+        // request may be from another incarnation. If it is not, that costs at most one election.
         if self.voted_for.is_some() {
             self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
             return;

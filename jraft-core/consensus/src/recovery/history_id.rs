@@ -13,7 +13,7 @@
 //! the leaders of the old history from then on. The first leader needs the votes of all members,
 //! which must have the same parent. It generates the new ID, and records its last entry as the
 //! `fork`. A node without data has no ID to fork. If it receives one while its configuration is
-//! still forced, it forks that one.
+//! still forced, it forks that one when it campaigns.
 //!
 //! A node follows a leader of a child history only if its own log does not go beyond the fork, in
 //! the order that elections use. Its entries then have lower terms than all entries of the child,
@@ -189,28 +189,33 @@ impl NodeState {
         }
     }
 
-    /// Returns the history ID that this node sends in its requests, and against which it checks
-    /// incoming requests.
+    /// Returns the history ID against which this node checks incoming requests.
     pub(crate) fn history_id(&self) -> HistoryId {
         let logged = self.log.last_conf().history_id;
         let stored = self.membership.history_id;
-        let known = if supersedes(logged, stored) { logged } else { stored };
-        // A node can learn an ID after its configuration was forced, for example if it had no data
-        // then. That configuration must not elect a leader within the history of that ID.
-        if self.has_forced_conf() && known.current != 0 {
-            return known.child(self.log.last());
+        if supersedes(logged, stored) {
+            return logged;
         }
         // If the forced configuration has ended without a new ID, the entry that ended it came from
         // a SOFAJRaft leader. A data loss also ends a forced configuration, but leaves the history
         // unchanged.
         let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
-        if known.current == 0 && is_stripped { HistoryId::UNKNOWN } else { known }
+        if stored.current == 0 && is_stripped { HistoryId::UNKNOWN } else { stored }
+    }
+
+    /// Returns the history ID with which this node campaigns.
+    ///
+    /// A node can learn an ID after its configuration was forced, for example if it had no data
+    /// then. It may follow the leaders of that history, but must not lead it with a forced quorum.
+    pub(crate) fn history_id_for_candidate(&self) -> HistoryId {
+        let known_id = self.history_id();
+        if self.has_forced_conf() { known_id.child(self.log.last()) } else { known_id }
     }
 
     /// Returns the history ID that a new leader records in its log: the known one, or a newly
     /// generated one.
     pub(crate) fn history_id_for_leader(&self, now: MonoTime) -> HistoryId {
-        let known_id = self.history_id();
+        let known_id = self.history_id_for_candidate();
         if known_id.current != 0 {
             return known_id;
         }

@@ -31,7 +31,7 @@ impl State {
         require(own.term <= request.term && (!has_voted || repeats))?;
         require(own.log.last_id() <= request.log.last_id())?;
         require(member != candidate && self.conf(candidate).all_voters().contains(member))?;
-        require(self.members[member].accepts(self.members[candidate].history()))?;
+        require(self.members[member].accepts(self.members[candidate].history_as_candidate()))?;
         require(self.is_java(member) || self.can_judge_log_of(member, candidate))?;
 
         let mut next = self.clone();
@@ -58,6 +58,7 @@ impl State {
             reported[voter] = candidacy.incarnations[voter];
         }
         let mut next = self.clone();
+        next.record.leader_missed_loss |= !self.needs_all_votes(member) && self.misses_loss(member);
         let id = next.begin_leadership(member, candidacy);
         next.append_conf(id, conf, reported);
         Some(next)
@@ -140,7 +141,7 @@ impl State {
 
     /// Stands for `history_id_for_leader`. A new ID is the number of the leadership, from 1.
     fn history_for_leader(&self, leader: Address, id: LeadershipId) -> HistoryId {
-        let known = self.members[leader].history();
+        let known = self.members[leader].history_as_candidate();
         let log = &self.members[leader].disk.log;
         let is_new = known.current == 0 && (log.is_empty() || known.parent != 0);
         if is_new && !self.is_java(leader) {

@@ -19,8 +19,9 @@ impl State {
         let mut next = self.clone();
         let disk = next.empty_directory(member);
         next.unmounted[member] = Some(self.members[member].disk.clone());
-        next.record.lost_votes = self.record.lost_votes.with(member);
-        Some(next.started_after_loss(member, disk))
+        let mut next = next.started_after_loss(member, disk);
+        next.record_lost_votes(member);
+        Some(next)
     }
 
     /// A member starts with its previous directory. The one that it leaves can return in turn.
@@ -53,7 +54,7 @@ impl State {
         disk.forced_conf = None;
         disk.history = disk.log.last_conf().history;
         let mut next = self.started_after_loss(member, disk);
-        next.record.lost_votes = self.record.lost_votes.with(member);
+        next.record_lost_votes(member);
         next.renew_incarnation(member)
     }
 
