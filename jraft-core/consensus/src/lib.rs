@@ -86,6 +86,7 @@
 //! The tests in `src/tests` run whole groups of `NodeState`s, with a network, disks and a clock
 //! that the test controls. After every event, `tests/invariants.rs` checks Raft's safety
 //! properties. The modules name the tests of their other rules, relative to that folder.
+//! `tests/replay` compares the nodes with a model of the protocol, which is checked exhaustively.
 
 #![warn(missing_debug_implementations)]
 

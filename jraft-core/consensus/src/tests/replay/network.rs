@@ -1,8 +1,8 @@
 //! Delivers the nodes' own requests and responses, and derives from each response which step of the
 //! model its sender has taken.
 //!
-//! A request stays in flight until a step asks for it, even if its sender fails. So does a granted
-//! vote or an acknowledgement. Any other response arrives at once.
+//! AppendEntries stays in flight until a step asks for it, even if its sender fails. So does a
+//! granted vote or an acknowledgement. Any other response arrives at once.
 
 use std::sync::Arc;
 
@@ -96,8 +96,11 @@ impl Replay<'_> {
             self.take(Action::Vote { member, candidate });
             self.network.vote_requests.remove(position);
             self.network.responses.push((candidate, sent, response));
+            self.compare(member);
+        } else {
+            self.compare(member);
+            self.respond(candidate, &sent, response);
         }
-        self.compare(member);
     }
 
     /// Delivers the votes and acknowledgements that `is_sender` selects.
@@ -110,7 +113,7 @@ impl Replay<'_> {
             *recipient == member && is_sender(address_of(&sent.peer))
         });
         for (_, sent, response) in selected.collect::<Vec<_>>() {
-            self.run_and_compare(member, |state, step| state.on_response(&sent, response, step));
+            self.respond(member, &sent, response);
         }
     }
 
@@ -168,9 +171,7 @@ impl Replay<'_> {
             if append.is_acknowledged_by(&response) {
                 self.network.responses.push((leader, append.sent, response));
             } else {
-                self.run_and_compare(leader, |state, step| {
-                    state.on_response(&append.sent, response, step)
-                });
+                self.respond(leader, &append.sent, response);
             }
         }
     }
@@ -199,6 +200,10 @@ impl Replay<'_> {
     /// Returns whether the last input of a node was a request from a leader that it follows.
     pub(super) fn has_recognized_leader(&self, member: Address) -> bool {
         self.nodes[member].state.election.last_leader_request_arrival == self.now
+    }
+
+    fn respond(&mut self, member: Address, sent: &SentRequest, response: Response) {
+        self.run_and_compare(member, |state, step| state.on_response(sent, response, step));
     }
 
     fn call(&mut self, member: Address, request: RaftRequest) -> Response {
