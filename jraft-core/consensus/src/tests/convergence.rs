@@ -2,6 +2,7 @@
 
 use jraft_spi::{Configuration, ConfigurationChange, LogIndex, PeerId};
 
+use super::disk::DiskImage;
 use super::support::{Group, Member, NAMES, peer};
 use crate::effect::TimerKind;
 use crate::node_status::Role;
@@ -108,10 +109,17 @@ fn has_converged(group: &Group, leader: usize) -> bool {
             let other = group.state(i);
             other.last_log() == last
                 && other.committed() == last.index
-                && other.conf() == conf
+                // A configuration from a snapshot has the ID of the snapshot's last entry.
+                && other.conf().to_peers() == conf.to_peers()
                 && member.applied == last.index
-                && member.disk.durable.log == group.members[leader].disk.durable.log
+                && group.checker.is_stored(&member.disk.durable, last)
+                && have_same_entries(&member.disk.durable, &group.disk(leader).durable)
         })
+}
+
+/// Compares the ends of two logs, back to the first entry that one of them has compacted.
+fn have_same_entries(left: &DiskImage, right: &DiskImage) -> bool {
+    left.log.iter().rev().zip(right.log.iter().rev()).all(|(left, right)| left == right)
 }
 
 fn describe(group: &Group) -> String {

@@ -19,7 +19,7 @@ use crate::replication::deferred::MAX_DEFERRED;
 /// Returns a group in which only node 0 runs, as a follower in term 1 with a paused disk. Its log
 /// entries have the given `terms`.
 fn follower(terms: &[u64]) -> Group {
-    let image = DiskImage { meta: meta_with_vote(/* term */ 1, None), log: log(terms) };
+    let image = DiskImage::new(meta_with_vote(/* term */ 1, None), log(terms));
     let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
     group.pause_disk(0);
     group

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use jraft_spi::message::StartMethod;
 use jraft_spi::storage::{RaftMeta, ReadLimit, Recovered};
-use jraft_spi::{LogEntry, LogIndex, PeerId, Term};
+use jraft_spi::{ConfigurationEntry, LogEntry, LogIndex, PeerId, Term};
 
 use crate::effect::{LogChange, Write};
 use crate::ids::WriteId;
@@ -13,32 +13,73 @@ use crate::ids::WriteId;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct DiskImage {
     pub(super) meta: RaftMeta,
+    /// The entries after `compacted`.
     pub(super) log: Vec<LogEntry>,
+    /// The last index that was removed from the start of the log.
+    pub(super) compacted: LogIndex,
+    /// The latest snapshot, which is only the ID of its last entry and the configuration there.
+    pub(super) snapshot: ConfigurationEntry,
+    pub(super) has_install_marker: bool,
 }
 
 impl DiskImage {
+    pub(super) fn new(meta: RaftMeta, log: Vec<LogEntry>) -> Self {
+        Self { meta, log, ..Self::default() }
+    }
+
     /// Returns the result of recovering this log at startup.
     pub(super) fn recovered(&self) -> Recovered {
-        let mut recovered = Recovered::empty();
+        let mut recovered = Recovered::empty_after(self.compacted);
         self.log.iter().for_each(|entry| recovered.push(entry));
         recovered
     }
 
     pub(super) fn last(&self) -> LogIndex {
-        LogIndex(self.log.len() as u64)
+        LogIndex(self.compacted.0 + self.log.len() as u64)
     }
 
+    /// Returns the term of an entry in the log, or of the snapshot's last entry if the log starts
+    /// right after it.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
-        match index.0.checked_sub(1) {
-            None => Some(Term::ZERO),
-            Some(position) => self.log.get(position as usize).map(|entry| entry.id.term),
+        if index == self.compacted && index == self.snapshot.id.index {
+            return Some(self.snapshot.id.term);
         }
+        self.entries_from(index).first().map(|entry| entry.id.term)
+    }
+
+    /// Returns whether the log continues from the snapshot. A restart discards it otherwise.
+    pub(super) fn log_follows_snapshot(&self) -> bool {
+        self.term_at(self.snapshot.id.index) == Some(self.snapshot.id.term)
+    }
+
+    /// Asserts that a restart would not mistake a gap between the snapshot and the log for a data
+    /// loss. A gap is expected during an install, and after a loss that the node has recorded.
+    pub(super) fn assert_no_gap(&self) {
+        assert!(
+            self.log_follows_snapshot() || self.has_install_marker || self.meta.lost_data,
+            "index_order: the log does not follow the snapshot {}",
+            self.snapshot.id
+        );
+    }
+
+    /// Returns the entries from `first` on, or none if that entry is compacted.
+    fn entries_from(&self, first: LogIndex) -> &[LogEntry] {
+        let Some(position) = first.0.checked_sub(self.compacted.next().0) else { return &[] };
+        self.log.get(position as usize..).unwrap_or_default()
+    }
+
+    /// Removes the entries before `first_kept`.
+    pub(super) fn compact(&mut self, first_kept: LogIndex) {
+        let last_removed = first_kept.prev();
+        assert!(last_removed <= self.snapshot.id.index, "a snapshot must cover compacted entries");
+        self.log.drain(..(last_removed.0 - self.compacted.0) as usize);
+        self.compacted = last_removed;
     }
 
     /// Reads entries starting at `from`, as the read worker would.
     pub(super) fn read(&self, from: LogIndex, limit: ReadLimit) -> Vec<LogEntry> {
         let (mut bytes, mut entries) = (0, Vec::new());
-        for entry in self.log.iter().skip(from.prev().0 as usize).take(limit.entries) {
+        for entry in self.entries_from(from).iter().take(limit.entries) {
             entries.push(entry.clone());
             bytes += entry.data.len();
             if bytes > limit.bytes {
@@ -60,9 +101,13 @@ impl DiskImage {
                     *last_kept <= self.last(),
                     "a truncation must not be beyond the end of the log"
                 );
-                self.log.truncate(last_kept.0 as usize);
+                self.log.truncate((last_kept.0 - self.compacted.0) as usize);
             }
-            Write::Log(LogChange::Reset(next)) => panic!("log reset to {next} without a snapshot"),
+            Write::Log(LogChange::Reset(next)) => {
+                assert!(next.prev() <= self.snapshot.id.index, "a reset must follow a snapshot");
+                self.log.clear();
+                self.compacted = next.prev();
+            }
         }
     }
 }
@@ -83,6 +128,12 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn from_image(image: DiskImage) -> Self {
         Self { durable: image.clone(), written: image, ..Self::default() }
+    }
+
+    /// Makes a change that is durable at once, ahead of the queued writes.
+    pub(super) fn change_durably(&mut self, change: impl Fn(&mut DiskImage)) {
+        change(&mut self.durable);
+        change(&mut self.written);
     }
 
     pub(super) fn enqueue(&mut self, write: Write, write_id: WriteId) {

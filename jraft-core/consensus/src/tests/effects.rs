@@ -5,12 +5,13 @@ use std::time::Duration;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::storage::ReadLimit;
-use jraft_spi::{LogId, LogIndex, PeerId};
+use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId};
 
 use super::net::{Packet, Payload};
+use super::snapshot_worker::Operation;
 use super::support::{Group, LogRead, Member};
 use crate::completion::{AcceptedTask, Done, ProposedTask};
-use crate::effect::{Effect, LogChange, SentRequest, TimerAction, Write};
+use crate::effect::{Effect, LogChange, SentRequest, SnapshotEvent, TimerAction, Write};
 use crate::log::EntrySlice;
 use crate::outcome::{Committed, Outcome, Reply};
 use crate::reason::Reason;
@@ -82,19 +83,30 @@ impl Group {
             }
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::ResetTimers(_) | Effect::LogEvent(..) => {}
-            Effect::SendSnapshot { .. }
-            | Effect::ReserveFetchSlot { .. }
-            | Effect::SaveSnapshot(..)
+            Effect::SendSnapshot { sent, history_id, .. } => {
+                member.snapshots.enqueue(Operation::Send(sent, history_id));
+            }
+            Effect::SaveSnapshot(job_id, _) => member.snapshots.enqueue(Operation::Save(job_id)),
+            Effect::Snapshot(job_id, work) => {
+                member.snapshots.enqueue(Operation::Work(job_id, work))
+            }
+            Effect::CancelSnapshot(job_id) => member.snapshots.cancel(job_id),
+            Effect::LoadSnapshot(job_id) => {
+                member.load_snapshot();
+                member.snapshots.enqueue(Operation::Report(job_id, SnapshotEvent::Loaded));
+                self.checker.stats.installs += 1;
+            }
+            Effect::Compact { first_kept } => {
+                member.disk.change_durably(|image| image.compact(first_kept));
+                self.checker.stats.compactions += 1;
+            }
+            Effect::ReserveFetchSlot { .. }
             | Effect::SaveSnapshotForTransfer(..)
-            | Effect::ImportDatabase(_)
-            | Effect::LoadSnapshot(_)
-            | Effect::CancelSnapshot(_)
-            | Effect::Snapshot(..)
-            | Effect::Compact { .. } => panic!("Group does not support snapshots"),
+            | Effect::ImportDatabase(_) => panic!("Group has neither slots nor a state on disk"),
         }
     }
 
-    fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: SentRequest) {
+    pub(super) fn send(&mut self, i: usize, to: &PeerId, request: RaftRequest, sent: SentRequest) {
         self.checker.check_request(i, &self.members, &request);
         let caller_generation = self.members[i].generation;
         // Requests to peers outside the test are dropped without an error.
@@ -150,6 +162,10 @@ impl Group {
             assert_eq!(entry.id.index, member.applied.next(), "entries must be applied in order");
             self.checker.check_apply(entry);
             member.applied = entry.id.index;
+            match ConfigurationEntry::from_entry(entry) {
+                Some(conf) => member.applied_conf = conf,
+                None => member.applied_conf.id = entry.id,
+            }
             let is_due = |task: &mut AcceptedTask| task.id.index <= entry.id.index;
             let Some(task) = member.pending_tasks.pop_front_if(is_due) else { continue };
             assert_eq!(task.id, entry.id, "a task's entry must not be skipped or overwritten");

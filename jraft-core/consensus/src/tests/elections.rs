@@ -426,7 +426,7 @@ fn joint_election_needs_both_majorities() {
     };
     let entry = LogEntry::configuration(at(/* index */ 2, /* term */ 1), peers).with_checksum();
     let joint = [data(/* index */ 1, /* term */ 1), entry];
-    let image = || DiskImage { meta: super::disk::meta_with_vote(1, None), log: joint.to_vec() };
+    let image = || DiskImage::new(super::disk::meta_with_vote(1, None), joint.to_vec());
     for (grants, role) in [
         (vec![1, 2], Role::Candidate),
         (vec![3, 4], Role::Candidate),

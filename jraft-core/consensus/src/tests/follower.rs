@@ -26,7 +26,7 @@ use crate::replication::append::validate_append_entries;
 /// Returns a group whose only running node, node 0, is a follower in `term` with log entries of the
 /// given `terms`.
 fn follower(term: u64, terms: &[u64]) -> Group {
-    let image = DiskImage { meta: meta_with_vote(term, None), log: log(terms) };
+    let image = DiskImage::new(meta_with_vote(term, None), log(terms));
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
@@ -303,7 +303,7 @@ fn promoted_learner_campaigns() {
             EntryPeers { peers: list(voters), learners: list(learners), ..EntryPeers::default() };
         LogEntry::configuration(at(index, 1), peers).with_checksum()
     };
-    let image = vec![DiskImage { meta: meta_with_vote(1, None), log: Vec::new() }];
+    let image = vec![DiskImage::new(meta_with_vote(1, None), Vec::new())];
     let mut group = Group::from_images(NodeOptions::default(), image, "b:1,c:1,a:1/learner");
     group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).append_result();
     assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
@@ -390,7 +390,7 @@ fn follower_rejects_entries_while_log_memory_is_full() {
 
 #[test]
 fn append_succeeds_if_previous_entry_was_compacted() {
-    let images = vec![DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1, 1, 1]) }; 3];
+    let images = vec![DiskImage::new(meta_with_vote(1, None), log(&[1, 1, 1, 1])); 3];
     let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
     // The invariant checker must know that an earlier leader committed these entries.
     group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();

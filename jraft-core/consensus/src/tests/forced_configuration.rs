@@ -6,7 +6,7 @@
 //! incarnation) that changes when the member's disk is wiped.
 
 use jraft_spi::env::{Rng, SeededRng};
-use jraft_spi::{Configuration, HistoryId, LogEntry, LogId, LogIndex, NodeOptions};
+use jraft_spi::{Configuration, HistoryId, LogId, LogIndex, NodeOptions};
 
 use super::convergence::{heal_and_converge, leader_with_highest_term};
 use super::disk::{Disk, DiskImage, meta_with_vote};
@@ -285,17 +285,20 @@ impl Group {
     /// Gives each wiped member a prefix of the log, as if a leader had been restoring it.
     fn restore_log_prefixes(&mut self, rng: &mut TestRng) {
         let intact_members = self.members.iter().filter(|member| !member.has_lost_data);
-        let logs = intact_members.map(|member| member.disk.durable.log.clone());
-        let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
-        let most_current_log = logs.max_by_key(last_id).expect("one member must be intact");
+        let images = intact_members.map(|member| member.disk.durable.clone());
+        let last_id =
+            |image: &DiskImage| image.log.last().map_or(image.snapshot.id, |entry| entry.id);
+        let most_current = images.max_by_key(last_id).expect("one member must be intact");
         for i in
             (0..self.members.len()).filter(|&i| self.members[i].has_lost_data).collect::<Vec<_>>()
         {
             self.crash(i);
-            let log = most_current_log[..rng.below(most_current_log.len() + 1)].to_vec();
-            let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);
-            self.members[i].disk =
-                Disk::from_image(DiskImage { meta: meta_with_vote(term.0, None), log });
+            let mut image = most_current.clone();
+            image.compact(image.snapshot.id.index.next());
+            image.log.truncate(rng.below(image.log.len() + 1));
+            let term = self.disk(i).durable.meta.term.max(last_id(&image).term);
+            image.meta = meta_with_vote(term.0, None);
+            self.members[i].disk = Disk::from_image(image);
             self.start(i);
         }
     }

@@ -10,6 +10,7 @@ use jraft_spi::message::{
 };
 use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, Term};
 
+use super::disk::DiskImage;
 use super::support::Member;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
@@ -35,6 +36,11 @@ pub(super) struct Stats {
     pub(super) joint_commits: u64,
     /// Steps after which the node was a leader with a valid lease.
     pub(super) steps_with_lease: u64,
+    pub(super) compactions: u64,
+    /// Snapshots that a node has loaded from a leader.
+    pub(super) installs: u64,
+    /// Snapshots from a leader that were published beside a longer log that conflicts with them.
+    pub(super) conflicting_installs: u64,
 }
 
 impl Stats {
@@ -52,6 +58,9 @@ impl Stats {
             unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
             joint_commits: self.joint_commits + other.joint_commits,
             steps_with_lease: self.steps_with_lease + other.steps_with_lease,
+            compactions: self.compactions + other.compactions,
+            installs: self.installs + other.installs,
+            conflicting_installs: self.conflicting_installs + other.conflicting_installs,
         }
     }
 }
@@ -88,6 +97,48 @@ pub(super) struct InvariantChecker {
 }
 
 impl InvariantChecker {
+    /// Returns the ID of the entry that is committed at `index`.
+    pub(super) fn committed_id(&self, index: LogIndex) -> LogId {
+        let Some(position) = index.0.checked_sub(1) else { return LogId::NONE };
+        let Some(&(id, _)) = self.committed.get(position as usize) else {
+            panic!("state_machine_safety: a snapshot covers the uncommitted index {index}");
+        };
+        id
+    }
+
+    /// Returns whether a node that starts from `image` has the entry, in its log or its snapshot.
+    pub(super) fn is_stored(&self, image: &DiskImage, id: LogId) -> bool {
+        if id.index <= image.snapshot.id.index {
+            return self.committed_id(id.index) == id;
+        }
+        image.log_follows_snapshot() && image.term_at(id.index) == Some(id.term)
+    }
+
+    /// Returns the ID of a node's entry at `index`, which may be compacted.
+    fn id_at(&self, state: &NodeState, index: LogIndex) -> Option<LogId> {
+        if index < state.log.first().prev() {
+            return Some(self.committed_id(index));
+        }
+        state.log.term_at(index).map(|term| LogId::new(index, term))
+    }
+
+    /// Returns whether any node has written or sent an entry with this payload.
+    pub(super) fn has_seen_payload(&self, payload: &[u8]) -> bool {
+        self.entries.values().any(|(_, data)| data == payload)
+    }
+
+    /// Checks that a snapshot that is published on `image` ends in a committed entry
+    /// (`state_machine_safety`). By log matching, it then covers only committed entries.
+    pub(super) fn check_snapshot(&mut self, image: &DiskImage, last: LogId, is_from_leader: bool) {
+        assert_eq!(
+            last,
+            self.committed_id(last.index),
+            "state_machine_safety: a snapshot ends in an uncommitted entry"
+        );
+        let conflicts = image.last() > last.index && image.term_at(last.index) != Some(last.term);
+        self.stats.conflicting_installs += u64::from(is_from_leader && conflicts);
+    }
+
     /// Checks the safety invariants after a step of node `i`: election safety (`election_safety`),
     /// append-only leaders (`append_only`), leader completeness (`leader_completeness`), state
     /// machine safety (`state_machine_safety`), monotonicity (`monotonic_state`), replication
@@ -131,7 +182,7 @@ impl InvariantChecker {
             self.stats.elections += 1;
             for &(id, commit_term) in &self.committed {
                 let has_entry =
-                    commit_term >= state.term() || state.log.term_at(id.index) == Some(id.term);
+                    commit_term >= state.term() || self.id_at(state, id.index) == Some(id);
                 assert!(
                     has_entry,
                     "leader_completeness: leader {i} of {} lacks {id}, committed in {commit_term}",
@@ -152,10 +203,9 @@ impl InvariantChecker {
                 continue;
             };
             if !peer_member.has_lost_data && peer_member.disk.durable.meta.term <= state.term() {
-                let durable_term = peer_member.disk.durable.term_at(matched);
-                assert_eq!(
-                    durable_term,
-                    state.log.term_at(matched),
+                let id = self.id_at(state, matched).expect("the match index must be in the log");
+                assert!(
+                    self.is_stored(&peer_member.disk.durable, id),
                     "match_index: {} differs from the leader at its match index {matched}",
                     replicator.peer
                 );
@@ -185,10 +235,7 @@ impl InvariantChecker {
         let is_leader = before.role.is_leader_like() || state.role().is_leader_like();
         for index in before.committed.next().0..=state.committed().0 {
             let index = LogIndex(index);
-            let id = LogId::new(
-                index,
-                state.log.term_at(index).expect("a committed entry must be in the log"),
-            );
+            let id = self.id_at(state, index).expect("a committed entry must be in the log");
             match self.committed.get(index.0 as usize - 1) {
                 Some(&(committed_id, _)) => {
                     assert_eq!(
@@ -206,13 +253,13 @@ impl InvariantChecker {
             }
         }
         if state.role().is_leader_like() {
-            Self::check_quorum(state, members);
+            self.check_quorum(state, members);
         }
     }
 
     /// Checks that the entry at the commit index is from the leader's term and durable on a quorum
     /// (`commit_rule`).
-    fn check_quorum(state: &NodeState, members: &[Member]) {
+    fn check_quorum(&self, state: &NodeState, members: &[Member]) {
         let index = state.committed();
         assert_eq!(
             state.log.term_at(index),
@@ -224,7 +271,8 @@ impl InvariantChecker {
             let has_entry = |peer: &&PeerId| {
                 let member = members.iter().find(|member| member.id == **peer);
                 member.is_some_and(|member| {
-                    member.disk.durable.term_at(index) == Some(state.term()) || member.has_lost_data
+                    self.is_stored(&member.disk.durable, LogId::new(index, state.term()))
+                        || member.has_lost_data
                 })
             };
             let count = voters.peers().iter().filter(has_entry).count();
@@ -285,7 +333,7 @@ impl InvariantChecker {
                 );
             }
             RaftRequest::TimeoutNow(request) => {
-                Self::check_timeout_now(member, &request.peer, members)
+                self.check_timeout_now(member, &request.peer, members)
             }
             _ => {}
         }
@@ -293,7 +341,7 @@ impl InvariantChecker {
 
     /// Checks that the target of TimeoutNow has persisted the leader's whole log, and that the
     /// whole log is committed (`leader_transfer`).
-    fn check_timeout_now(leader: &Member, target: &PeerId, members: &[Member]) {
+    fn check_timeout_now(&self, leader: &Member, target: &PeerId, members: &[Member]) {
         let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
         else {
             return;
@@ -305,8 +353,7 @@ impl InvariantChecker {
             "leader_transfer: the leader has uncommitted entries"
         );
         let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
-        let has_entry = successor.has_lost_data
-            || successor.disk.durable.term_at(last.index) == Some(last.term);
+        let has_entry = successor.has_lost_data || self.is_stored(&successor.disk.durable, last);
         assert!(has_entry, "leader_transfer: {target} lacks {last}");
     }
 
@@ -331,7 +378,12 @@ impl InvariantChecker {
                 if response.success =>
             {
                 self.stats.accepted_appends += 1;
-                Self::check_acknowledgement(member, request, response);
+                self.check_acknowledgement(member, request, response);
+            }
+            (RaftRequest::InstallSnapshot(request), RaftResponse::InstallSnapshot(response))
+                if response.success =>
+            {
+                self.check_durable(member, request.last.id);
             }
             _ => {}
         }
@@ -371,6 +423,7 @@ impl InvariantChecker {
     }
 
     fn check_acknowledgement(
+        &self,
         member: &Member,
         request: &AppendEntriesRequest,
         response: &AppendEntriesResponse,
@@ -382,22 +435,18 @@ impl InvariantChecker {
             "durable_ack: {me} acknowledges in a term that is not durable"
         );
         for entry in request.entries.entries() {
-            let durable_term = durable.term_at(entry.id.index);
-            assert_eq!(
-                durable_term,
-                Some(entry.id.term),
-                "durable_ack: {me} may lose {}",
-                entry.id
-            );
+            self.check_durable(member, entry.id);
         }
         if !request.entries.is_empty() {
-            let durable_term = durable.term_at(request.prev.index);
-            assert_eq!(
-                durable_term,
-                Some(request.prev.term),
-                "durable_ack: {me} may lose {}",
-                request.prev
-            );
+            self.check_durable(member, request.prev);
         }
+    }
+
+    fn check_durable(&self, member: &Member, id: LogId) {
+        assert!(
+            self.is_stored(&member.disk.durable, id),
+            "durable_ack: {} may lose {id}",
+            member.id
+        );
     }
 }

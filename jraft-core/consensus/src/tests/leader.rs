@@ -25,7 +25,7 @@ use crate::reason::Reason;
 
 /// Returns a disk with the current term `term` and one log entry for each term in `terms`.
 fn image(term: u64, terms: &[u64]) -> DiskImage {
-    DiskImage { meta: meta_with_vote(term, None), log: log(terms) }
+    DiskImage::new(meta_with_vote(term, None), log(terms))
 }
 
 fn group_from_images(images: Vec<DiskImage>) -> Group {
@@ -433,7 +433,7 @@ fn assert_joint_election(alive: &[usize], should_win: bool) {
     let peers =
         EntryPeers { peers: list([0, 3, 4]), old_peers: list([0, 1, 2]), ..EntryPeers::default() };
     let joint = LogEntry::configuration(at(1, 1), peers).with_checksum();
-    let image = DiskImage { meta: meta_with_vote(1, None), log: vec![joint] };
+    let image = DiskImage::new(meta_with_vote(1, None), vec![joint]);
     let options = NodeOptions::default();
     let mut group = Group::from_images(options, vec![image; 5], "a:1,b:1,c:1");
     for i in (1..5).filter(|i| !alive.contains(i)) {

@@ -21,7 +21,8 @@ impl Group {
         image.log.truncate(kept);
         if forgets_term {
             let last_term = image.log.last().map(|entry| entry.id.term);
-            image.meta = RaftMeta::new(last_term.unwrap_or_default(), None);
+            image.meta =
+                RaftMeta::new(last_term.unwrap_or_default().max(image.snapshot.id.term), None);
         }
         image.meta.incarnation = 1000 * member.generation + i as u64;
         image.meta.lost_data = true;

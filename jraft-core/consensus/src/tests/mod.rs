@@ -40,6 +40,7 @@ mod replicator_access;
 mod responses;
 mod roles;
 mod rounds;
+mod snapshot_worker;
 mod snapshots;
 mod stalls;
 mod state;

@@ -15,6 +15,7 @@ use super::support::{Group, Member, peer};
 use crate::effect::TimerKind;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
+use crate::snapshot::SnapshotPurpose;
 
 /// Default number of seeds. `JRAFT_RANDOM_SCHEDULES` overrides it.
 const SEEDS: u64 = 500;
@@ -166,7 +167,16 @@ pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) 
     } else {
         Group::bootstrapped
     };
+    let mut snapshot_rng = TestRng(SeededRng::new(seed).stream("snapshots"));
+    let has_snapshots = seed % 3 < 2;
+    if has_snapshots {
+        options.raft.log_retention_bytes = 0;
+        options.raft.log_retention_for_peer_bytes = [0, 0, 1 << 20][snapshot_rng.below(3)];
+    }
     let mut group = new_group(size, options);
+    if has_snapshots {
+        group.enable_snapshots();
+    }
     for i in 0..size {
         group.members[i].is_disk_paused = rng.chance(80);
     }
@@ -176,8 +186,16 @@ pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) 
     }
     let mut read_rng = TestRng(SeededRng::new(seed).stream("reads"));
     let read_percent = [0, 0, 5, 20][read_rng.below(4)];
+    let mut progress_rng = TestRng(SeededRng::new(seed).stream("progress"));
+    let progress_percent = if seed.is_multiple_of(3) { 3 } else { 0 };
     for _ in 0..steps {
+        if progress_rng.chance(progress_percent) {
+            run_without_delays(&mut group, &mut progress_rng);
+        }
         run_random_action(&mut group, &action_weights, &mut rng);
+        if has_snapshots {
+            advance_snapshots(&mut group, &mut snapshot_rng);
+        }
         if lease_rng.chance(renewal_percent) {
             renew_lease(&mut group, &mut lease_rng);
         }
@@ -244,7 +262,7 @@ pub(super) fn assign_directory_ids_and_elect_leader(group: &mut Group) {
 fn other_member_has_committed_log(group: &Group, i: usize) -> bool {
     let Some(&(id, _)) = group.checker.committed.last() else { return false };
     let has_all = |(j, member): (usize, &Member)| {
-        j != i && !member.has_lost_data && member.disk.durable.term_at(id.index) == Some(id.term)
+        j != i && !member.has_lost_data && group.checker.is_stored(&member.disk.durable, id)
     };
     group.members.iter().enumerate().any(has_all)
 }
@@ -348,6 +366,41 @@ fn advance_disk(group: &mut Group, rng: &mut TestRng) {
         2 => drop(group.sync_log(i)),
         _ => drop(group.finish_log_read(i)),
     }
+}
+
+/// Fires some timers, and lets the network and the disks catch up after each. Single actions rarely
+/// complete a long sequence, such as an election followed by a snapshot and a compaction.
+///
+/// Sometimes a leader is isolated first, with entries that conflict with those of its successor.
+fn run_without_delays(group: &mut Group, rng: &mut TestRng) {
+    if rng.chance(15)
+        && let Some(leader) = any_leader(group, rng)
+    {
+        group.heal();
+        group.isolate(leader);
+        group.propose(leader, /* count */ 10);
+    }
+    for _ in 0..rng.below(16) {
+        group.fire_next_timer();
+        for _ in 0..3 {
+            group.settle();
+            for i in 0..group.members.len() {
+                group.finish_disk_operations(i);
+            }
+        }
+    }
+}
+
+/// Advances the snapshot job of a random node, and occasionally requests a save.
+fn advance_snapshots(group: &mut Group, rng: &mut TestRng) {
+    let i = rng.below(group.members.len());
+    if !group.is_up(i) {
+        return;
+    }
+    if rng.chance(20) {
+        drop(group.request_snapshot(i, SnapshotPurpose::Backup));
+    }
+    group.finish_snapshot_operation(i);
 }
 
 /// Runs a heartbeat round without faults, so that a leader can acquire a lease.
@@ -456,7 +509,7 @@ fn shut_down_all(group: &mut Group) {
         );
         if outcome == "rejected" {
             let payload = number.to_be_bytes();
-            let is_in_log = group.members[0].disk.durable.log.iter().any(|e| e.data[..] == payload);
+            let is_in_log = group.checker.has_seen_payload(&payload);
             assert!(!is_in_log, "rejection: task {number} was rejected but is in the log");
         }
     }
@@ -483,7 +536,7 @@ fn random_schedules_preserve_invariants() {
 }
 
 #[test]
-#[ignore = "takes half a minute"]
+#[ignore = "takes two minutes"]
 fn many_random_schedules_preserve_invariants() {
     check_invariants(10_000);
     check_minority_data_loss(2000, DataLoss::Minority);
@@ -501,6 +554,9 @@ fn check_invariants(seeds: u64) {
         totals.joint_commits,
         totals.read_indexes,
         totals.steps_with_lease,
+        totals.compactions,
+        totals.installs,
+        totals.conflicting_installs,
     ]
     .into_iter()
     .min();
@@ -512,8 +568,8 @@ fn check_invariants(seeds: u64) {
         totals.restarts,
     ];
     let min_frequent_count = frequent_counts.into_iter().min();
-    // The schedules must produce every kind of event. The rarest, a log truncation, occurs about
-    // once per ten seeds, so require half of that rate.
+    // The schedules must produce every kind of event. The rarest, an install on a conflicting log,
+    // occurs about once per ten seeds, so require half of that rate.
     assert!(
         min_rare_count >= Some(seeds / 20) && min_frequent_count >= Some(seeds / 2),
         "the schedules must cover each kind of event: {totals:?}"

@@ -181,7 +181,7 @@ fn append_requests_confirm_reads() {
 
 #[test]
 fn new_leader_serves_reads_after_committing_in_own_term() {
-    let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
+    let image = DiskImage::new(meta_with_vote(1, None), log(&[1, 1]));
     let mut group = Group::from_images(Default::default(), vec![image; 3], &NAMES[..3].join(","));
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));

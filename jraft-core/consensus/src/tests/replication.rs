@@ -32,7 +32,7 @@ use crate::snapshot::OpenedSnapshot;
 /// Returns a group in which node 0 has just won term 2. Every log had ten entries before the
 /// election, and the leader's first probes are in flight.
 fn group_with_probes_in_flight(size: usize) -> Group {
-    let image = DiskImage { meta: meta_with_vote(/* term */ 1, None), log: log(&[1; 10]) };
+    let image = DiskImage::new(meta_with_vote(/* term */ 1, None), log(&[1; 10]));
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from_images(NodeOptions::default(), vec![image; size], &conf);
     // `elect_self` starts an election.
@@ -176,7 +176,7 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
 #[test]
 fn every_member_has_replicator_even_if_unreachable() {
     let conf = "a:1,b:1,c:1,d:1/learner,e:1/learner";
-    let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1]) };
+    let image = DiskImage::new(meta_with_vote(1, None), log(&[1]));
     let mut group = Group::from_images(NodeOptions::default(), vec![image; 5], conf);
     let matched = |group: &Group| -> Vec<u64> {
         group.state(0).replicators().map(|replicator| replicator.matched().0).collect()

@@ -144,7 +144,7 @@ fn role_term_and_vote_follow_sequential_model() {
     for seed in 0..100 {
         let mut next_random = SeededRng::new(seed).stream("events");
         // The node starts in term 1, has not voted, and has two entries of term 1.
-        let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
+        let image = DiskImage::new(meta_with_vote(1, None), log(&[1, 1]));
         let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
         let mut model = Voter { role: Role::Follower, term: 1, vote: None };
         for _ in 0..100 {

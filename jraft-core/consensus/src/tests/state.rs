@@ -15,7 +15,7 @@ use crate::reason::Reason;
 /// Applies `mutate` to a follower that voted for node 1 in term 3 and has entries of terms 1 and 3.
 /// Then calls `finish_step`, which checks the invariants.
 fn mutate_follower(mutate: impl FnOnce(&mut NodeState)) {
-    let image = DiskImage { meta: meta_with_vote(3, Some(&peer(1))), log: log(&[1, 3]) };
+    let image = DiskImage::new(meta_with_vote(3, Some(&peer(1))), log(&[1, 3]));
     let mut group = Group::from_images(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
     let state = group.members[0].state.as_mut().unwrap();
     mutate(state);

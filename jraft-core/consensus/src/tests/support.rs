@@ -14,7 +14,8 @@ use jraft_spi::message::StartMethod;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{
-    Configuration, LogEntry, LogId, LogIndex, NodeId, NodeOptions, PeerId, Status, Term,
+    Configuration, ConfigurationEntry, LogEntry, LogId, LogIndex, NodeId, NodeOptions, PeerId,
+    Status, Term,
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -23,6 +24,7 @@ use super::disk::{Disk, DiskImage};
 use super::invariants::{InvariantChecker, StateBeforeStep};
 use super::net::{Packet, connection_lost, dispatch_request};
 use super::reads::PendingRead;
+use super::snapshot_worker::SnapshotWorker;
 use crate::completion::{AcceptedTask, Done, ProposedTask};
 use crate::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
 use crate::ids::Version;
@@ -31,6 +33,7 @@ use crate::node_status::Role;
 use crate::outcome::Outcome;
 use crate::replication::rounds::Round;
 use crate::setup::Setup;
+use crate::snapshot::OpenedSnapshot;
 
 /// A request that a node has not responded to yet.
 pub(super) struct Call {
@@ -62,6 +65,9 @@ pub(super) struct Member {
     pub(super) outbox: Vec<Effect>,
     pub(super) log_reads: VecDeque<LogRead>,
     pub(super) applied: LogIndex,
+    /// The last applied configuration, with the ID of the last applied entry.
+    pub(super) applied_conf: ConfigurationEntry,
+    pub(super) snapshots: SnapshotWorker,
     /// The state machine callbacks that the node has requested, such as `on_leader_start`.
     pub(super) notices: Vec<FsmNotice>,
     /// Offset of the node's wall clock from the test clock, in milliseconds.
@@ -100,7 +106,9 @@ pub(super) struct Group {
     pub(super) task_count: u64,
     pub(super) options: Arc<NodeOptions>,
     pub(super) start_method: StartMethod,
-    conf: Configuration,
+    pub(super) conf: Configuration,
+    /// Whether nodes start with snapshot storage.
+    pub(super) has_snapshots: bool,
     /// Generator state for the jitter of timeouts.
     pub(super) jitter_seed: u64,
 }
@@ -157,6 +165,7 @@ impl Group {
             options: Arc::new(options),
             conf: if conf.is_empty() { Configuration::default() } else { conf.parse().unwrap() },
             start_method: StartMethod::Start,
+            has_snapshots: false,
             jitter_seed: 0,
         };
         for (i, image) in images.into_iter().enumerate() {
@@ -191,16 +200,23 @@ impl Group {
     pub(super) fn recover_without_starting(&mut self, i: usize) {
         let member = &mut self.members[i];
         let id = NodeId::new("g".parse().unwrap(), member.id.clone());
-        let mut recovered = member.disk.durable.recovered();
+        let image = &member.disk.durable;
+        image.assert_no_gap();
+        let mut recovered = image.recovered();
         recovered.incarnation = member.directory_id;
         let recovered_state = RecoveredState {
-            meta: member.disk.durable.meta.clone(),
+            meta: image.meta.clone(),
             recovered,
-            snapshot: Default::default(),
+            snapshot: OpenedSnapshot {
+                supported: self.has_snapshots,
+                last: image.snapshot.clone(),
+                is_install_interrupted: image.has_install_marker,
+                ..OpenedSnapshot::default()
+            },
             initial_conf: self.conf.clone(),
         };
         member.generation += 1;
-        member.applied = LogIndex::ZERO;
+        member.load_snapshot();
         let (app_version, start_method) = (member.app_version, self.start_method);
         let setup =
             Setup { app_version, start_method, ..Setup::new(id, Arc::clone(&self.options)) };
@@ -257,7 +273,7 @@ impl Group {
     }
 
     /// Makes the disk of node `i` progress only through [`Self::finish_meta_save`],
-    /// [`Self::write_next_log_change`] and [`Self::sync_log`].
+    /// [`Self::write_next_log_change`], [`Self::sync_log`] and [`Self::finish_snapshot_operation`].
     pub(super) fn pause_disk(&mut self, i: usize) {
         self.members[i].is_disk_paused = true;
     }
@@ -321,6 +337,7 @@ impl Group {
             || self.write_next_log_change(i)
             || self.sync_log(i)
             || self.finish_log_read(i)
+            || self.finish_snapshot_operation(i)
         {}
     }
 
@@ -335,9 +352,12 @@ impl Group {
     /// Writes the next log change without syncing it. Returns `false` if there is none.
     pub(super) fn write_next_log_change(&mut self, i: usize) -> bool {
         if let Some(Write::Log(LogChange::Append(slice))) = self.members[i].disk.next_log_change() {
-            let prev_term = self.members[i].disk.written.term_at(slice.first().prev());
-            self.checker
-                .check_log_matching(prev_term.expect("the log must have no gaps"), slice.entries());
+            let written = &self.members[i].disk.written;
+            let prev_term = match written.log.last() {
+                Some(entry) => entry.id.term,
+                None => self.checker.committed_id(written.compacted).term,
+            };
+            self.checker.check_log_matching(prev_term, slice.entries());
         }
         self.members[i].disk.write_next_change()
     }
@@ -458,6 +478,8 @@ impl Member {
             outbox: Vec::new(),
             log_reads: VecDeque::new(),
             applied: LogIndex::ZERO,
+            applied_conf: ConfigurationEntry::default(),
+            snapshots: SnapshotWorker::default(),
             notices: Vec::new(),
             clock_offset_ms: 0,
             app_version: 1,

@@ -26,7 +26,7 @@ const REJECTED: bool = false;
 /// and one log entry for each of `terms`.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
     let meta = meta_with_vote(term, vote.map(peer).as_ref());
-    let image = DiskImage { meta, log: log(terms) };
+    let image = DiskImage::new(meta, log(terms));
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
