@@ -4,8 +4,7 @@
 //! changed. The member counts toward the quorum again once the leader has *readmitted* it.
 //!
 //! Nodes 0, 1 and 2 have the peer IDs `a:1`, `b:1` and `c:1`, and the incarnations 1, 2 and 3.
-//! `Group::wipe` restarts a node with an empty disk and multiplies its incarnation by 10. Setting
-//! `has_lost_data` only exempts a node from the test harness's durability checks.
+//! `Group::wipe` restarts a node with an empty disk and multiplies its incarnation by 10.
 //! `group.propose(i, count)` proposes `count` tasks on node `i`, and `group.settle()` delivers
 //! packets until none is in flight. `Group::bootstrapped` starts each node with one log entry,
 //! which stands in for the initial configuration.
@@ -13,7 +12,6 @@
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::disk::Disk;
 use super::messages::vote_response;
 use super::support::{Group, at, data, peer};
 use crate::effect::TimerKind;
@@ -263,10 +261,7 @@ fn swapped_directories_are_reported_with_owner() {
     group.propose(0, 1);
     group.settle();
     (0..3).for_each(|i| group.crash(i));
-    let (left, right) = group.members.split_at_mut(2);
-    std::mem::swap(&mut left[1].disk, &mut right[0].disk);
-    std::mem::swap(&mut left[1].directory_id, &mut right[0].directory_id);
-    (0..3).for_each(|i| group.members[i].has_lost_data = true);
+    group.swap_directories(1, 2);
     (0..3).for_each(|i| group.start(i));
     for _ in 0..3 {
         group.advance_ms(3000);
@@ -457,8 +452,7 @@ fn delayed_vote_of_wiped_member_does_not_lose_committed_entries() {
 fn vote_from_old_incarnation_does_not_lose_committed_entries() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_rounds(0, 12, 100);
-    let original = Disk::from_image(group.disk(1).durable.clone());
-    group.wipe(1);
+    let original = group.wipe(1);
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -470,7 +464,8 @@ fn vote_from_old_incarnation_does_not_lose_committed_entries() {
     assert!(!group.state(0).conf().is_stable(), "the readmission must have started");
     assert_eq!(group.outcome(task), "pending", "the commit must need node 2");
     group.isolate(0);
-    restart_with_original_directory(&mut group, 1, original);
+    group.replace_directory(1, original);
+    group.start(1);
     group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);
@@ -486,10 +481,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.settle();
     group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "committed");
-    group.crash(2);
-    group.members[2].disk = Disk::from_image(copy);
-    group.members[2].has_lost_data = true;
-    group.start(2);
+    group.restart_with_image(2, copy);
     group.pause_disk(2);
     // Node 2 detects that its directory is a stale copy, and generates a new incarnation. The
     // paused disk cannot persist that incarnation, so node 2 rejects the pre-vote request from node
@@ -536,10 +528,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
         group.propose(0, i);
         group.settle();
     }
-    group.crash(2);
-    group.members[2].disk = Disk::from_image(copy);
-    group.members[2].has_lost_data = true;
-    group.start(2);
+    group.restart_with_image(2, copy);
     group.propose(0, 9);
     group.settle();
     // The incarnation in the metadata is 0 until the node detects a stale copy.
@@ -562,10 +551,7 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     // entries at these indexes are from the new leader's term.
     let overwritten_indexes = last.index.0 + 1..=group.state(2).last_log().index.0;
     copy.log.extend(overwritten_indexes.map(|index| data(index, last.term.0)));
-    group.crash(2);
-    group.members[2].disk = Disk::from_image(copy);
-    group.members[2].has_lost_data = true;
-    group.start(2);
+    group.restart_with_image(2, copy);
     group.propose(1, 9);
     group.settle();
     assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
@@ -573,18 +559,11 @@ fn stale_copy_is_detected_despite_equal_log_length() {
 
 /// Restarts node 2 with an empty directory, which the leader detects, and then with its own.
 fn start_without_directory_once(group: &mut Group) {
-    let original = Disk::from_image(group.disk(2).durable.clone());
-    group.wipe(2);
+    let original = group.wipe(2);
     group.run_heartbeat_round(0);
     assert_eq!(group.state(0).awaiting_readmission(), [peer(2)]);
-    restart_with_original_directory(group, 2, original);
-}
-
-fn restart_with_original_directory(group: &mut Group, node: usize, original: Disk) {
-    group.crash(node);
-    group.members[node].disk = original;
-    group.members[node].directory_id = node as u64 + 1;
-    group.start(node);
+    group.replace_directory(2, original);
+    group.start(2);
 }
 
 #[test]
@@ -623,8 +602,7 @@ fn original_directory_that_returns_forms_quorum_while_another_voter_is_down() {
 fn readmitted_member_does_not_commit_older_entry() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_rounds(0, 12, 100);
-    let original = Disk::from_image(group.disk(1).durable.clone());
-    group.wipe(1);
+    let original = group.wipe(1);
     group.advance_ms(100);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
@@ -635,7 +613,8 @@ fn readmitted_member_does_not_commit_older_entry() {
     assert!(!group.state(0).conf().is_stable(), "the readmission must have started");
     assert_eq!(group.outcome(task), "pending", "the commit must need node 2");
     group.isolate(0);
-    restart_with_original_directory(&mut group, 1, original);
+    group.replace_directory(1, original);
+    group.start(1);
     group.act(2, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle();
     assert_eq!(group.state(2).role(), Role::Leader);

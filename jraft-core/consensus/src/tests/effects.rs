@@ -26,6 +26,11 @@ impl Group {
                 if let Write::Log(LogChange::TruncateSuffix(last_kept)) = &write {
                     self.checker.check_truncation(member, *last_kept);
                 }
+                if let Write::Meta(meta) = &write
+                    && meta.incarnation != member.disk.durable.meta.incarnation
+                {
+                    member.former_directories.push(member.directory());
+                }
                 member.disk.enqueue(write, write_id);
             }
             Effect::ReadLog { peer, version, from, limit } => {

@@ -284,22 +284,22 @@ fn forcing_configuration_on_all_members_keeps_intact_log() {
 impl Group {
     /// Gives each wiped member a prefix of the log, as if a leader had been restoring it.
     fn restore_log_prefixes(&mut self, rng: &mut TestRng) {
-        let intact_members = self.members.iter().filter(|member| !member.has_lost_data);
+        let intact_members = self.members.iter().filter(|member| !member.has_lost_data());
         let images = intact_members.map(|member| member.disk.durable.clone());
         let last_id =
             |image: &DiskImage| image.log.last().map_or(image.snapshot.id, |entry| entry.id);
         let most_current = images.max_by_key(last_id).expect("one member must be intact");
         for i in
-            (0..self.members.len()).filter(|&i| self.members[i].has_lost_data).collect::<Vec<_>>()
+            (0..self.members.len()).filter(|&i| self.members[i].has_lost_data()).collect::<Vec<_>>()
         {
-            self.crash(i);
             let mut image = most_current.clone();
             image.compact(image.snapshot.id.index.next());
             image.log.truncate(rng.below(image.log.len() + 1));
-            let term = self.disk(i).durable.meta.term.max(last_id(&image).term);
-            image.meta = meta_with_vote(term.0, None);
-            self.members[i].disk = Disk::from_image(image);
-            self.start(i);
+            let meta = &self.disk(i).durable.meta;
+            let term = meta.term.max(last_id(&image).term);
+            image.meta =
+                meta_with_vote(term.0, meta.voted_for.as_ref().filter(|_| term == meta.term));
+            self.restart_with_image(i, image);
         }
     }
 

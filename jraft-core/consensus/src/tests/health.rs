@@ -3,7 +3,6 @@
 use jraft_spi::message::{AppendKind, MemberReport, RaftRequest, RaftResponse};
 use jraft_spi::{ConfigurationChange, HistoryId, RaftError};
 
-use super::disk::Disk;
 use super::membership::error_code;
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
@@ -116,12 +115,10 @@ fn change_is_rejected_while_new_quorum_needs_a_voter_that_gets_no_entries() {
 /// Restarts node `i` with the metadata that it persists after it has found a corrupt file. Its new
 /// incarnation is 30.
 fn restart_with_corrupt_file(group: &mut Group, i: usize) {
-    group.crash(i);
     let mut image = group.disk(i).durable.clone();
     image.meta.incarnation = 30;
     image.meta.lost_data = true;
-    group.members[i].disk = Disk::from_image(image);
-    group.start(i);
+    group.restart_with_image(i, image);
 }
 
 /// Returns a group that has committed the readmission of node 2, which has not received it.
@@ -316,11 +313,7 @@ fn leadership_transfer_does_not_hide_lost_responses() {
 #[test]
 fn check_names_owner_of_foreign_directory() {
     let mut group = Group::healthy();
-    (1..3).for_each(|i| group.crash(i));
-    let (left, right) = group.members.split_at_mut(2);
-    std::mem::swap(&mut left[1].disk, &mut right[0].disk);
-    std::mem::swap(&mut left[1].directory_id, &mut right[0].directory_id);
-    group.members[1].has_lost_data = true;
+    group.swap_directories(1, 2);
     group.start(1);
     let problems = group.problems(1);
     assert!(problems[0].ends_with("has the data directory of c:1"), "{problems:?}");

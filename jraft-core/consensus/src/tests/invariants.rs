@@ -1,14 +1,18 @@
 //! Checks the safety invariants of the group after every *step* (one call of a node's event
 //! handler) and whenever a message is sent.
+//!
+//! The checks read the disks instead of the nodes' own records. An entry or a vote counts only for
+//! the incarnation that stored it, and losing a disk exempts a node from no check.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse, RequestVoteRequest,
 };
-use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, Term};
+use jraft_spi::{ConfigurationEntry, LogEntry, LogId, LogIndex, PeerId, Term};
 
 use super::disk::DiskImage;
 use super::support::Member;
@@ -31,6 +35,8 @@ pub(super) struct Stats {
     pub(super) restarts: u64,
     /// Simulated losses of a node's disk.
     pub(super) wipes: u64,
+    /// Restarts with a directory that the node had used before its current one.
+    pub(super) returned_directories: u64,
     pub(super) unknown_outcomes: u64,
     /// Joint configurations that were committed.
     pub(super) joint_commits: u64,
@@ -55,6 +61,7 @@ impl Stats {
             read_indexes: self.read_indexes + other.read_indexes,
             restarts: self.restarts + other.restarts,
             wipes: self.wipes + other.wipes,
+            returned_directories: self.returned_directories + other.returned_directories,
             unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
             joint_commits: self.joint_commits + other.joint_commits,
             steps_with_lease: self.steps_with_lease + other.steps_with_lease,
@@ -66,18 +73,25 @@ impl Stats {
 }
 
 /// The state of a node just before a step.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct StateBeforeStep {
     role: Role,
     term: Term,
     last: LogIndex,
     committed: LogIndex,
+    conf: Arc<ConfigurationEntry>,
 }
 
 impl StateBeforeStep {
     pub(super) fn capture(state: &NodeState) -> Self {
         let (role, term) = (state.role(), state.term());
-        Self { role, term, last: state.last_log().index, committed: state.committed() }
+        Self {
+            role,
+            term,
+            last: state.last_log().index,
+            committed: state.committed(),
+            conf: Arc::clone(&state.conf),
+        }
     }
 }
 
@@ -87,12 +101,17 @@ pub(super) struct InvariantChecker {
     leaders: BTreeMap<Term, usize>,
     /// The committed entries in index order, each with the term in which it was committed.
     pub(super) committed: Vec<(LogId, Term)>,
-    votes: BTreeMap<(usize, Term), PeerId>,
+    /// The vote of each node, by incarnation and term.
+    votes: BTreeMap<(usize, u64, Term), PeerId>,
     /// For every entry seen so far, the term of the preceding entry and the entry's own payload.
     entries: BTreeMap<LogId, (Term, Bytes)>,
+    /// The sender, the term and the last entry of each successful InstallSnapshot response.
+    acknowledged_installs: BTreeSet<(PeerId, Term, LogId)>,
     pub(super) stats: Stats,
     /// Set once a configuration has been forced without a quorum. That can split the members into
-    /// two independent groups, between which the invariants do not hold.
+    /// two independent groups, and `reset_peers` keeps only what the listed members have (see
+    /// `docs/concepts/guarantees.md`). Terms and entry IDs are then not unique, so the checks that
+    /// compare them across the whole run are off.
     pub(super) has_several_groups: bool,
 }
 
@@ -114,12 +133,42 @@ impl InvariantChecker {
         image.log_follows_snapshot() && image.term_at(id.index) == Some(id.term)
     }
 
+    /// Returns whether this incarnation of `member` has the entry, or had it until it lost data.
+    fn has_stored(&self, member: &Member, incarnation: Option<u64>, id: LogId) -> bool {
+        member.images_of(incarnation).any(|image| self.is_stored(image, id))
+    }
+
+    /// Returns the incarnation of `peer` that must have stored `matched`, the entry at its match
+    /// index: the one that awaits its readmission, or else the recorded one.
+    ///
+    /// Returns `None` if an install has set the match index, because its response names no
+    /// incarnation. Such an index is already committed, so it counts toward no quorum. It can cause
+    /// a needless readmission, which is one of the limits in `docs/concepts/data-loss.md`.
+    fn matched_incarnation(
+        &self,
+        leader: &NodeState,
+        peer: &PeerId,
+        matched: LogId,
+    ) -> Option<u64> {
+        if self.acknowledged_installs.contains(&(peer.clone(), leader.term(), matched)) {
+            return None;
+        }
+        let replicator = leader.replicators().find(|replicator| replicator.peer == *peer)?;
+        replicator.pending_incarnation().or_else(|| leader.conf().incarnation(peer))
+    }
+
     /// Returns the ID of a node's entry at `index`, which may be compacted.
     fn id_at(&self, state: &NodeState, index: LogIndex) -> Option<LogId> {
         if index < state.log.first().prev() {
             return Some(self.committed_id(index));
         }
         state.log.term_at(index).map(|term| LogId::new(index, term))
+    }
+
+    /// Called when node `i` loses its disk. A node without an incarnation, as in SOFAJRaft, can
+    /// then vote again in the same term; see `docs/concepts/data-loss.md`.
+    pub(super) fn forget_votes_without_incarnation(&mut self, i: usize) {
+        self.votes.retain(|&(voter, incarnation, _), _| voter != i || incarnation != 0);
     }
 
     /// Returns whether any node has written or sent an entry with this payload.
@@ -147,13 +196,10 @@ impl InvariantChecker {
         &mut self,
         i: usize,
         now: MonoTime,
-        before: StateBeforeStep,
+        before: &StateBeforeStep,
         members: &[Member],
     ) {
         let Some(state) = &members[i].state else { return };
-        if self.has_several_groups {
-            return;
-        }
         let (role, term, last) = (state.role(), state.term(), state.last_log().index);
         assert!(term >= before.term, "monotonic_state: the term of {i} decreased");
         assert!(
@@ -165,22 +211,42 @@ impl InvariantChecker {
         let was_leader =
             before.role.is_leader_like() && term == before.term && role.is_leader_like();
         assert!(!was_leader || last >= before.last, "append_only: leader {i} shortened its log");
+        // A leader that is removed from the group steps down in the step that commits its removal.
+        let has_led = before.role.is_leader_like() && term == before.term;
+        let is_leader = has_led || role.is_leader_like();
+        let has_committed = state.committed() > before.committed;
+        if is_leader && has_committed {
+            // Committing a joint configuration appends the next one in the same step.
+            let conf = if has_led { &before.conf } else { &state.conf };
+            self.check_quorum(state, conf, members);
+        }
+
+        if self.has_several_groups {
+            return;
+        }
         if role.is_leader_like() {
             self.check_leader(i, was_leader, state, members);
             self.check_leases(i, now, state, members);
         }
-        if state.committed() > before.committed {
-            self.check_commit(before, state, members);
+        if has_committed {
+            self.check_commit(before, state, is_leader);
         }
     }
 
     /// `was_leader` is set if node `i` was already the leader of this term before the step.
     fn check_leader(&mut self, i: usize, was_leader: bool, state: &NodeState, members: &[Member]) {
-        let recorded_leader = *self.leaders.entry(state.term()).or_insert(i);
-        assert_eq!(recorded_leader, i, "election_safety: two leaders in term {}", state.term());
         if !was_leader {
+            // Even the same address must not win twice, because it may have another log by then.
+            let earlier_leader = self.leaders.insert(state.term(), i);
+            assert_eq!(
+                earlier_leader,
+                None,
+                "election_safety: two leaders in term {}",
+                state.term()
+            );
             self.stats.elections += 1;
             for &(id, commit_term) in &self.committed {
+                // Delayed votes can elect a leader after a later term has committed entries.
                 let has_entry =
                     commit_term >= state.term() || self.id_at(state, id.index) == Some(id);
                 assert!(
@@ -198,18 +264,18 @@ impl InvariantChecker {
                 "match_index: {} has the inconsistent match index {matched} and next index {next}",
                 replicator.peer
             );
-            let Some(peer_member) = members.iter().find(|member| member.id == replicator.peer)
-            else {
-                continue;
-            };
-            if !peer_member.has_lost_data && peer_member.disk.durable.meta.term <= state.term() {
-                let id = self.id_at(state, matched).expect("the match index must be in the log");
-                assert!(
-                    self.is_stored(&peer_member.disk.durable, id),
-                    "match_index: {} differs from the leader at its match index {matched}",
-                    replicator.peer
-                );
-            }
+            let id = self.id_at(state, matched).expect("the match index must be in the log");
+            let incarnation = self.matched_incarnation(state, &replicator.peer, id);
+            let Some(peer) = find_member(members, &replicator.peer) else { continue };
+            // The leader of a later term may have replaced an uncommitted entry.
+            let may_be_replaced =
+                |image: &DiskImage| image.meta.term > state.term() && matched > state.committed();
+            assert!(
+                peer.images_of(incarnation)
+                    .any(|image| self.is_stored(image, id) || may_be_replaced(image)),
+                "match_index: {} differs from the leader at its match index {matched}",
+                replicator.peer
+            );
         }
     }
 
@@ -229,10 +295,7 @@ impl InvariantChecker {
         }
     }
 
-    fn check_commit(&mut self, before: StateBeforeStep, state: &NodeState, members: &[Member]) {
-        // Also consider the role before the step, because a leader that is removed from the group
-        // steps down in the same step that commits its removal.
-        let is_leader = before.role.is_leader_like() || state.role().is_leader_like();
+    fn check_commit(&mut self, before: &StateBeforeStep, state: &NodeState, is_leader: bool) {
         for index in before.committed.next().0..=state.committed().0 {
             let index = LogIndex(index);
             let id = self.id_at(state, index).expect("a committed entry must be in the log");
@@ -252,28 +315,22 @@ impl InvariantChecker {
                 }
             }
         }
-        if state.role().is_leader_like() {
-            self.check_quorum(state, members);
-        }
     }
 
     /// Checks that the entry at the commit index is from the leader's term and durable on a quorum
-    /// (`commit_rule`).
-    fn check_quorum(&self, state: &NodeState, members: &[Member]) {
+    /// of `conf`, the leader's latest configuration (`commit_rule`).
+    fn check_quorum(&self, state: &NodeState, conf: &ConfigurationEntry, members: &[Member]) {
         let index = state.committed();
         assert_eq!(
             state.log.term_at(index),
             Some(state.term()),
             "commit_rule: an entry of an older term was committed by counting replicas"
         );
-        let conf = state.log.conf_at(index);
+        let id = LogId::new(index, state.term());
         for voters in [&conf.conf, &conf.old_conf].into_iter().filter(|voters| !voters.is_empty()) {
             let has_entry = |peer: &&PeerId| {
-                let member = members.iter().find(|member| member.id == **peer);
-                member.is_some_and(|member| {
-                    self.is_stored(&member.disk.durable, LogId::new(index, state.term()))
-                        || member.has_lost_data
-                })
+                find_member(members, peer)
+                    .is_some_and(|member| self.has_stored(member, conf.incarnation(peer), id))
             };
             let count = voters.peers().iter().filter(has_entry).count();
             assert!(
@@ -322,6 +379,7 @@ impl InvariantChecker {
         let member = &members[i];
         match request {
             RaftRequest::RequestVote(request) if !request.pre_vote => {
+                Self::check_candidate_claims(member, request);
                 self.check_vote(i, member, request, "a candidacy");
             }
             RaftRequest::AppendEntries(request) => {
@@ -339,6 +397,23 @@ impl InvariantChecker {
         }
     }
 
+    /// Checks the two claims for which a node votes although it has lost data (`readmission`).
+    fn check_candidate_claims(candidate: &Member, request: &RequestVoteRequest) {
+        let image = &candidate.disk.durable;
+        let starts_history = request.last_log == LogId::NONE || image.meta.forced_conf.is_some();
+        assert!(
+            starts_history || !request.needs_all_votes,
+            "readmission: {} claims a bootstrap or a forced configuration",
+            candidate.id
+        );
+        let conf = image.recovered().conf_at(image.snapshot.clone(), request.last_log.index);
+        assert!(
+            [None, conf.incarnation(&request.peer)].contains(&request.voter_incarnation),
+            "readmission: {} claims an incarnation that is not in its log",
+            candidate.id
+        );
+    }
+
     /// Checks that the target of TimeoutNow has persisted the leader's whole log, and that the
     /// whole log is committed (`leader_transfer`).
     fn check_timeout_now(&self, leader: &Member, target: &PeerId, members: &[Member]) {
@@ -352,8 +427,9 @@ impl InvariantChecker {
             last.index,
             "leader_transfer: the leader has uncommitted entries"
         );
-        let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
-        let has_entry = successor.has_lost_data || self.is_stored(&successor.disk.durable, last);
+        let Some(successor) = find_member(members, target) else { return };
+        let has_entry =
+            self.has_stored(successor, self.matched_incarnation(state, target, last), last);
         assert!(has_entry, "leader_transfer: {target} lacks {last}");
     }
 
@@ -384,6 +460,11 @@ impl InvariantChecker {
                 if response.success =>
             {
                 self.check_durable(member, request.last.id);
+                self.acknowledged_installs.insert((
+                    member.id.clone(),
+                    response.term,
+                    request.last.id,
+                ));
             }
             _ => {}
         }
@@ -394,15 +475,15 @@ impl InvariantChecker {
     /// `kind` describes the outgoing message, for the assertion text.
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
+        // A member that has lost data votes only after its readmission, for a candidate that has
+        // the readmission, or in a forced configuration (see `docs/concepts/guarantees.md`).
         let recorded = member.state.as_ref().and_then(|state| state.conf().incarnation(&member.id));
         let is_grant = request.server != member.id;
         let recorded_by_candidate = request.voter_incarnation.filter(|_| is_grant);
         let may_vote =
             !meta.lost_data || [recorded, recorded_by_candidate].contains(&Some(meta.incarnation));
-        assert!(
-            may_vote || request.needs_all_votes,
-            "readmission: {i} sent {kind} after losing data"
-        );
+        let is_forced = request.needs_all_votes && request.last_log != LogId::NONE;
+        assert!(may_vote || is_forced, "readmission: {i} sent {kind} after losing data");
         let is_durable =
             meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
         assert!(
@@ -410,11 +491,8 @@ impl InvariantChecker {
             "durable_vote: {kind} was sent by {} in term {}, but its disk has {meta:?}",
             i, request.term
         );
-        if member.has_lost_data {
-            return;
-        }
-        let first_vote =
-            self.votes.entry((i, request.term)).or_insert_with(|| request.server.clone());
+        let key = (i, member.incarnation(), request.term);
+        let first_vote = self.votes.entry(key).or_insert_with(|| request.server.clone());
         assert_eq!(
             *first_vote, request.server,
             "single_vote: {i} votes twice in term {}",
@@ -449,4 +527,9 @@ impl InvariantChecker {
             member.id
         );
     }
+}
+
+/// Returns `None` for a peer that is not a node of the group, and whose responses the test writes.
+fn find_member<'a>(members: &'a [Member], peer: &PeerId) -> Option<&'a Member> {
+    members.iter().find(|member| member.id == *peer)
 }

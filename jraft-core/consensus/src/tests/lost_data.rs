@@ -6,7 +6,6 @@
 use jraft_spi::storage::RaftMeta;
 use jraft_spi::{ConfigurationChange, NodeOptions, RaftError, Status};
 
-use super::disk::Disk;
 use super::support::{Group, at, peer};
 use crate::effect::TimerKind;
 use crate::node_status::Role;
@@ -15,8 +14,7 @@ impl Group {
     /// Restarts node `i` with only the first `kept` entries of its log, and with the metadata that
     /// recovery persists after data loss. With `forgets_term`, the node has lost its metadata too.
     pub(super) fn restart_after_loss(&mut self, i: usize, kept: usize, forgets_term: bool) {
-        self.crash(i);
-        let member = &mut self.members[i];
+        let member = &self.members[i];
         let mut image = member.disk.durable.clone();
         image.log.truncate(kept);
         if forgets_term {
@@ -26,8 +24,7 @@ impl Group {
         }
         image.meta.incarnation = 1000 * member.generation + i as u64;
         image.meta.lost_data = true;
-        (member.disk, member.has_lost_data) = (Disk::from_image(image), true);
-        self.start(i);
+        self.restart_with_image(i, image);
     }
 
     fn lose_last_entry(&mut self, i: usize) {

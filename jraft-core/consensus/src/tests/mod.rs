@@ -10,6 +10,7 @@ mod common_version;
 mod convergence;
 mod data_loss;
 mod deferred;
+mod directories;
 mod disk;
 mod early_campaign;
 mod effects;

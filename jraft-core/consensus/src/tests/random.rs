@@ -5,11 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{
-    Configuration, ConfigurationChange, ConfigurationEntry, NodeOptions, RaftError, ReadOnlyOption,
-    Status,
+    Configuration, ConfigurationChange, ConfigurationEntry, LogIndex, NodeOptions, RaftError,
+    ReadOnlyOption, Status,
 };
 
 use super::convergence::{assert_timers_match_roles, heal_and_converge};
+use super::directories::Directory;
 use super::invariants::Stats;
 use super::support::{Group, Member, peer};
 use crate::effect::TimerKind;
@@ -145,6 +146,9 @@ pub(super) enum DataLoss {
     PartOnMinority,
     /// Any member may lose such a part at any time, even if it has the last copy.
     PartOnAny,
+    /// Members start without their directories, which may return at any time. The last member keeps
+    /// its own, because a group bootstraps again if all members vote from empty directories.
+    Temporary,
 }
 
 pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) -> Group {
@@ -184,10 +188,12 @@ pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) 
     if data_loss != DataLoss::Never {
         assign_directory_ids_and_elect_leader(&mut group);
     }
+    let mut unmounted = Vec::new();
     let mut read_rng = TestRng(SeededRng::new(seed).stream("reads"));
     let read_percent = [0, 0, 5, 20][read_rng.below(4)];
     let mut progress_rng = TestRng(SeededRng::new(seed).stream("progress"));
-    let progress_percent = if seed.is_multiple_of(3) { 3 } else { 0 };
+    let progress_percent =
+        if seed.is_multiple_of(3) || data_loss == DataLoss::Temporary { 3 } else { 0 };
     for _ in 0..steps {
         if progress_rng.chance(progress_percent) {
             run_without_delays(&mut group, &mut progress_rng);
@@ -199,9 +205,11 @@ pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) 
         if lease_rng.chance(renewal_percent) {
             renew_lease(&mut group, &mut lease_rng);
         }
-        // A member that forgets its term is safe only if every leader knows its incarnation.
-        let may_forget_term = !records_late;
-        maybe_lose_data(&mut group, data_loss, may_forget_term, &action_weights, &mut wipe_rng);
+        if data_loss == DataLoss::Temporary {
+            maybe_change_directory(&mut group, &mut unmounted, &mut wipe_rng);
+        } else {
+            maybe_lose_data(&mut group, data_loss, records_late, &action_weights, &mut wipe_rng);
+        }
         let i = read_rng.below(size);
         if read_rng.chance(read_percent) && group.is_up(i) {
             group.read_index(i);
@@ -214,13 +222,13 @@ pub(super) fn run_random_schedule(seed: u64, steps: usize, data_loss: DataLoss) 
 fn maybe_lose_data(
     group: &mut Group,
     data_loss: DataLoss,
-    may_forget_term: bool,
+    records_late: bool,
     action_weights: &ActionWeights,
     rng: &mut TestRng,
 ) {
     let i = rng.below(group.members.len());
     let loses_data = match data_loss {
-        DataLoss::Never => false,
+        DataLoss::Never | DataLoss::Temporary => false,
         DataLoss::Minority | DataLoss::PartOnMinority => {
             rng.chance(6) && majority_keeps_data(group, i, action_weights.changes_members())
         }
@@ -234,12 +242,44 @@ fn maybe_lose_data(
         let len = group.disk(i).durable.log.len();
         let max_lost = if rng.chance(50) { 3 } else { len };
         let kept = len.saturating_sub(rng.below(max_lost + 1));
+        // If a leader may not know the node's incarnation, the node must not forget its term unless
+        // its remaining log records one. It would refuse to start; see `check_repairable`.
+        let image = &group.disk(i).durable;
+        let last_kept = LogIndex(image.compacted.0 + kept as u64);
+        let conf = image.recovered().conf_at(image.snapshot.clone(), last_kept);
+        let may_forget_term = !records_late || conf.incarnation(&peer(i)).is_some();
         group.restart_after_loss(i, kept, may_forget_term && rng.chance(40));
     } else {
         group.wipe(i);
     }
     group.checker.stats.wipes += 1;
     group.checker.stats.restarts += 1;
+}
+
+/// Occasionally restarts a member with an empty directory, or with one of its `unmounted` ones.
+///
+/// A directory returns as it was when it was last used. An older copy of it is outside the
+/// guarantees; see `docs/concepts/data-loss.md`.
+fn maybe_change_directory(
+    group: &mut Group,
+    unmounted: &mut Vec<(usize, Directory)>,
+    rng: &mut TestRng,
+) {
+    if !rng.chance(3) {
+        return;
+    }
+    // With too many empty directories, the group would have no leader for most of the schedule.
+    let lost_voters = voters_without_data(group);
+    if unmounted.is_empty() || rng.chance(if lost_voters.is_empty() { 60 } else { 10 }) {
+        let i = rng.below(group.members.len() - 1);
+        unmounted.push((i, group.wipe(i)));
+        group.checker.stats.wipes += 1;
+    } else {
+        let (i, directory) = unmounted.swap_remove(rng.below(unmounted.len()));
+        unmounted.push((i, group.replace_directory(i, directory)));
+        group.start(i);
+        group.checker.stats.returned_directories += 1;
+    }
 }
 
 /// Gives every member a data directory and elects a leader. The leader records each directory's ID
@@ -262,7 +302,7 @@ pub(super) fn assign_directory_ids_and_elect_leader(group: &mut Group) {
 fn other_member_has_committed_log(group: &Group, i: usize) -> bool {
     let Some(&(id, _)) = group.checker.committed.last() else { return false };
     let has_all = |(j, member): (usize, &Member)| {
-        j != i && !member.has_lost_data && group.checker.is_stored(&member.disk.durable, id)
+        j != i && !member.has_lost_data() && group.checker.is_stored(&member.disk.durable, id)
     };
     group.members.iter().enumerate().any(has_all)
 }
@@ -280,9 +320,8 @@ fn committed_conf(group: &Group) -> Option<ConfigurationEntry> {
 fn voters_without_data(group: &Group) -> Vec<usize> {
     let Some(conf) = committed_conf(group) else { return Vec::new() };
     let is_lost = |&i: &usize| {
-        let (meta, directory_id) = (&group.disk(i).durable.meta, group.members[i].directory_id);
-        let incarnation = if meta.incarnation == 0 { directory_id } else { meta.incarnation };
-        let is_recorded = conf.incarnation(&peer(i)) == Some(incarnation);
+        let meta = &group.disk(i).durable.meta;
+        let is_recorded = conf.incarnation(&peer(i)) == Some(group.members[i].incarnation());
         conf.contains(&peer(i)) && (!is_recorded || meta.lost_data)
     };
     (0..group.members.len()).filter(is_lost).collect()
@@ -499,14 +538,15 @@ fn shut_down_all(group: &mut Group) {
         group.act(i, |state, step| state.on_shutdown(step));
     }
     assert_timers_match_roles(group);
-    let has_crashed = group.checker.stats.restarts > 0;
+    for &number in group.members.iter().flat_map(|member| &member.proposed_tasks) {
+        assert!(
+            group.outcome(number) != "pending",
+            "task_completion: task {number} never completed"
+        );
+    }
     for number in 1..=group.task_count {
         let outcome = group.outcome(number);
         assert_ne!(outcome, "completed more than once", "task_completion: task {number}");
-        assert!(
-            has_crashed || outcome != "pending",
-            "task_completion: task {number} never completed"
-        );
         if outcome == "rejected" {
             let payload = number.to_be_bytes();
             let is_in_log = group.checker.has_seen_payload(&payload);
@@ -515,11 +555,12 @@ fn shut_down_all(group: &mut Group) {
     }
 }
 
-fn run_seeds(seeds: std::ops::Range<u64>, steps: usize) -> Stats {
+/// Runs `schedule` with each seed below `seeds`, and names the seed if it fails.
+fn run_seeds(seeds: u64, schedule: impl Fn(u64) -> Stats) -> Stats {
     let mut totals = Stats::default();
-    for seed in seeds {
-        let result = catch_unwind(AssertUnwindSafe(|| run(seed, steps)));
-        let Ok(stats) = result else { panic!("seed {seed} with {steps} steps failed, see above") };
+    for seed in 0..seeds {
+        let result = catch_unwind(AssertUnwindSafe(|| schedule(seed)));
+        let Ok(stats) = result else { panic!("seed {seed} failed, see above") };
         totals = totals.plus(stats);
     }
     totals
@@ -543,10 +584,11 @@ fn many_random_schedules_preserve_invariants() {
     check_majority_data_loss(2000, DataLoss::AllButOne);
     check_minority_data_loss(500, DataLoss::PartOnMinority);
     check_majority_data_loss(1000, DataLoss::PartOnAny);
+    check_returning_directories(2000);
 }
 
 fn check_invariants(seeds: u64) {
-    let totals = run_seeds(0..seeds, 300);
+    let totals = run_seeds(seeds, |seed| run(seed, 300));
     let min_rare_count = [
         totals.truncations,
         totals.unknown_outcomes,
@@ -624,9 +666,19 @@ fn wiped_majority_loses_no_committed_entry() {
 }
 
 fn check_majority_data_loss(seeds: u64, data_loss: DataLoss) {
-    let wipes = |seed| run_random_schedule(seed, 400, data_loss).checker.stats.wipes;
-    let wipes = (0..seeds).map(wipes).sum::<u64>();
-    assert!(wipes > seeds, "only {wipes} members were wiped");
+    let totals = run_seeds(seeds, |seed| run_random_schedule(seed, 400, data_loss).checker.stats);
+    assert!(totals.wipes > seeds, "only {} members were wiped", totals.wipes);
+}
+
+#[test]
+fn directories_that_return_during_faults_lose_no_committed_entry() {
+    check_returning_directories(seed_count() / 4);
+}
+
+fn check_returning_directories(seeds: u64) {
+    let totals =
+        run_seeds(seeds, |seed| run_random_schedule(seed, 400, DataLoss::Temporary).checker.stats);
+    assert!(totals.returned_directories > seeds, "too few directories returned: {totals:?}");
 }
 
 #[test]

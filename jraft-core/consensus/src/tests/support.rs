@@ -20,6 +20,7 @@ use jraft_spi::{
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::directories::Directory;
 use super::disk::{Disk, DiskImage};
 use super::invariants::{InvariantChecker, StateBeforeStep};
 use super::net::{Packet, connection_lost, dispatch_request};
@@ -73,13 +74,15 @@ pub(super) struct Member {
     /// Offset of the node's wall clock from the test clock, in milliseconds.
     pub(super) clock_offset_ms: i64,
     pub(super) app_version: u32,
-    /// Whether the node has lost its disk, which exempts it from the durability checks.
-    pub(super) has_lost_data: bool,
+    /// The directory as it was before each data loss, replacement or change of the incarnation.
+    pub(super) former_directories: Vec<Directory>,
     pub(super) is_disk_paused: bool,
     /// Number of times that the node has started.
     pub(super) generation: u64,
     /// The ID of the node's data directory (its incarnation), or 0 if it has no ID.
     pub(super) directory_id: u64,
+    /// The numbers of the tasks that were proposed on the node since its last crash.
+    pub(super) proposed_tasks: Vec<u64>,
     pub(super) pending_tasks: VecDeque<AcceptedTask>,
     /// The tasks that wait for their round.
     pub(super) queued_tasks: VecDeque<ProposedTask>,
@@ -235,13 +238,14 @@ impl Group {
         let image = member.disk.crash(surviving_writes, keeps_meta);
         let (id, generation, directory_id) =
             (member.id.clone(), member.generation, member.directory_id);
-        let (has_lost_data, is_disk_paused) = (member.has_lost_data, member.is_disk_paused);
+        let former_directories = std::mem::take(&mut member.former_directories);
+        let is_disk_paused = member.is_disk_paused;
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
             generation,
-            has_lost_data,
+            former_directories,
             is_disk_paused,
             directory_id,
             clock_offset_ms,
@@ -255,20 +259,6 @@ impl Group {
 
     pub(super) fn restart(&mut self, i: usize) {
         self.crash(i);
-        self.start(i);
-    }
-
-    /// Restarts node `i` with an empty disk.
-    pub(super) fn wipe(&mut self, i: usize) {
-        self.crash(i);
-        self.members[i].disk = Disk::default();
-        self.members[i].has_lost_data = true;
-        // Give the empty disk a new directory ID. Multiplying keeps the IDs of different nodes
-        // distinct, and leaves 0 (no ID) unchanged. A large ID is increased by addition instead, to
-        // avoid overflow.
-        let directory_id = self.members[i].directory_id;
-        self.members[i].directory_id =
-            if directory_id < 1 << 40 { directory_id * 10 } else { directory_id + 7 };
         self.start(i);
     }
 
@@ -303,7 +293,7 @@ impl Group {
         state.finish_step(&mut step);
         IS_IN_STEP.set(false);
         member.outbox = step.effects;
-        self.checker.after_step(i, self.now, before, &self.members);
+        self.checker.after_step(i, self.now, &before, &self.members);
         result
     }
 
@@ -399,6 +389,7 @@ impl Group {
     pub(super) fn propose_within_iteration(&mut self, i: usize, count: u64) -> u64 {
         let first = self.task_count + 1;
         self.task_count += count;
+        self.members[i].proposed_tasks.extend(first..=self.task_count);
         let mut tasks = (first..=self.task_count).map(|number| self.task(number)).collect();
         self.step(i, |state, step| state.on_proposals(&mut tasks, step));
         first
@@ -483,10 +474,11 @@ impl Member {
             notices: Vec::new(),
             clock_offset_ms: 0,
             app_version: 1,
-            has_lost_data: false,
+            former_directories: Vec::new(),
             is_disk_paused: false,
             generation: 0,
             directory_id: 0,
+            proposed_tasks: Vec::new(),
             pending_tasks: VecDeque::new(),
             queued_tasks: VecDeque::new(),
             rounds: Vec::new(),
