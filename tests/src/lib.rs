@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod mutants;
 pub mod programs;
 pub mod sources;
+pub mod tls;
 pub mod wire;
 pub mod world;
 

@@ -4,8 +4,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod access;
-mod admin;
-mod admin_all_groups;
 mod book;
 mod cluster;
 mod counter_options;

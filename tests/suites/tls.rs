@@ -1,12 +1,9 @@
-//! Tests groups that use TLS: members, admin tools, certificate rotation and migration from
-//! plaintext.
+//! Tests groups that use TLS: access control, certificate rotation and migration from plaintext.
 //!
 //! `jraft-rpc/tests/tls` tests individual connections.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -21,93 +18,25 @@ use jraft_rpc::internal::TlsNet;
 use jraft_rpc::{Net, TcpNet};
 use jraft_spi::message::RaftRequest;
 use jraft_test_support::certificates::{Authority, certificate_params, write_tls_files};
-use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::program;
+use jraft_tests::tls::{
+    Certificates, ELECTION_TIMEOUT_MS, HOST, runtime_in, start_group, start_group_in,
+};
 use jraft_tests::until;
 use jraft_tests::wire::request_frame;
 use jraft_tests::world::World;
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const ELECTION_TIMEOUT_MS: u64 = 1000;
-/// The host on which all members listen.
-const HOST: &str = "127.0.0.1";
-
-/// A certificate directory for each member.
-struct Certificates {
-    authority: Authority,
-    dir: TempDir,
-}
-
-impl Certificates {
-    fn new() -> Self {
-        Self { authority: Authority::new("first"), dir: tempfile::tempdir().unwrap() }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        let path = self.dir.path().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        path
-    }
-
-    /// Issues a certificate for `name` and writes it to that member's directory. Returns TLS
-    /// settings that refer to the written files.
-    fn issue(&self, name: &str) -> TlsFiles {
-        self.authority.issue_certificate(&self.path(name), &[HOST, name]).convert(TlsFiles::new)
-    }
-}
-
-fn runtime(files: TlsFiles) -> Runtime {
-    cluster::runtime_without_logging().tls(files).build().unwrap()
-}
-
-/// Returns a TLS runtime that uses `world`, the clock and network that a test's nodes share.
-fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
-    world.runtime().tls(files).build().unwrap()
-}
-
-/// Starts three TLS members, each on a default runtime with its own threads and the real clock.
-/// Also returns their runtimes.
-fn start_group(
-    name: &'static str,
-    files: impl Fn(usize) -> TlsFiles,
-) -> (TestCluster, [Runtime; 3]) {
-    start_all(TestCluster::unstarted(name), |index| runtime(files(index)))
-}
-
-/// Like [`start_group`], but uses the clock and network of `world`, so that machine load cannot
-/// cause elections.
-fn start_group_in(
-    world: &World,
-    name: &'static str,
-    files: impl Fn(usize) -> TlsFiles,
-) -> (TestCluster, [Runtime; 3]) {
-    start_all(TestCluster::unstarted_in(world, name), |index| runtime_in(world, files(index)))
-}
-
-fn start_all(
-    mut cluster: TestCluster,
-    runtime: impl Fn(usize) -> Runtime,
-) -> (TestCluster, [Runtime; 3]) {
-    let runtimes = [0, 1, 2].map(|index| {
-        let runtime = runtime(index);
-        cluster.start_node_on(&runtime, index, &cluster::options(ELECTION_TIMEOUT_MS));
-        runtime
-    });
-    cluster.await_leader();
-    (cluster, runtimes)
-}
 
 /// Rotates the certificates, and then the CA in three steps: trust both CAs, sign with the new one,
 /// and trust only the new one. Every connection is replaced, and no proposal fails.
 #[test]
 #[ignore = "takes several seconds"]
 fn certificates_and_cas_rotate_under_load() {
-    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let (world, certificates) = (World::with_virtual_time(), Certificates::default());
     let name = |index: usize| format!("m{index}");
     let (mut cluster, runtimes) =
         start_group_in(&world, "reload", |index| certificates.issue(&name(index)));
@@ -160,7 +89,7 @@ fn certificates_and_cas_rotate_under_load() {
 #[test]
 #[ignore = "takes several seconds"]
 fn group_migrates_to_tls_without_downtime() {
-    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let (world, certificates) = (World::with_virtual_time(), Certificates::default());
     let mut cluster =
         TestCluster::start_in(&world, "migration", &cluster::options(ELECTION_TIMEOUT_MS));
     cluster.commit_value(1);
@@ -203,7 +132,7 @@ fn group_migrates_to_tls_without_downtime() {
 
 #[test]
 fn only_admins_can_transfer_leadership() {
-    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let (world, certificates) = (World::with_virtual_time(), Certificates::default());
     let (mut cluster, runtimes) = start_group_in(&world, "access", |index| {
         certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
     });
@@ -240,7 +169,7 @@ fn only_admins_can_transfer_leadership() {
 #[test]
 #[ignore = "takes several seconds"]
 fn handshake_flood_causes_no_election() {
-    let (world, certificates) = (World::with_virtual_time(), Certificates::new());
+    let (world, certificates) = (World::with_virtual_time(), Certificates::default());
     let (mut cluster, _runtimes) =
         start_group_in(&world, "flood", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_value(1);
@@ -262,7 +191,7 @@ fn handshake_flood_causes_no_election() {
 #[test]
 #[ignore = "takes several seconds"]
 fn group_commits_during_handshake_flood() {
-    let certificates = Certificates::new();
+    let certificates = Certificates::default();
     let (mut cluster, _runtimes) =
         start_group("flood", |index| certificates.issue(&format!("m{index}")));
     let attacker = cluster::runtime_without_logging().build().unwrap();
@@ -318,61 +247,6 @@ fn flood(
     handshakes
 }
 
-#[test]
-#[ignore = "builds jraft-admin"]
-fn admin_tool_supports_tls() {
-    let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let (mut cluster, _runtimes) =
-        start_group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
-    cluster.commit_value(1);
-    let run = |arguments: &[&str]| {
-        let mut command = Command::new(program("jraft-admin"));
-        command.args([cluster.address(0), "--group", "tool", "leader"]);
-        process::run(command.args(arguments))
-    };
-    let path = certificates.path("m0");
-    let file = |name| path.join(name).display().to_string();
-    let [cert, key, ca] = ["own.pem", "own.key", "ca.pem"].map(file);
-    let output = run(&["--cert", &cert, "--key", &key, "--ca", &ca]);
-    let leader = cluster.address(cluster.await_leader());
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), leader);
-    let output = run(&[]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(stderr.contains("requires TLS, but this process has no certificate"), "{stderr}");
-    assert_eq!(
-        run(&["--cert", &cert]).status.code(),
-        Some(2),
-        "`--cert` without `--key` must be a usage error"
-    );
-    cluster.shutdown();
-}
-
-#[test]
-#[ignore = "builds jraft-admin"]
-fn admin_tool_reports_access_errors() {
-    let (world, certificates) = (World::with_tcp(), Certificates::new());
-    let files = |index| certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]);
-    let (mut cluster, _runtimes) = start_group_in(&world, "denied", files);
-    cluster.commit_value(1);
-    drop(certificates.issue("client"));
-    for (name, arguments, expected) in [
-        ("client", &["status"][..], "only members and admins may send this request"),
-        ("client", &["status", "-g", "denied"], "only members and admins may send this request"),
-        ("client", &["transfer", "best", "-g", "denied"], "only admins may send this request"),
-        // With `--member other`, the tool connects only to nodes whose certificate names "other".
-        ("m0", &["leader", "-g", "denied", "--member", "other"], "is not listed in `members`"),
-    ] {
-        let mut command = Command::new(program("jraft-admin"));
-        command.current_dir(certificates.path(name)).arg(cluster.address(0));
-        command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
-        let output = process::run(&mut command);
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(text.contains(expected), "{arguments:?}: {text}");
-        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");
-    }
-    cluster.shutdown();
-}
-
 /// Requests `path` over TLS with the given client certificate, and returns the response.
 fn get(files: TlsFiles, port: &StatusPort, path: &'static str) -> String {
     let client = cluster::runtime_without_logging().build().unwrap();
@@ -412,7 +286,7 @@ fn get_without_certificate(authority: &Authority, address: &str, path: &str) -> 
 
 #[test]
 fn status_port_requires_member_or_admin_certificate() {
-    let (world, certificates) = (World::with_tcp(), Certificates::new());
+    let (world, certificates) = (World::with_tcp(), Certificates::default());
     let runtime = runtime_in(&world, certificates.issue("m0").members(["m0"]).admins(["admin"]));
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
     assert!(port.url().starts_with("https://127.0.0.1:"), "{}", port.url());
@@ -465,7 +339,7 @@ impl Clock for FrozenClock {
 /// out would never be served.
 #[test]
 fn silent_connections_do_not_block_health_probes() {
-    let certificates = Certificates::new();
+    let certificates = Certificates::default();
     let host_runtime = cluster::runtime_without_logging().build().unwrap();
     let mut env = host_runtime.env();
     env.clock = Arc::new(FrozenClock(env.clock));

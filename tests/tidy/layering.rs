@@ -247,11 +247,20 @@ fn forbidden_package_references(files: &[Source]) -> Vec<String> {
                 _ => continue,
             };
             for forbidden in forbidden_names.iter().filter(|forbidden| has_word(&code, forbidden)) {
-                findings.push(format!("{} must not reference {forbidden}", file.path));
+                if !is_admin_test_helper(file, forbidden) {
+                    findings.push(format!("{} must not reference {forbidden}", file.path));
+                }
             }
         }
     }
     findings
+}
+
+/// The tests of `jraft-admin` start whole groups with `jraft_tests`. That forms no cycle, because
+/// no package depends on a binary.
+fn is_admin_test_helper(file: &Source, package: &str) -> bool {
+    let paths = ["jraft-core/admin/tests/", "jraft-core/admin/Cargo.toml"];
+    package == "jraft_tests" && paths.iter().any(|path| file.path.starts_with(path))
 }
 
 fn without_hash_comments(toml: &str) -> String {
@@ -355,6 +364,7 @@ fn packages_depend_only_on_lower_layers() {
     assert_clean(&forbidden_package_references(repository()));
     assert_finds(1, "jraft-rpc/tests/x.rs", "use jraft_core::Node;", forbidden_package_references);
     assert_finds(1, "jraft-storage/Cargo.toml", "jraft-rpc = \"1\"", forbidden_package_references);
+    assert_finds(1, "jraft-core/admin/src/x.rs", "use jraft_tests;", forbidden_package_references);
     assert_finds(0, "jraft-storage/src/x.rs", "//! Not jraft_core.", forbidden_package_references);
 }
 

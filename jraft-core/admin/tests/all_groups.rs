@@ -1,14 +1,13 @@
 //! Runs `jraft-admin` against processes with several groups.
 
-use std::process::Command;
-
 use jraft_core::{NodeOptions, RaftGroupService, Runtime, block_on};
 use jraft_test_support::process;
 use jraft_tests::cluster;
-use jraft_tests::programs::program;
 use jraft_tests::world::World;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::admin_command;
 
 /// The first has the name of a command.
 const GROUPS: [&str; 6] = ["groups", "g1", "g2", "g3", "g4", "g5"];
@@ -45,7 +44,7 @@ impl Process {
 
 /// Runs `jraft-admin` with the words of `line`. Returns its exit code and all of its output.
 fn admin(line: &str) -> (i32, String) {
-    let mut command = Command::new(program("jraft-admin"));
+    let mut command = admin_command();
     let output = process::run(command.args(line.split(' ')));
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)
@@ -86,7 +85,6 @@ fn start_three(world: &World) -> ([String; 3], [Process; 3]) {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let world = World::with_tcp();
     let ([a, b, c], [first, second, third]) = start_three(&world);
@@ -149,7 +147,6 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn group_with_conflicting_history_ids_fails_instead_of_being_skipped() {
     let world = World::with_tcp();
     let [a, b, new] = world.addresses();
@@ -173,7 +170,6 @@ fn group_with_conflicting_history_ids_fails_instead_of_being_skipped() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn recovers_all_groups_from_two_lost_disks() {
     let world = World::with_tcp();
     let (addresses, [first, second, third]) = start_three(&world);
@@ -191,7 +187,6 @@ fn recovers_all_groups_from_two_lost_disks() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn forces_configuration_of_all_groups_only_after_quorum_loss() {
     let world = World::with_tcp();
     let ([a, ..], [first, second, third]) = start_three(&world);
@@ -209,7 +204,6 @@ fn forces_configuration_of_all_groups_only_after_quorum_loss() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn recovers_group_that_lost_old_voters_of_joint_configuration() {
     let world = World::with_tcp();
     let addresses: [String; 3] = world.addresses();
@@ -229,7 +223,6 @@ fn recovers_group_that_lost_old_voters_of_joint_configuration() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn reset_that_elects_no_leader_fails() {
     let world = World::with_tcp();
     let (addresses, [first, second, third]) = start_three(&world);
@@ -253,7 +246,6 @@ fn reset_that_elects_no_leader_fails() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn reset_omits_no_running_voter_and_keeps_priorities() {
     let world = World::with_tcp();
     let [a, b, c, d, moved] = world.addresses();
@@ -299,7 +291,6 @@ fn start_eight_groups_on_four(world: &World) -> ([String; 4], [Process; 4]) {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn snapshot_covers_all_groups_or_names_the_others() {
     let world = World::with_tcp();
     let ([a, b, ..], processes) = start_eight_groups_on_four(&world);
@@ -319,7 +310,6 @@ fn snapshot_covers_all_groups_or_names_the_others() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn commands_fail_if_a_process_may_host_further_groups() {
     let world = World::with_tcp();
     let [a, down] = world.addresses();
@@ -338,7 +328,6 @@ fn commands_fail_if_a_process_may_host_further_groups() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn rebalance_names_groups_without_leader() {
     let world = World::with_tcp();
     let [a] = world.addresses();
@@ -350,7 +339,6 @@ fn rebalance_names_groups_without_leader() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn status_fails_until_a_group_has_started() {
     let world = World::with_tcp();
     let ([a], runtime) = (world.addresses(), world.runtime().build().unwrap());

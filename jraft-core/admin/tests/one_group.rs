@@ -1,24 +1,21 @@
-//! Runs the `jraft-admin` binary against nodes that use TCP and file storage. Its exit code is 0 on
-//! success, 1 for a rejection or an unhealthy group, 2 for invalid arguments, and 3 if the outcome
-//! (for `why`, the cause) is unknown.
-//!
-//! The nodes run in a [`World`], whose clock stops while their thread is stalled. A slow machine
-//! therefore causes no elections, and leadership moves only when a test causes it.
+//! Runs `jraft-admin` against one group.
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use jraft_core::{App, AppHandle, RaftGroupService, block_on};
 use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::{free_addresses, program};
+use jraft_tests::programs::free_addresses;
 use jraft_tests::until;
 use jraft_tests::world::World;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::admin_command;
 
 /// A `jraft-admin` invocation for the group `unit`.
 struct Admin {
@@ -28,7 +25,7 @@ struct Admin {
 impl Admin {
     /// Runs a command and returns its exit code, standard output and standard error.
     fn run(&self, command: &[&str]) -> (i32, String, String) {
-        let mut admin = Command::new(program("jraft-admin"));
+        let mut admin = admin_command();
         let output = process::run(admin.args([&self.peers, "--group", "unit"]).args(command));
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().trim_end().to_owned();
         (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
@@ -74,7 +71,6 @@ fn start_new_node(world: &World, me: &str, dir: &tempfile::TempDir) -> RaftGroup
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn commands_change_members_and_leadership() {
     let mut cluster = TestCluster::start("unit", &cluster::options(/* election_timeout_ms */ 1000));
     cluster.commit_value(1);
@@ -145,7 +141,6 @@ fn commands_change_members_and_leadership() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn status_reports_halted_state_machines() {
     let cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
@@ -183,7 +178,6 @@ impl<const VERSION: u32> App for Number<VERSION> {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn status_shows_versions_and_whether_rollback_is_possible() {
     let world = World::with_tcp();
     let [old, new] = world.addresses();
@@ -230,7 +224,6 @@ fn start_number_member(
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
     let [voter, learner] = world.addresses();
@@ -250,7 +243,6 @@ fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn status_fails_for_old_disk_after_restore() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
     let [voter, learner] = world.addresses();
@@ -277,7 +269,6 @@ fn status_fails_for_old_disk_after_restore() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn status_waits_until_the_group_is_healthy() {
     let world = World::with_tcp();
     let dir = tempfile::tempdir().unwrap();
@@ -285,7 +276,7 @@ fn status_waits_until_the_group_is_healthy() {
     let admin = Admin { peers: address.clone() };
     assert_eq!(admin.run(&["status", "--wait=1"]).0, 1, "the wait must expire");
 
-    let mut command = Command::new(program("jraft-admin"));
+    let mut command = admin_command();
     command.args([&address, "status", "--wait=120"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut status = command.spawn().unwrap();
     let mut messages = BufReader::new(status.stderr.take().unwrap()).lines();
@@ -301,7 +292,6 @@ fn status_waits_until_the_group_is_healthy() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn failed_commands_report_reason_and_exit_code() {
     let mut options = cluster::options(1000);
     options.snapshot_interval_secs = 0;
@@ -377,7 +367,6 @@ fn failed_commands_report_reason_and_exit_code() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn misspelled_group_name_is_reported() {
     let cluster = TestCluster::start("units", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(0).to_owned() };
@@ -388,7 +377,6 @@ fn misspelled_group_name_is_reported() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn distinguishes_groups_with_same_name() {
     let clusters = [(); 2].map(|()| TestCluster::start("unit", &cluster::options(1000)));
     let peers = clusters.each_ref().map(|cluster| {
@@ -426,7 +414,6 @@ fn distinguishes_groups_with_same_name() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn status_reports_unhealthy_member() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
@@ -448,11 +435,7 @@ fn hang(cluster: &mut TestCluster, index: usize) -> TcpListener {
 /// Checks only the results. `hung_members_delay_admin_client_only_briefly` in `cluster.rs` checks
 /// on virtual time how long these operations take.
 #[test]
-#[ignore = "builds jraft-admin"]
 fn commands_tolerate_and_report_hung_members() {
-    // Build the tool first. During a build, the peers would fill the backlog of a hung member, and
-    // connecting to it would then time out.
-    program("jraft-admin");
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
     let first = hang(&mut cluster, 0);
@@ -478,7 +461,6 @@ fn commands_tolerate_and_report_hung_members() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
 fn admin_tool_explains_leader_changes() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
@@ -525,13 +507,13 @@ fn admin_tool_explains_leader_changes() {
 }
 
 #[test]
-#[ignore = "builds jraft-admin"]
+#[cfg(feature = "sqlite")]
 fn converts_between_sqlite_file_and_backup_without_peers() {
     use jraft_db::sqlite::rusqlite::Connection;
 
     let dir = tempfile::tempdir().unwrap();
     let run = |command: &str| {
-        let mut admin = Command::new(program("jraft-admin"));
+        let mut admin = admin_command();
         let output = process::run(admin.current_dir(dir.path()).args(command.split(' ')));
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.code().unwrap(), text)
@@ -554,13 +536,12 @@ fn converts_between_sqlite_file_and_backup_without_peers() {
 }
 
 #[test]
-#[ignore = "starts real processes"]
 fn admin_tool_backs_up_state_machine_and_verifies_it() {
     let cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(cluster.await_leader()).to_owned() };
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
-    let verify = || jraft_tests::programs::run("jraft-admin", &["verify-backup", path]);
+    let verify = || process::run(admin_command().args(["verify-backup", path]));
     assert_eq!(verify().status.code(), Some(1));
 
     admin.run_ok(&["backup", path]);
