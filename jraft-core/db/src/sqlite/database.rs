@@ -12,6 +12,7 @@ use rusqlite::{Connection, OptionalExtension};
 
 use super::compaction::{self, Compaction};
 use super::connection::{Connector, io_error, pragma};
+use super::rules::refused;
 use super::transaction::Transaction;
 use super::view::Readers;
 use super::writer::{self, BUSY_TIMEOUT, Writer};
@@ -67,6 +68,7 @@ impl Database {
                 connector.path().display()
             )));
         }
+        check_encoding(&db)?;
         let writer = Writer::new(db).map_err(io_error)?;
         Ok(Arc::new(Self {
             connector: connector.clone(),
@@ -300,4 +302,16 @@ fn page_bytes(db: &Connection) -> rusqlite::Result<u64> {
 /// its internal tables, so a crash can leave only an empty schema without them.
 fn is_foreign(db: &Connection) -> rusqlite::Result<bool> {
     Ok(db.prepare("SELECT 1 FROM sqlite_schema")?.exists([])? && !writer::has_internal_tables(db)?)
+}
+
+/// Fails unless the database is in UTF-8. Recordings and exports carry text in that encoding, and a
+/// conversion would change malformed text.
+fn check_encoding(db: &Connection) -> io::Result<()> {
+    let encoding: String =
+        db.query_row("PRAGMA encoding", [], |row| row.get(0)).map_err(io_error)?;
+    if encoding == "UTF-8" {
+        return Ok(());
+    }
+    let reason = format!("the encoding {encoding}; omit `PRAGMA encoding` to use UTF-8");
+    Err(io_error(refused(&reason)))
 }

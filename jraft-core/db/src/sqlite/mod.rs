@@ -19,12 +19,25 @@
 //! - `'now'` as the argument of a date function that an index or a generated column also calls, if
 //!   the statement writes. Pass `CURRENT_TIMESTAMP` instead.
 //! - `ATTACH` and virtual tables.
+//! - A pointer as a [parameter](#parameters) of a statement that writes.
 //! - The row ID 2⁶³ − 1, after which SQLite chooses row IDs at random.
 //! - Outside of a migration: `BEGIN`, `COMMIT`, `ROLLBACK` and `SAVEPOINT` (use
 //!   [`Transaction::savepoint`]), `ANALYZE`, `VACUUM`, temporary objects, and every `PRAGMA` that
 //!   changes something or describes the file.
 //!
 //! A [`View`] cannot write either, but may use all functions. It gets the system's time.
+//!
+//! # Parameters
+//!
+//! The log carries the exact value of each parameter of a write. It cannot carry a pointer, such as
+//! the array that rusqlite passes to `rarray(?1)`. A write with one fails the whole call, but a
+//! query may use it. To write with a list of values, pass it as JSON text, such as `[1, 2, 3]`:
+//!
+//! ```text
+//! DELETE FROM users WHERE id NOT IN (SELECT value FROM json_each(?1))
+//! ```
+//!
+//! rusqlite's `ZeroBlob` takes its full length in the log entry. The SQL `zeroblob(?1)` does not.
 //!
 //! # Migrations
 //!
@@ -90,6 +103,7 @@ mod database;
 mod dump;
 mod files;
 mod functions;
+mod parameters;
 mod recorder;
 mod recording;
 mod retained;
@@ -156,8 +170,8 @@ impl Sqlite {
     /// ```
     ///
     /// # Errors
-    /// Fails if `prepare` does, if the database is corrupt or in use, or if its file was not
-    /// created by this store.
+    /// Fails if `prepare` does or selects an encoding other than UTF-8, if the database is corrupt
+    /// or in use, or if its file was not created by this store.
     pub fn open_with(
         location: &Location,
         prepare: impl Fn(&rusqlite::Connection) -> rusqlite::Result<()> + Send + Sync + 'static,

@@ -52,6 +52,10 @@ pub(super) enum Directive {
 
 impl Directive {
     pub(super) fn parse(sql: &str) -> Option<Self> {
+        // SQLite reports a parameter in any of these statements as a syntax error.
+        if Tokens(sql).any(|token| token.starts_with(['?', '$'])) {
+            return None;
+        }
         // No directive has as many tokens, so one that is cut off matches no pattern.
         let tokens = Tokens(sql).take(12).map(|token| unquote(token).to_ascii_lowercase());
         let tokens: Vec<_> = tokens.collect();

@@ -6,12 +6,10 @@ use std::{fmt, mem};
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::{CachedStatement, Error, Params, Result, Row};
 
+use super::parameters;
 use super::recorder::Recorder;
 use super::sql::{self, Directive};
 use super::transaction::Transaction;
-
-/// A row of `VALUES` has at most this many parameters, because SQLite limits the columns.
-const MAX_PARAMETERS_IN_ROW: usize = 1000;
 
 /// A prepared statement of a [`Transaction`]. It behaves like [`rusqlite::Statement`].
 ///
@@ -31,8 +29,7 @@ enum Prepared<'a> {
 struct Write<'a> {
     raw: CachedStatement<'a>,
     sql: Arc<str>,
-    /// A query that returns its parameters, which are those of `raw`, if it has any. rusqlite can
-    /// only bind the application's values, and the text of `expanded_sql` is inexact.
+    /// A query that returns its parameters, which are those of `raw`, if it has any.
     parameters: Option<CachedStatement<'a>>,
 }
 
@@ -60,7 +57,7 @@ impl<'a> Statement<'a> {
         if !is_write {
             return Ok(Self { transaction, prepared: Prepared::Read(raw) });
         }
-        let parameters = parameter_query(&raw).map(|query| db.prepare_cached(&query));
+        let parameters = parameters::query_for(&raw).map(|query| db.prepare_cached(&query));
         let parameters = transaction.check_read(parameters.transpose())?;
         let write = Write { raw, sql: sql.into(), parameters };
         Ok(Self { transaction, prepared: Prepared::Write(write) })
@@ -92,6 +89,9 @@ impl<'a> Statement<'a> {
                 Some(raw.query(params)?)
             }
             Prepared::Directive(directive) => {
+                // A directive has no parameters, and only a statement can tell if `params` has any.
+                let db = &transaction.writer().db;
+                drop(transaction.check_read(db.prepare_cached("VALUES(0)"))?.query(params)?);
                 transaction.with_recorder(|recorder, db| recorder.run_directive(db, directive))?;
                 None
             }
@@ -152,22 +152,6 @@ impl Write<'_> {
         rows.after_step(result)?;
         Ok(rows)
     }
-}
-
-/// Returns a query whose values are the parameters of `statement`, with the same names and order.
-fn parameter_query(statement: &rusqlite::Statement<'_>) -> Option<String> {
-    let count = statement.parameter_count();
-    if count == 0 {
-        return None;
-    }
-    let separator = if count <= MAX_PARAMETERS_IN_ROW { "," } else { "),(" };
-    let mut query = String::with_capacity(64);
-    for parameter in 1..=count {
-        query += if parameter == 1 { "VALUES(" } else { separator };
-        query += statement.parameter_name(parameter).unwrap_or("?");
-    }
-    query.push(')');
-    Some(query)
 }
 
 /// The rows of a [`Statement`]. They behave like [`rusqlite::Rows`].

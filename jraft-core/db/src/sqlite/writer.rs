@@ -18,7 +18,7 @@ use super::connection::{pragma, sql_error};
 use super::functions::{DateFunctions, Inputs, mix};
 use super::retained::Retained;
 use super::rules::{Rules, internal, refused};
-use super::{dump, sql};
+use super::{dump, parameters, sql};
 
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 /// How many instructions SQLite executes between two checks of the deadline.
@@ -101,6 +101,7 @@ impl Writer {
             default_settings += &format!("PRAGMA {name} = {};", pragma(&db, name)?);
         }
 
+        parameters::install_check(&db)?;
         let inputs = Inputs::install(&db)?;
         let rules = Rules::install(&mut db)?;
         let changed_rows = Arc::new(Mutex::new(ChangedRows::default()));

@@ -3,6 +3,7 @@
 mod exports;
 mod limits;
 mod migrations;
+mod parameters;
 mod reads;
 mod replay;
 
