@@ -98,6 +98,15 @@ impl AfterPersist {
         self.issued
     }
 
+    /// Returns the write after which the marker of an earlier install is cleared. Returns the
+    /// default ID, which requires no waiting, if there is no such marker.
+    pub(crate) fn install_marker_write_id(&self) -> WriteId {
+        let mut queue = self.queue.iter();
+        let clear =
+            queue.rfind(|(_, deferred)| matches!(deferred, Deferred::ClearInstallMarker(_)));
+        clear.map(|(write_id, _)| *write_id).unwrap_or_default()
+    }
+
     /// Marks all writes up to `write_id` as durable. Returns `false` if they already were.
     pub(crate) fn mark_durable(&mut self, write_id: WriteId) -> bool {
         assert!(

@@ -12,7 +12,7 @@ use jraft_spi::{ConfigurationEntry, Endpoint, LogId, LogIndex, RaftError, Status
 use super::checkpoint::SnapshotKind;
 use super::{Install, Job, Stage, SuspendedSave};
 use crate::effect::{Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotWork, Step, Write};
-use crate::ids::JobId;
+use crate::ids::{JobId, WriteId};
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
@@ -115,7 +115,7 @@ impl NodeState {
                 // saved one once its entries are. Wait only for that write: on a full disk, later
                 // writes may be blocked until this snapshot lets compaction free some space.
                 let write_id = if is_install {
-                    self.persist.writes.meta_write_id()
+                    self.write_id_before_install()
                 } else {
                     self.log.write_id_for(last_index)
                 };
@@ -132,6 +132,13 @@ impl NodeState {
                 self.on_snapshot_failed(Reason::SnapshotFailed(status), step)
             }
         }
+    }
+
+    /// Returns the write that must be durable before a snapshot from the leader is published. There
+    /// is only one install marker, so an earlier install must no longer need it.
+    fn write_id_before_install(&self) -> WriteId {
+        let writes = &self.persist.writes;
+        writes.meta_write_id().max(writes.install_marker_write_id())
     }
 
     /// Continues the job after its snapshot is published, which makes it the latest snapshot on

@@ -569,3 +569,22 @@ fn keeps_unpersisted_entry_that_commits_during_install() {
     let effects = node.step(|state, step| state.after_events(LogIndex(4), step));
     assert_eq!(snapshot_actions(&effects), ["compact 4"]);
 }
+
+#[test]
+fn second_install_is_published_after_marker_of_first_is_cleared() {
+    let mut node = SingleNode::with_log(&[1]);
+    node.step(NodeState::on_start);
+    let first = job_id(&node.install(9).0);
+    node.on_event(first, SnapshotEvent::Written(LogIndex(9)));
+    node.on_event(first, SnapshotEvent::Published { last: snapshot_meta(9, 3), bytes: 1 });
+    node.on_event(first, SnapshotEvent::Loaded);
+
+    // The log reset of the first install is not durable yet.
+    let second = job_id(&node.install(22).0);
+    let mut effects = node.on_event(second, SnapshotEvent::Written(LogIndex(22)));
+    effects.extend(node.mark_durable(node.state.persist.writes.last_write_id().0));
+    assert_eq!(
+        snapshot_actions(&effects),
+        ["clearinstallmarker", "publish { is_from_leader: true }"]
+    );
+}
