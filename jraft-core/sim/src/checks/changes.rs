@@ -6,9 +6,9 @@
 //! before the leader starts a change. [`super::election_safety`] and [`super::commit_rule`] check
 //! that a joint configuration needs a majority of both the old and the new voters.
 
-use jraft_core::Configuration;
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::sim::NodeView;
+use jraft_core::{Configuration, PeerId};
 
 use super::confs::has_same_members;
 use super::facts::Facts;
@@ -44,11 +44,11 @@ pub(super) fn is_first_in_term(conf: &ConfigurationEntry, view: &dyn NodeView) -
 impl Check for Changes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        // The rule is not checked once a configuration has been forced, as by `reset_peers`.
-        if facts.was_conf_forced {
+        let Some((new, old)) = appended_conf(*view, facts) else { return Ok(()) };
+        // Guarantee: `reset-peers` begins "a new *history* of the log".
+        if facts.is_forced(new) && is_first_in_term(new, *view) {
             return Ok(());
         }
-        let Some((new, old)) = appended_conf(*view, facts) else { return Ok(()) };
 
         let violation = |reason: &str| {
             Err(format!(
@@ -57,6 +57,10 @@ impl Check for Changes {
                 describe_conf(old)
             ))
         };
+        let readmitted = readmitted_voter(new, old);
+        if replaced_incarnations(new, old).any(|voter| Some(voter) != readmitted) {
+            return violation("the incarnation of a voter changes without a readmission");
+        }
         if is_first_in_term(new, *view) {
             // In each entry, `conf` is the new configuration. `old_conf` is the old one, and is
             // empty unless the entry is joint.
@@ -76,7 +80,11 @@ impl Check for Changes {
             (false, _) if !new.is_stable() || !has_same_members(&new.conf, &old.conf) => {
                 violation("a joint configuration must be followed by its new configuration")
             }
-            (true, false) if is_readmission(new, old) => Ok(()),
+            (true, false)
+                if readmitted.is_some_and(|voter| has_changed_incarnation(voter, facts)) =>
+            {
+                Ok(())
+            }
             (true, false) if !has_same_voters(&new.old_conf, &old.conf) => {
                 violation("the old voters differ from those of the previous configuration")
             }
@@ -88,16 +96,39 @@ impl Check for Changes {
     }
 }
 
-/// Returns whether `new` readmits a voter that lost its data. Such a joint configuration keeps the
-/// same voters, gives one of them a new incarnation (the ID of its data directory), and omits only
-/// that voter from the old voter set.
-fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
+/// Returns the voter that `new` readmits. Such a joint configuration keeps the same voters, and
+/// omits only that voter from the old voter set. It records the same incarnation again if the
+/// voter's original directory has returned.
+fn readmitted_voter<'a>(
+    new: &ConfigurationEntry,
+    old: &'a ConfigurationEntry,
+) -> Option<&'a PeerId> {
     let voters = old.conf.peers();
     let missing = voters.iter().filter(|peer| !new.old_conf.contains(peer)).collect::<Vec<_>>();
-    let [readmitted] = missing[..] else { return false };
-    has_same_voters(&new.conf, &old.conf)
-        && new.old_conf.peers().len() + 1 == voters.len()
-        && new.incarnation(readmitted) != old.incarnation(readmitted)
+    let [readmitted] = missing[..] else { return None };
+    let is_readmission = old.is_stable()
+        && has_same_voters(&new.conf, &old.conf)
+        && new.old_conf.peers().len() + 1 == voters.len();
+    is_readmission.then_some(readmitted)
+}
+
+/// Returns the voters for which the two configurations record different incarnations.
+fn replaced_incarnations<'a>(
+    new: &'a ConfigurationEntry,
+    old: &ConfigurationEntry,
+) -> impl Iterator<Item = &'a PeerId> {
+    new.incarnations
+        .iter()
+        .filter(|(voter, incarnation)| {
+            old.incarnation(voter).is_some_and(|previous| previous != **incarnation)
+        })
+        .map(|(voter, _)| voter)
+}
+
+fn has_changed_incarnation(voter: &PeerId, facts: &Facts) -> bool {
+    facts
+        .node_index(voter)
+        .is_some_and(|node| facts.nodes[node].durability.lock().has_changed_incarnation())
 }
 
 fn has_same_voters(left: &Configuration, right: &Configuration) -> bool {
@@ -171,5 +202,22 @@ mod tests {
             &world.inspect(0, &leader(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)),
             "single_change",
         );
+    }
+
+    #[test]
+    fn only_readmission_replaces_incarnation() {
+        let replace = |old_voters: &[usize]| {
+            let mut world = World::new(Changes);
+            let mut first = conf(1, 3, &[0, 1, 2], &[]);
+            first.record_incarnation(&peer(2), 7);
+            world.inspect(0, &leader(first, &[3], 0)).unwrap();
+            world.replace_directory(2, /* incarnation */ 8);
+            let mut next = conf(2, 3, &[0, 1, 2], old_voters);
+            next.record_incarnation(&peer(2), 8);
+            world.inspect(0, &leader(next, &[3, 3], 1))
+        };
+        replace(&[0, 1]).unwrap();
+        assert_violates(&replace(&[]), "single_change");
+        assert_violates(&replace(&[0, 1, 2]), "single_change");
     }
 }

@@ -25,6 +25,15 @@ impl Confs {
         self.logged.get(&(id.index, id.term))
     }
 
+    /// Returns whether a configuration up to the entry `last` records this incarnation of `peer`.
+    pub fn is_recorded_up_to(&self, last: LogId, peer: &PeerId, incarnation: u64) -> bool {
+        self.logged.values().any(|conf| {
+            conf.id.index <= last.index
+                && conf.id.term <= last.term
+                && conf.incarnation(peer) == Some(incarnation)
+        })
+    }
+
     /// Records a configuration entry.
     pub(super) fn record(&mut self, conf: &ConfigurationEntry) {
         let id = (conf.id.index, conf.id.term);

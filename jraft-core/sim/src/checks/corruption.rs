@@ -78,11 +78,22 @@ impl Corruption {
 
     /// Checks a vote request that `node` has sent or granted.
     fn check_vote(&self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
-        if request.needs_all_votes || !self.nodes[node].is_incarnation_unrecorded {
+        if !self.nodes[node].is_incarnation_unrecorded {
             return Ok(());
         }
-        let is_grant = request.server != facts.peers[node];
-        if is_grant && request.voter_incarnation == Some(facts.durable_meta(node).incarnation) {
+        // Guarantee: such a member "votes only for a candidate whose log has its readmission",
+        // unless an operator has forced a configuration. The fields of the request that claim
+        // either come from the code under test, so they are not used.
+        let candidate = facts.node_index(&request.server);
+        let is_forced =
+            candidate.is_some_and(|candidate| facts.is_forced(&facts.nodes[candidate].conf));
+        let has_readmission = candidate != Some(node)
+            && facts.confs.is_recorded_up_to(
+                request.last_log,
+                &facts.peers[node],
+                facts.incarnation(node),
+            );
+        if is_forced || has_readmission {
             return Ok(());
         }
         Err(format!("readmission: node {node} has lost data, but supports {}", request.server))
@@ -114,7 +125,9 @@ mod tests {
     use jraft_core::status::Role;
     use jraft_core::storage::RaftMeta;
 
-    use super::super::support::{FakeNode, World, assert_violates, peer, vote, vote_response};
+    use super::super::support::{
+        FakeNode, World, assert_violates, conf, id, peer, vote, vote_response,
+    };
     use super::*;
 
     const NEW_INCARNATION: u64 = 7;
@@ -153,9 +166,14 @@ mod tests {
         world.responds(0, &request, &vote_response(2, false)).unwrap();
         assert_violates(&world.responds(0, &request, &vote_response(2, true)), "readmission");
         assert_violates(&world.sends(0, &vote(0, 2, (1, 1), true)), "readmission");
-        for (recorded, is_valid) in [(NEW_INCARNATION - 1, false), (NEW_INCARNATION, true)] {
+        let mut readmission = conf(2, 1, &[0, 1, 2], &[1, 2]);
+        readmission.record_incarnation(&peer(0), NEW_INCARNATION);
+        world.facts.confs.record(&readmission);
+        for (last_index, is_valid) in [(1, false), (2, true)] {
             let RaftRequest::RequestVote(mut vote) = request.clone() else { unreachable!() };
-            vote.voter_incarnation = Some(recorded);
+            vote.last_log = id(last_index, 1);
+            vote.voter_incarnation = Some(NEW_INCARNATION);
+            vote.needs_all_votes = true;
             let verdict =
                 world.responds(0, &RaftRequest::RequestVote(vote), &vote_response(2, true));
             assert_eq!(verdict.is_ok(), is_valid, "{verdict:?}");

@@ -2,6 +2,7 @@
 //! machines on disk, and the part of `state_machine_safety` that forbids repeating a time update.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use jraft_core::sim::NodeView;
 use jraft_core::{LogId, LogIndex};
@@ -23,10 +24,31 @@ struct Process {
     /// The last index of the latest checkpoint.
     checkpoint: LogIndex,
     full_snapshots: BTreeSet<LogIndex>,
-    /// Whether it has captured a state that it can send without a snapshot on its disk.
-    has_captured_stream: bool,
+    /// The states that it can stream without a snapshot on its disk.
+    captures: Vec<Capture>,
     /// Whether it has lost or discarded its database, and no snapshot has arrived since.
     awaits_snapshot: bool,
+}
+
+/// A state that a node has captured. The state machine does not know its exact index, because it
+/// receives only the entries that have writes.
+#[derive(Clone)]
+struct Capture {
+    /// From the last entry with writes to the commit index.
+    indexes: RangeInclusive<LogIndex>,
+    state_hash: u64,
+}
+
+impl Process {
+    /// Returns whether the process has saved or captured the whole state after the entry `last`.
+    fn has_full_state(&self, last: LogIndex, facts: &Facts) -> bool {
+        let expected_hash = facts.state_hash_at(last);
+        let is_match = |capture: &Capture| {
+            capture.indexes.contains(&last)
+                && expected_hash.is_none_or(|hash| hash == capture.state_hash)
+        };
+        self.full_snapshots.contains(&last) || self.captures.iter().any(is_match)
+    }
 }
 
 impl Databases {
@@ -45,6 +67,8 @@ impl Databases {
         if process.awaits_snapshot && !facts.nodes[node].lost_database {
             return Err(format!("lost_database: node {node} treats its intact database as lost"));
         }
+        // Guarantee: it does not start with such a database "unless the node has detected that it
+        // lost data".
         if database > last.index && !meta.lost_data {
             return Err(format!(
                 "database_behind_log: node {node} started with a database at {database}, but its \
@@ -94,7 +118,10 @@ impl Check for Databases {
             Observation::Publishes { node, is_from_leader: true, .. } => {
                 self.processes[node].awaits_snapshot = false;
             }
-            Observation::Captures { node } => self.processes[node].has_captured_stream = true,
+            Observation::Captures { node, state_hash } => {
+                let indexes = facts.nodes[node].applied..=facts.nodes[node].committed;
+                self.processes[node].captures.push(Capture { indexes, state_hash });
+            }
             Observation::Inspected { node, view } if !self.processes[node].was_inspected => {
                 return self.check_start(node, view, facts);
             }
@@ -111,8 +138,7 @@ impl Check for Databases {
             }
             Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
                 if !install.is_reservation
-                    && !self.processes[node].has_captured_stream
-                    && !self.processes[node].full_snapshots.contains(&install.last.id.index) =>
+                    && !self.processes[node].has_full_state(install.last.id.index, facts) =>
             {
                 let last = install.last.id;
                 return Err(format!(
@@ -137,7 +163,7 @@ mod tests {
     use jraft_core::GroupTime;
     use jraft_core::status::Role;
 
-    use super::super::support::{FakeNode, World, assert_violates, id, install, vote};
+    use super::super::support::{FakeNode, World, assert_violates, fingerprint, id, install, vote};
     use super::*;
 
     /// Returns a group whose node 0 has two durable entries, a checkpoint at index 1, and a
@@ -193,5 +219,31 @@ mod tests {
         let full = Observation::HasSnapshot { node: 0, last: LogIndex(2), is_checkpoint: false };
         world.observe(&full).unwrap();
         world.observe(&store).unwrap();
+    }
+
+    #[test]
+    fn capture_covers_only_its_own_state() {
+        let mut world = world(0);
+        world.inspect(0, &FakeNode::new(Role::Leader, 1, &[1, 1, 1]).committed(3)).unwrap();
+        let apply = |index| Observation::Applies {
+            node: 0,
+            fingerprint: fingerprint(index, 1, "x"),
+            state_hash: index,
+        };
+        world.observe(&apply(2)).unwrap();
+        world.observe(&Observation::Captures { node: 0, state_hash: 2 }).unwrap();
+        world.observe(&apply(3)).unwrap();
+        world.sends(0, &install(0, 1, (2, 1))).unwrap();
+        assert_violates(&world.sends(0, &install(0, 1, (1, 1))), "full_snapshot");
+        assert_violates(&world.sends(0, &install(0, 1, (3, 1))), "full_snapshot");
+    }
+
+    #[test]
+    fn repaired_database_must_not_count_as_lost_again() {
+        let lost = FakeNode { has_lost_database: true, ..FakeNode::new(Role::Follower, 1, &[1]) };
+        let mut world = world(0);
+        world.observe(&Observation::DiscardsDatabase { node: 0 }).unwrap();
+        world.observe(&Observation::PersistsDatabase { node: 0 }).unwrap();
+        assert_violates(&world.inspect(0, &lost), "lost_database");
     }
 }

@@ -1,5 +1,5 @@
 //! Invariant `election_safety`: each term has at most one leader, elected by the durable votes of a
-//! quorum.
+//! quorum. A vote counts only if the incarnation that the configuration records has persisted it.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,15 @@ impl Check for ElectionSafety {
         }
         let is_first_leader = !self.leaders.contains_key(&view.term());
         self.check_leader(*node, view.term())?;
-        if is_first_leader { check_vote_quorum(*node, *view, facts) } else { Ok(()) }
+        if is_first_leader {
+            return check_vote_quorum(*node, *view, facts);
+        }
+        // Two incarnations at one address are two leaders.
+        let previous = &facts.nodes[*node];
+        if !previous.role.is_leader_like() || previous.term != view.term() {
+            return Err(format!("election_safety: node {node} won term {} twice", view.term()));
+        }
+        Ok(())
     }
 }
 
@@ -49,10 +57,13 @@ fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
     let term = view.term();
     let candidate = &facts.peers[node];
     let has_voted = |peer: &PeerId| {
-        let voter = facts.node_index(peer);
-        voter.is_some_and(|voter| {
-            facts.nodes[voter].durability.lock().was_vote_durable(term, candidate)
-        })
+        let Some(voter) = facts.node_index(peer) else { return false };
+        let incarnations =
+            facts.nodes[voter].durability.lock().incarnations_with_vote(term, candidate);
+        match view.conf().incarnation(peer) {
+            Some(recorded) => incarnations.contains(&recorded),
+            None => !incarnations.is_empty(),
+        }
     };
     match find_voter_set_without_quorum(view.conf(), has_voted) {
         Some((count, voters)) => Err(format!(
@@ -67,7 +78,7 @@ fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{FakeNode, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
     // In these tests, the arguments of `persist_meta` are the node, its term, and its vote.
@@ -103,5 +114,32 @@ mod tests {
         world.persist_meta(0, 3, Some(0));
         world.persist_meta(2, 3, Some(1));
         assert_violates(&world.inspect(0, &leader(3)), "election_safety");
+    }
+
+    #[test]
+    fn detects_two_leaders_at_one_address() {
+        let mut world = World::new(ElectionSafety::default());
+        world.persist_meta(0, 3, Some(0));
+        world.persist_meta(2, 3, Some(0));
+        world.inspect(0, &leader(3)).unwrap();
+        world.replace_directory(0, /* incarnation */ 7);
+        world.start(0).unwrap();
+        world.persist_meta(0, 3, Some(0));
+        assert_violates(&world.inspect(0, &leader(3)), "election_safety");
+    }
+
+    #[test]
+    fn counts_only_vote_of_recorded_incarnation() {
+        let elect = |recorded_incarnation| {
+            let mut world = World::new(ElectionSafety::default());
+            world.replace_directory(2, /* incarnation */ 7);
+            world.persist_meta(0, 3, Some(0));
+            world.persist_meta(2, 3, Some(0));
+            let mut leader = leader(3);
+            leader.conf.record_incarnation(&peer(2), recorded_incarnation);
+            world.inspect(0, &leader)
+        };
+        elect(7).unwrap();
+        assert_violates(&elect(8), "election_safety");
     }
 }

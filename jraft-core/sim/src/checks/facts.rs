@@ -11,9 +11,9 @@ use jraft_core::{Configuration, LogId, LogIndex, NodeOptions, PeerId, Term};
 use parking_lot::Mutex;
 
 use super::Observation;
-use super::confs::Confs;
+use super::confs::{Confs, has_same_members};
 use super::disk_log::Fingerprint;
-use super::record::{DiskContents, DurabilityTracker};
+use super::record::{ArchivedLog, DiskContents, DurabilityTracker};
 
 /// The drift of a monotonic clock that the group time tolerates, in parts per million.
 pub const MAX_ACCURATE_DRIFT: i64 = 1_000;
@@ -35,6 +35,8 @@ pub struct NodeFacts {
     pub leader_since: Option<u64>,
     /// The last entry of its log.
     pub last: LogId,
+    /// The configuration that it used.
+    pub conf: ConfigurationEntry,
     /// Its commit index, which is reset to zero when the node starts.
     pub committed: LogIndex,
     /// Its applied index, which is reset to zero when the node starts.
@@ -42,13 +44,10 @@ pub struct NodeFacts {
     /// The last index that its database held at the start. Zero if its state is in memory, or once
     /// it has loaded a snapshot.
     pub database_index: LogIndex,
-    /// Whether its database was ever emptied, or replaced with a stale copy.
+    /// Whether its database was emptied, or replaced with a stale copy, since its last checkpoint.
     pub lost_database: bool,
     /// The history of its disk writes, which determines what is durable.
     pub durability: Arc<Mutex<DurabilityTracker>>,
-    /// Whether its disk was wiped or corrupted, or its database replaced. Raft guarantees nothing
-    /// about the lost data.
-    pub lost_data: bool,
     /// Whether a file on its disk was ever corrupted.
     pub was_corrupted: bool,
     /// The simulated time at which it last started or changed its log.
@@ -102,8 +101,8 @@ pub struct Facts {
     /// Whether a monotonic clock has jumped or drifted by more than [`MAX_ACCURATE_DRIFT`], or the
     /// simulator has advanced the group time.
     pub has_inaccurate_clock: bool,
-    /// Whether a configuration was forced on a node without consensus, as `reset_peers` does.
-    pub was_conf_forced: bool,
+    /// The configuration that `reset_peers` has forced without consensus.
+    forced_conf: Option<Configuration>,
 }
 
 impl Facts {
@@ -122,12 +121,12 @@ impl Facts {
             leader: None,
             leader_since: None,
             last: LogId::NONE,
+            conf: ConfigurationEntry::default(),
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
             database_index: LogIndex::ZERO,
             lost_database: false,
             durability,
-            lost_data: false,
             was_corrupted: false,
             log_changed_at: 0,
             exited_at: 0,
@@ -149,7 +148,7 @@ impl Facts {
             committed: Vec::new(),
             last_delayed_arrival: 0,
             has_inaccurate_clock: false,
-            was_conf_forced: false,
+            forced_conf: None,
         }
     }
 
@@ -173,24 +172,57 @@ impl Facts {
         self.nodes[node].durability.lock().durable_meta_term()
     }
 
-    /// Returns whether the entry `id` is durable on the node. Also returns `true` if durability
-    /// cannot be required, because the node lost data or because power can fail while fsync is
-    /// disabled.
-    pub fn counts_as_durable(&self, node: usize, id: LogId) -> bool {
-        !self.guarantees_durability()
-            || self.nodes[node].lost_data
-            || self.holds_durably(&mut self.nodes[node].durability.lock(), id)
+    /// Returns the incarnation that is durable on the node's disk.
+    pub fn incarnation(&self, node: usize) -> u64 {
+        self.nodes[node].durability.lock().incarnation()
+    }
+
+    /// Returns whether the incarnation of `peer` that `conf` records has persisted the entry `id`.
+    /// If `conf` records none, as for a SOFAJRaft member, the peer ID alone identifies the member.
+    pub fn has_member_persisted(
+        &self,
+        conf: &ConfigurationEntry,
+        peer: &PeerId,
+        id: LogId,
+    ) -> bool {
+        self.node_index(peer)
+            .is_some_and(|node| self.has_persisted(node, conf.incarnation(peer), id))
+    }
+
+    /// Returns whether this incarnation of `node`, or any for `None`, has persisted the entry `id`.
+    ///
+    /// The entry counts even if a fault has destroyed it since, because the leader cannot know
+    /// that. Guarantee: "An acknowledged write is never lost" needs only one member to keep it.
+    pub fn has_persisted(&self, node: usize, incarnation: Option<u64>, id: LogId) -> bool {
+        let is_selected = |other| incarnation.is_none_or(|selected| selected == other);
+        let mut disk = self.nodes[node].durability.lock();
+        if is_selected(disk.incarnation()) && self.holds_durably(&mut disk, id) {
+            return true;
+        }
+        disk.archived_logs()
+            .iter()
+            .any(|archived| is_selected(archived.incarnation) && self.is_in_archive(archived, id))
+    }
+
+    fn is_in_archive(&self, archived: &ArchivedLog, id: LogId) -> bool {
+        archived.log.as_slice().get(id.index).is_some_and(|entry| entry.id == id)
+            || id.index <= archived.snapshot.index && self.is_committed(id)
     }
 
     /// Returns whether `id` is durable in the log or covered by a durable snapshot.
     pub fn holds_durably(&self, disk: &mut DurabilityTracker, id: LogId) -> bool {
         disk.durable_term_at(id.index) == Some(id.term)
-            || id.index < disk.durable_snapshot().index
-                && self.committed_at(id.index).is_some_and(|entry| entry.id == id)
+            || id.index < disk.durable_snapshot().index && self.is_committed(id)
+    }
+
+    /// Returns whether `conf` is the configuration that `reset_peers` has forced.
+    pub fn is_forced(&self, conf: &ConfigurationEntry) -> bool {
+        conf.is_stable()
+            && self.forced_conf.as_ref().is_some_and(|forced| has_same_members(forced, &conf.conf))
     }
 
     /// Returns whether acknowledged writes must be durable. They need not be if fsync is disabled
-    /// and power can fail.
+    /// and power can fail. Guarantee: "An acknowledged write is never lost" assumes `sync`.
     pub const fn guarantees_durability(&self) -> bool {
         self.options.raft.sync || self.assumes_no_power_loss
     }
@@ -200,8 +232,9 @@ impl Facts {
         let facts = &mut self.nodes[node];
         facts.term = Term::ZERO;
         facts.voted_for = None;
-        facts.lost_data = true;
-        facts.durability.lock().replace_contents(DiskContents::default());
+        let mut disk = facts.durability.lock();
+        disk.archive_log();
+        disk.replace_contents(DiskContents::default());
     }
 
     /// Declares that no machine will lose power, so a write that has reached the operating system
@@ -239,16 +272,6 @@ impl Facts {
         self.confs.newest(index, is_in_node_log)
     }
 
-    /// Returns the configuration whose quorum commits the entry at `index` in a node's log.
-    pub fn conf_at<'a>(
-        &'a self,
-        view: &'a dyn NodeView,
-        index: LogIndex,
-    ) -> &'a ConfigurationEntry {
-        let newest = view.conf();
-        if newest.id.index <= index { newest } else { self.newest_conf_up_to(view, index) }
-    }
-
     /// Returns the configuration in effect after the committed entry at `index`.
     pub fn committed_conf(&self, index: LogIndex) -> &ConfigurationEntry {
         self.confs.newest(index, |id| self.is_committed(id))
@@ -281,17 +304,18 @@ impl Facts {
             }
             Observation::Corrupted { node } => {
                 let node = &mut self.nodes[*node];
-                node.lost_data = true;
+                node.durability.lock().archive_log();
                 node.was_corrupted = true;
             }
             Observation::DatabaseReplaced { node } | Observation::DiscardsDatabase { node } => {
                 self.nodes[*node].lost_database = true
             }
+            Observation::PersistsDatabase { node } => self.nodes[*node].lost_database = false,
             Observation::OpensDatabase { node, last } => {
                 self.nodes[*node].database_index = last.index;
             }
             Observation::Wiped { node } => self.wipe(*node),
-            Observation::ForcedConfiguration => self.was_conf_forced = true,
+            Observation::ForcedConfiguration { conf } => self.forced_conf = Some((*conf).clone()),
             Observation::Inspected { node, view } => self.inspect(*node, *view),
             Observation::Applies { node, fingerprint, state_hash } => {
                 self.nodes[*node].applied = fingerprint.id.index;
@@ -369,6 +393,9 @@ impl Facts {
         }
         if facts.leader.as_ref() != view.leader() {
             facts.leader = view.leader().cloned();
+        }
+        if facts.conf != *conf {
+            facts.conf = conf.clone();
         }
         facts.last = view.last_log();
         facts.committed = view.committed();

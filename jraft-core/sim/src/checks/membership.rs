@@ -15,9 +15,9 @@ pub struct Membership;
 impl Check for Membership {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            // A configuration that was forced without consensus (`reset_peers`) is in no log, so
-            // `check_uses_newest` does not apply once one has been forced.
-            Observation::Inspected { .. } if facts.was_conf_forced => Ok(()),
+            // Guarantee: `reset-peers` begins "a new *history* of the log". Its configuration is in
+            // no log until a leader is elected.
+            Observation::Inspected { view, .. } if facts.is_forced(view.conf()) => Ok(()),
             Observation::Inspected { node, view } => check_uses_newest(*node, *view, facts),
             Observation::Appends { node, entries, .. } => {
                 for conf in entries.iter().filter_map(ConfigurationEntry::from_entry) {

@@ -45,7 +45,7 @@ pub mod write_order;
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::sim::NodeView;
 use jraft_core::storage::LogEntry;
-use jraft_core::{GroupTime, LogId, LogIndex, Term};
+use jraft_core::{Configuration, GroupTime, LogId, LogIndex, Term};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use self::coverage::CoverageTracker;
@@ -65,7 +65,7 @@ pub enum Observation<'a> {
         /// The node.
         node: usize,
     },
-    /// The disk of a stopped node was replaced with an empty one.
+    /// The disk of a stopped node was replaced with an empty one, an earlier one or a backup.
     Wiped {
         /// The node.
         node: usize,
@@ -82,6 +82,13 @@ pub enum Observation<'a> {
     },
     /// A node that streams its snapshots has captured its state.
     Captures {
+        /// The node.
+        node: usize,
+        /// A hash of that state.
+        state_hash: u64,
+    },
+    /// A node's database has persisted everything that its new checkpoint covers.
+    PersistsDatabase {
         /// The node.
         node: usize,
     },
@@ -115,7 +122,10 @@ pub enum Observation<'a> {
     },
     /// A new configuration is forced on the survivors of a quorum loss. This is outside Raft's
     /// guarantees.
-    ForcedConfiguration,
+    ForcedConfiguration {
+        /// The new configuration.
+        conf: &'a Configuration,
+    },
     /// This node probed a peer's port and found it closed, so it may assume that the peer's process
     /// has exited. The simulator also injects false positives.
     ConnectionRefused {
@@ -330,7 +340,7 @@ fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
         Box::new(learners::Learners::new(nodes)),
         Box::new(append_only::AppendOnly),
         Box::new(replication::Replication::new(nodes)),
-        Box::new(commit_rule::CommitRule),
+        Box::new(commit_rule::CommitRule::new(nodes)),
         Box::new(completeness::Completeness::new(nodes)),
         Box::new(machine_safety::MachineSafety),
         Box::new(evaluation::Replays::default()),

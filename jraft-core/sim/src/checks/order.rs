@@ -17,6 +17,8 @@ struct NodeHistory {
     was_inspected_since_start: bool,
     /// The highest term in which the node voted or accepted an AppendEntries, across restarts.
     acknowledged_term: Term,
+    /// The incarnation on the disk when it was corrupted, until the node has started again.
+    corrupted_incarnation: Option<u64>,
 }
 
 /// Checks that the term and commit index never decrease (`monotonic_state`), and the order of log
@@ -34,6 +36,16 @@ impl Order {
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let previous = &facts.nodes[node]; // As of the previous inspection.
         let history = &mut self.nodes[node];
+        // Guarantee: corruption "is harmless, is detected as a data loss, or gives an error". Only
+        // the new incarnation that follows a detected loss may start with a lower term.
+        if !history.was_inspected_since_start
+            && history
+                .corrupted_incarnation
+                .take()
+                .is_some_and(|old| old != facts.incarnation(node))
+        {
+            history.acknowledged_term = Term::ZERO;
+        }
         let min_term = if history.was_inspected_since_start {
             previous.term
         } else {
@@ -94,8 +106,10 @@ impl Check for Order {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Started { node } => self.nodes[*node].was_inspected_since_start = false,
-            Observation::Wiped { node } | Observation::Corrupted { node } => {
-                self.nodes[*node] = NodeHistory::default()
+            // The term belongs to the directory. `crash_recovery` checks that of one that returns.
+            Observation::Wiped { node } => self.nodes[*node] = NodeHistory::default(),
+            Observation::Corrupted { node } => {
+                self.nodes[*node].corrupted_incarnation.get_or_insert(facts.incarnation(*node));
             }
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>

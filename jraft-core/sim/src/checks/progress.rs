@@ -119,7 +119,7 @@ fn highest_term(facts: &Facts, include: impl Fn(usize) -> bool) -> Term {
 impl Check for Progress {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match (observation, &mut self.window) {
-            (Observation::ForcedConfiguration | Observation::FaultsResume, window) => {
+            (Observation::ForcedConfiguration { .. } | Observation::FaultsResume, window) => {
                 *window = None
             }
             (Observation::Healed, window) => {

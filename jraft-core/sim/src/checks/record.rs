@@ -45,6 +45,8 @@ type Pending<T> = (T, Option<u64>);
 /// A member's durable state on a disk or in a backup, and the changes that may not be durable.
 #[derive(Default)]
 pub struct DiskContents {
+    /// The random ID that the log storage reported when it was last opened.
+    directory_id: u64,
     /// The log after all durable changes. It includes entries that a pending change may remove.
     log: DiskLog,
     log_pending: VecDeque<Pending<Change>>,
@@ -57,6 +59,23 @@ pub struct DiskContents {
 }
 
 impl DiskContents {
+    /// Returns the incarnation that owns the contents. An ID in the metadata overrides that of the
+    /// directory.
+    fn incarnation(&self) -> u64 {
+        match &self.meta {
+            Some(meta) if meta.incarnation != 0 => meta.incarnation,
+            _ => self.directory_id,
+        }
+    }
+
+    fn to_archived(&self) -> ArchivedLog {
+        ArchivedLog {
+            incarnation: self.incarnation(),
+            log: self.log.clone(),
+            snapshot: self.snapshot,
+        }
+    }
+
     /// Returns the highest index that the disk may contain.
     pub fn max_last_index(&self) -> LogIndex {
         let written = self.written_log().as_slice().last();
@@ -70,6 +89,16 @@ impl DiskContents {
         }
         log
     }
+}
+
+/// What was durable when a directory was replaced or corrupted, or got a new incarnation.
+pub struct ArchivedLog {
+    /// The incarnation that had persisted it.
+    pub incarnation: u64,
+    /// The durable log.
+    pub log: DiskLog,
+    /// The last entry of the durable snapshot.
+    pub snapshot: LogId,
 }
 
 /// Copies the pending changes and marks them as incomplete, so that none counts as durable.
@@ -90,9 +119,11 @@ pub struct DurabilityTracker {
     contents: DiskContents,
     /// The term that the node recovered at its last start.
     recovered_term: Term,
-    /// Every term and vote that was ever durable. Older ones are kept because a node may send a
-    /// vote response after it has already persisted a newer term.
-    meta_history: Vec<RaftMeta>,
+    /// Every term and vote that was ever durable, with the incarnation that persisted it. A node
+    /// may send a vote response after it has already persisted a newer term.
+    meta_history: Vec<(u64, RaftMeta)>,
+    /// An acknowledgement can reach the leader after the disk has lost the entry.
+    archived_logs: Vec<ArchivedLog>,
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
     snapshot_may_be_corrupt: bool,
     /// Whether a file is corrupt, so that the next start may not recover all durable data.
@@ -117,6 +148,7 @@ impl DurabilityTracker {
             contents: DiskContents::default(),
             recovered_term: Term::ZERO,
             meta_history: Vec::new(),
+            archived_logs: Vec::new(),
             snapshot_may_be_corrupt: false,
             may_lose_data: false,
             lost_writes_on_restart: false,
@@ -141,6 +173,7 @@ impl DurabilityTracker {
     pub fn backup(&mut self) -> DiskContents {
         self.advance_durable();
         DiskContents {
+            directory_id: self.contents.directory_id,
             log: self.contents.log.clone(),
             log_pending: as_incomplete(&self.contents.log_pending),
             meta: self.contents.meta.clone(),
@@ -153,6 +186,34 @@ impl DurabilityTracker {
     /// Replaces the disk's contents. The history of durable votes is retained.
     pub fn replace_contents(&mut self, contents: DiskContents) {
         self.contents = contents;
+    }
+
+    /// Records the ID of the directory, which the log storage reports when it is opened.
+    pub const fn set_directory_id(&mut self, directory_id: u64) {
+        self.contents.directory_id = directory_id;
+    }
+
+    /// Returns the incarnation that is durable on the disk.
+    pub fn incarnation(&mut self) -> u64 {
+        self.advance_durable();
+        self.contents.incarnation()
+    }
+
+    /// Keeps a copy of what is durable now. Call this before a fault destroys any of it.
+    pub fn archive_log(&mut self) {
+        self.advance_durable();
+        self.archived_logs.push(self.contents.to_archived());
+    }
+
+    /// Returns what was durable before each data loss and each change of the incarnation.
+    pub fn archived_logs(&self) -> &[ArchivedLog] {
+        &self.archived_logs
+    }
+
+    /// Returns whether the member has had another incarnation than its current one.
+    pub fn has_changed_incarnation(&mut self) -> bool {
+        let current = self.incarnation();
+        self.archived_logs.iter().any(|archived| archived.incarnation != current)
     }
 
     /// Returns a short description for failure messages.
@@ -363,8 +424,9 @@ impl DurabilityTracker {
     pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, has_lost_data: bool, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
+        let was_durable = |meta| self.meta_history.iter().any(|(_, durable)| durable == meta);
         let is_known = self.contents.meta.as_ref() == recovered
-            || has_lost_data && recovered.is_none_or(|meta| self.meta_history.contains(meta))
+            || has_lost_data && recovered.is_none_or(was_durable)
             || self.contents.meta_pending.iter().any(|(pending, _)| Some(pending) == recovered);
         let last = self.written_log().as_slice().fingerprints.last().map(|entry| entry.id);
         if !is_known {
@@ -412,12 +474,17 @@ impl DurabilityTracker {
             if !self.disk.is_durable(LOG_DIR.as_ref(), *op) {
                 break;
             }
-            if self.contents.meta.as_ref() != Some(meta) {
-                self.meta_history.push(meta.clone());
-            }
-            self.contents.meta = Some(meta.clone());
+            self.set_durable_meta(meta.clone());
             self.contents.meta_pending.pop_front();
         }
+    }
+
+    fn set_durable_meta(&mut self, meta: RaftMeta) {
+        if meta.incarnation != 0 && meta.incarnation != self.contents.incarnation() {
+            self.archived_logs.push(self.contents.to_archived());
+        }
+        self.contents.meta = Some(meta.clone());
+        self.meta_history.push((self.contents.incarnation(), meta));
     }
 
     /// Returns the term of the entry at `index`, if that entry is in the durable log or is the last
@@ -517,13 +584,21 @@ impl DurabilityTracker {
         self.contents.meta.as_ref().map(|meta| meta.term).unwrap_or_default()
     }
 
-    /// Returns whether this vote was ever durable, even if a newer term has replaced it or the disk
-    /// was lost since. Neither event invalidates an election that counted the vote.
-    pub fn was_vote_durable(&mut self, term: Term, vote: &PeerId) -> bool {
+    /// Returns the incarnations that have ever persisted this vote, even if a newer term has
+    /// replaced it or the disk was lost since. Neither event invalidates an election that counted
+    /// the vote.
+    pub fn incarnations_with_vote(&mut self, term: Term, vote: &PeerId) -> Vec<u64> {
         self.advance_durable();
         self.meta_history
             .iter()
-            .any(|meta| meta.term == term && meta.voted_for.as_ref() == Some(vote))
+            .filter(|(_, meta)| meta.term == term && meta.voted_for.as_ref() == Some(vote))
+            .map(|(incarnation, _)| *incarnation)
+            .collect()
+    }
+
+    /// Returns whether the current incarnation has ever persisted this vote.
+    pub fn was_vote_durable(&mut self, term: Term, vote: &PeerId) -> bool {
+        self.incarnations_with_vote(term, vote).contains(&self.incarnation())
     }
 }
 

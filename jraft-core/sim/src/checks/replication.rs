@@ -105,7 +105,12 @@ fn check_progress(
     let Some(peer) = previous.node_index else {
         return Err(format!("{} is an unknown peer", progress.peer));
     };
-    if previous.matched == matched || facts.nodes[peer].lost_data {
+    if previous.matched == matched {
+        return Ok(());
+    }
+    // Guarantee: a member that has lost data "is repaired without an operator". The leader first
+    // discards the progress of the previous incarnation.
+    if matched == LogIndex::ZERO && facts.nodes[peer].durability.lock().has_changed_incarnation() {
         return Ok(());
     }
     let is_member = view.conf().contains(progress.peer) || view.conf().is_learner(progress.peer);
@@ -130,7 +135,11 @@ fn check_progress(
     // If the leader has compacted the entry at the match index, use the term of the entry that was
     // committed at that index.
     let leader_term = view.term_at(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
-    if leader_term.is_some_and(|term| facts.counts_as_durable(peer, LogId::new(matched, term))) {
+    // A leader also replicates to an incarnation that awaits readmission. `commit_rule` checks
+    // which one it counts.
+    let has_entry =
+        |term| facts.has_persisted(peer, /* incarnation */ None, LogId::new(matched, term));
+    if leader_term.is_some_and(has_entry) {
         return Ok(());
     }
     let peer_term = facts.durable_term_at(peer, matched);
@@ -220,11 +229,21 @@ mod tests {
     }
 
     #[test]
-    fn exempts_peer_with_data_loss_or_newer_term() {
-        let mut lost_data = world();
-        lost_data.facts.nodes[1].lost_data = true;
-        lost_data.inspect(0, &leader(3, 4)).unwrap();
-        lost_data.inspect(0, &leader(0, 1)).unwrap();
+    fn data_loss_allows_only_reset_of_match_index() {
+        let after_loss = |matched| {
+            let mut world = world();
+            world.replace_directory(1, /* incarnation */ 7);
+            // This acknowledgement was in flight.
+            world.inspect(0, &leader(2, 4)).unwrap();
+            world.inspect(0, &leader(matched, 4))
+        };
+        after_loss(0).unwrap();
+        assert_violates(&after_loss(1), "match_index");
+        assert_violates(&after_loss(3), "match_index");
+    }
+
+    #[test]
+    fn exempts_peer_with_newer_term() {
         let mut newer = world();
         newer.persist_meta(1, /* term */ 4, /* vote */ None);
         newer.inspect(0, &leader(3, 4)).unwrap();

@@ -250,6 +250,12 @@ impl<C: Check> World<C> {
         durability.on_log_synced(DISK_OP, &Ok(()));
     }
 
+    /// Gives `node` an empty directory.
+    pub(super) fn replace_directory(&mut self, node: usize, incarnation: u64) {
+        self.observe(&Observation::Wiped { node }).unwrap();
+        self.facts.nodes[node].durability.lock().set_directory_id(incarnation);
+    }
+
     /// Durably saves a node's term and vote.
     pub(super) fn persist_meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut durability = self.facts.nodes[node].durability.lock();

@@ -73,7 +73,8 @@ struct Election {
 
 impl Check for TimeRate {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
-        if facts.has_inaccurate_clock || facts.was_conf_forced {
+        // Guarantee: "The group time advances at the rate of real time" assumes accurate clocks.
+        if facts.has_inaccurate_clock {
             return Ok(());
         }
         match observation {

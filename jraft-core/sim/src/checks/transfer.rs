@@ -30,18 +30,14 @@ impl Check for Transfer {
                 "leader_transfer: node {node} sent TimeoutNow before committing {last}"
             ));
         }
-        // `request.peer` is the transfer target.
-        match facts.node_index(&request.peer) {
-            Some(target)
-                if !facts.nodes[target].lost_data && !facts.counts_as_durable(target, last) =>
-            {
-                Err(format!(
-                    "leader_transfer: node {node} sent TimeoutNow to node {target}, which lacks \
-                     {last}"
-                ))
-            }
-            _ => Ok(()),
+        let target = &request.peer;
+        if facts.guarantees_durability() && !facts.has_member_persisted(&leader.conf, target, last)
+        {
+            return Err(format!(
+                "leader_transfer: node {node} sent TimeoutNow to {target}, which lacks {last}"
+            ));
         }
+        Ok(())
     }
 }
 

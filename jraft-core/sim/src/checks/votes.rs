@@ -1,5 +1,5 @@
-//! Checks invariants `single_vote` and `durable_vote`: a node votes for at most one candidate per
-//! term, even across restarts, and sends a vote only after it is durable.
+//! Checks invariants `single_vote` and `durable_vote`: an incarnation votes for at most one
+//! candidate per term, even across restarts, and sends a vote only after it is durable.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ use super::{Check, Observation, Verdict};
 /// (`durable_vote`).
 #[derive(Default)]
 pub struct Votes {
-    /// Maps a node and a term to the candidate that the node voted for in that term.
-    candidates: BTreeMap<(usize, Term), PeerId>,
+    /// Maps a node, its incarnation and a term to the candidate that it voted for.
+    candidates: BTreeMap<(usize, u64, Term), PeerId>,
 }
 
 /// Checks that a vote is not changed or cleared within a term, and that a restarted node recovers
@@ -61,14 +61,15 @@ impl Votes {
                  state is {durable:?}"
             ));
         }
-        match self.candidates.get(&(node, term)) {
+        let key = (node, durability.incarnation(), term);
+        match self.candidates.get(&key) {
             Some(first_vote) if first_vote != candidate => Err(format!(
                 "single_vote: node {node} voted for both {first_vote} and {candidate} in term \
                  {term}"
             )),
             Some(_) => Ok(()),
             None => {
-                self.candidates.insert((node, term), candidate.clone());
+                self.candidates.insert(key, candidate.clone());
                 Ok(())
             }
         }
@@ -98,11 +99,6 @@ fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
 impl Check for Votes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            // A node that has lost its earlier votes may vote again.
-            Observation::Wiped { node } | Observation::Corrupted { node } => {
-                self.candidates.retain(|(voter, _), _| voter != node);
-                Ok(())
-            }
             Observation::Inspected { node, view } => check_vote_unchanged(*node, *view, facts),
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
@@ -222,5 +218,19 @@ mod tests {
         let request = vote_request(1, 3);
         assert_violates(&world.responds(0, &request, &vote_response(4, GRANTED)), "single_vote");
         assert_violates(&world.sends(0, &request), "single_vote");
+    }
+
+    #[test]
+    fn only_new_incarnation_may_vote_again() {
+        let mut world = World::new(Votes::default());
+        persist_vote(&world, 1, 3);
+        grant_vote(&mut world, 1, 3).unwrap();
+        world.observe(&Observation::Corrupted { node: 0 }).unwrap();
+        persist_vote(&world, 2, 3);
+        assert_violates(&grant_vote(&mut world, 2, 3), "single_vote");
+        world.replace_directory(0, /* incarnation */ 7);
+        assert_violates(&grant_vote(&mut world, 2, 3), "durable_vote");
+        persist_vote(&world, 2, 3);
+        grant_vote(&mut world, 2, 3).unwrap();
     }
 }

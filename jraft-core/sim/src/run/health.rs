@@ -79,7 +79,9 @@ pub(super) fn last_commits(world: &World) -> Vec<LogId> {
 
 /// Returns a description of the problem if `node` has not persisted the committed entry `id`.
 pub(super) fn lacks_entry(group: &SimGroup, node: usize, id: LogId) -> Option<String> {
-    let has_entry = group.checker.lock().facts.counts_as_durable(node, id);
+    let facts = &group.checker.lock().facts;
+    let mut disk = facts.nodes[node].durability.lock();
+    let has_entry = !facts.guarantees_durability() || facts.holds_durably(&mut disk, id);
     (!has_entry).then(|| format!("it lacks entry {}, which committed long ago", id.index))
 }
 
@@ -123,8 +125,7 @@ pub(super) fn await_permission(
 /// Checks that the signals of a converged group report all running voters as healthy
 /// (`failure_tolerance`).
 pub(super) fn check_all_healthy(world: &Arc<World>) {
-    // A member whose data was corrupted may have to wait for its readmission.
-    if world.plan().corrupts_disk() || world.executor.violation().is_some() {
+    if !world.is_ok() {
         return;
     }
     let voters = (0..world.voter_count()).filter(|&node| !world.failed_to_start(node)).count();

@@ -41,9 +41,9 @@ pub(crate) fn run(world: &Arc<World>) {
     }
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
 
-    world.observe(&Observation::ForcedConfiguration);
     let voters_left = survivors.iter().map(|&node| world.peers()[node].clone()).collect();
     let conf = Configuration::new(voters_left, Vec::new());
+    world.observe(&Observation::ForcedConfiguration { conf: &conf });
     for group in &world.groups {
         for &node in survivors {
             let conf = conf.clone();

@@ -275,6 +275,7 @@ impl LogEngine for SimLogEngine {
         let recovered = &opened.recovered;
         let op = context.disk.last_op_number();
         let mut durability = group.members[context.pid.node].durability.lock();
+        durability.set_directory_id(recovered.incarnation);
         match &recovered.data_loss {
             Some(loss) => durability.on_log_opened_with_loss(&recovered_log, loss, op),
             None => durability.on_log_opened(&recovered_log, op),

@@ -72,6 +72,7 @@ impl SimSnapshots {
                  has persisted {position}"
             ));
         }
+        self.group.observe(&Observation::PersistsDatabase { node });
         Ok(state)
     }
 

@@ -318,7 +318,8 @@ impl StateMachine for SimStateMachine {
             None => None,
         };
         if self.group.is_evaluated {
-            self.group.observe(&Observation::Captures { node: self.pid.node });
+            let state_hash = machine_state.hash();
+            self.group.observe(&Observation::Captures { node: self.pid.node, state_hash });
         }
         let needs_database_file = self.group.is_evaluated && app_snapshot.is_none();
         Some(SaveSnapshot::new(move |files| {

@@ -120,7 +120,6 @@ impl Watcher {
     }
 
     fn keeps_committed_entries(&self) -> bool {
-        let facts = &self.group.checker.lock().facts;
-        facts.guarantees_durability() && !facts.was_conf_forced
+        self.group.checker.lock().facts.guarantees_durability()
     }
 }
