@@ -30,7 +30,7 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 58] = [
+const FAULTS: [&str; 59] = [
     "command failed",
     "migration failed",
     "round ended early",
@@ -74,6 +74,8 @@ const FAULTS: [&str; 58] = [
     "rolling restart",
     "restore",
     "old disk",
+    // The directory that a wipe has removed returns during other faults.
+    "old directory",
     "forced configuration",
     "rejected member",
     "stale backup",

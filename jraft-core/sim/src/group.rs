@@ -53,6 +53,8 @@ pub struct SimGroup {
     pub app_checker: OnceLock<AppChecker>,
     /// The last member whose data was erased.
     pub(crate) last_wiped: Mutex<Option<WipedMember>>,
+    /// The node whose old directory has returned, until its member counts toward the quorum.
+    pub(crate) last_returned: Mutex<Option<usize>>,
     /// Each membership request holds a clone while it is in flight.
     pub(crate) membership_requests: Arc<()>,
     /// The stalls that have blocked a callback.
@@ -149,6 +151,7 @@ impl SimGroup {
             is_evaluated: plan.is_evaluated(),
             app_checker: OnceLock::new(),
             last_wiped: Mutex::new(None),
+            last_returned: Mutex::new(None),
             membership_requests: Arc::default(),
             fault_counts: Mutex::default(),
             is_only_group: plan.groups == 1,

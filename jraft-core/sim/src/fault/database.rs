@@ -73,16 +73,19 @@ impl World {
     /// Returns whether the members whose databases were replaced have their state again. A member
     /// needs no repair if its log reaches back far enough.
     pub(crate) fn are_databases_repaired(&self, group: &SimGroup) -> bool {
-        group.members.iter().enumerate().all(|(node, member)| {
-            let mut may_lack_database = member.may_lack_database.lock();
-            if *may_lack_database
-                && !member.database.is_unmounted()
-                && (self.is_repaired(group, node) || self.is_learner_with_database(group, node))
-            {
-                *may_lack_database = false;
-            }
-            !*may_lack_database
-        })
+        (0..self.nodes.len()).all(|node| self.is_database_repaired(group, node))
+    }
+
+    pub(super) fn is_database_repaired(&self, group: &SimGroup, node: usize) -> bool {
+        let member = &group.members[node];
+        let mut may_lack_database = member.may_lack_database.lock();
+        if *may_lack_database
+            && !member.database.is_unmounted()
+            && (self.is_repaired(group, node) || self.is_learner_with_database(group, node))
+        {
+            *may_lack_database = false;
+        }
+        !*may_lack_database
     }
 
     /// A learner discards its database for a stream too, but never counts toward the quorum.

@@ -106,6 +106,7 @@ impl World {
     fn inject_data_loss(self: &Arc<Self>, action: &Action) {
         match *action {
             Action::Wipe(node) => self.wipe(node),
+            Action::OldDirectory(node) => self.return_old_directory(node),
             Action::RecreateMember(node, group, micros) => {
                 self.recreate_member(node, &self.groups[group], Duration::from_micros(micros));
             }

@@ -42,6 +42,7 @@ impl World {
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
         if self.tolerates_loss_of(node) {
             self.crash(node, CrashMode::Power);
+            self.keep_directory(node);
             self.erase_disk(node, |_| Contents::default());
             self.fault_counts.lock().increment("disk wiped");
             self.ensure_running(node);
@@ -110,14 +111,16 @@ impl World {
 
     /// Returns whether the last member that lost its disk or database counts towards the quorum
     /// again. Also returns `true` if there is no such member.
-    fn is_readmission_committed(&self, group: &SimGroup) -> bool {
+    pub(super) fn is_readmission_committed(&self, group: &SimGroup) -> bool {
         let wiped = *group.last_wiped.lock();
         let is_committed = wiped.is_none_or(|WipedMember { node, old_incarnation }| {
             let new_incarnation = self.committed_incarnation(group, node);
             new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
                 && group.members[node].removal.lock().is_none()
         });
-        is_committed && self.are_databases_repaired(group)
+        is_committed
+            && self.are_databases_repaired(group)
+            && self.has_returned_member_rejoined(group)
     }
 
     /// Like [`Self::is_readmission_committed`], but the member must also have persisted its

@@ -10,6 +10,7 @@ pub mod disconnect;
 pub(crate) mod foreign_group;
 pub(crate) mod inject;
 pub(crate) mod membership;
+mod old_directory;
 pub mod points;
 pub(crate) mod stale_backup;
 pub(crate) mod transfer;

@@ -12,6 +12,7 @@ use jraft_core::sim::NodeView;
 use jraft_storage::sim_disk::Crash;
 
 use super::membership::persisted_conf;
+use crate::checks::Observation;
 use crate::checks::confs::has_same_members;
 use crate::group::SimGroup;
 use crate::plan::CrashMode;
@@ -22,29 +23,44 @@ impl World {
     /// down, or if its persisted configuration does not contain its current incarnation. A member
     /// that starts from such a backup cannot detect that it is stale.
     pub(crate) fn back_up(&self, node: usize) {
-        let back_up_member = |group: &Arc<SimGroup>| {
-            let member = &group.members[node];
-            let conf = persisted_conf(group, node);
-            let incarnation = group.node(node)?.inspect(|inspector| inspector.incarnation());
-            let is_recorded = conf.incarnation(&self.peers()[node]) == Some(incarnation);
-            if !is_recorded || member.removal.lock().is_some() {
-                return None;
-            }
-            Some(MemberBackup {
-                database: member.database.durable(),
-                tracked_contents: member.durability.lock().backup(),
-                conf,
-            })
+        let is_recorded = |group: &SimGroup| {
+            let Some(handle) = group.node(node) else { return false };
+            let incarnation = handle.inspect(|inspector| inspector.incarnation());
+            persisted_conf(group, node).incarnation(&self.peers()[node]) == Some(incarnation)
+                && group.members[node].removal.lock().is_none()
         };
-        let members: Option<Vec<_>> = self.groups.iter().map(back_up_member).collect();
         // Without fsync, a node can lose acknowledged entries in any power failure, so the scenario
         // is skipped.
-        if let Some(members) = members
-            && self.options().raft.sync
-        {
-            // Copy only the synced data, which is what a power failure would leave.
-            let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
-            *self.nodes[node].backup.lock() = Some(Backup { disk, members });
+        if self.all_groups(is_recorded) && self.options().raft.sync {
+            *self.nodes[node].backup.lock() = Some(self.copy_directory(node));
+        }
+    }
+
+    /// Copies the synced data of `node`, which is what a power failure would leave.
+    pub(super) fn copy_directory(&self, node: usize) -> Backup {
+        let copy_member = |group: &Arc<SimGroup>| {
+            let member = &group.members[node];
+            let conf = persisted_conf(group, node);
+            MemberBackup {
+                database: member.database.durable(),
+                lost_database: group.checker.lock().facts.nodes[node].lost_database,
+                tracked_contents: member.durability.lock().backup(),
+                conf,
+            }
+        };
+        let members = self.groups.iter().map(copy_member).collect();
+        Backup { disk: self.nodes[node].disk.fork().crash(Crash::LoseUnsynced), members }
+    }
+
+    /// Replaces the data directory of a stopped node with `copy`.
+    pub(super) fn replace_directory(&self, node: usize, copy: Backup) {
+        self.erase_disk(node, |group| copy.members[group.number].database.clone());
+        self.nodes[node].disk.restore(&copy.disk);
+        for (group, member) in self.groups.iter().zip(copy.members) {
+            group.members[node].durability.lock().replace_contents(member.tracked_contents);
+            if member.lost_database {
+                group.observe(&Observation::DatabaseReplaced { node });
+            }
         }
     }
 
@@ -58,16 +74,12 @@ impl World {
         if self.voter_count() < 3 {
             return false;
         }
-        let Some(Backup { disk, members }) = self.nodes[node].backup.lock().take() else {
+        let Some(backup) = self.nodes[node].backup.lock().take() else {
             return false;
         };
 
         self.crash(node, CrashMode::Power);
-        self.erase_disk(node, |group| members[group.number].database.clone());
-        self.nodes[node].disk.restore(&disk);
-        for (member, backup) in self.members(node).zip(members) {
-            member.durability.lock().replace_contents(backup.tracked_contents);
-        }
+        self.replace_directory(node, backup);
         self.fault_counts.lock().increment("stale backup");
         self.ensure_running(node);
         true

@@ -10,6 +10,7 @@ mod bolt_clients;
 mod corruption;
 pub mod groups;
 mod member_faults;
+mod old_directories;
 pub mod on_disk;
 pub mod options;
 pub(crate) mod rare_faults;
@@ -120,6 +121,11 @@ pub enum Action {
     /// The action is therefore skipped unless all of them have persisted the current ID. It is also
     /// skipped while an earlier wiped node is still excluded from the quorum.
     Wipe(usize),
+    /// Restarts the node with the data directory and the databases that it had before its last
+    /// [`Self::Wipe`]. The current ones are kept, so a second such action exchanges them again.
+    ///
+    /// Skipped while another node is being repaired, but not during the repair of this one.
+    OldDirectory(usize),
     /// Backs up the node's data directory. After the fault phase, at most one node is rolled back
     /// to its backup.
     Backup(usize),
@@ -559,6 +565,7 @@ impl Action {
         matches!(
             self,
             Self::Wipe(_)
+                | Self::OldDirectory(_)
                 | Self::RecreateMember(..)
                 | Self::Backup(_)
                 | Self::LoseDatabase(_)
@@ -618,6 +625,7 @@ impl Action {
             | Self::ClockJump(node, _)
             | Self::SkewWallClock(node, _)
             | Self::Wipe(node)
+            | Self::OldDirectory(node)
             | Self::Backup(node)
             | Self::LoseDatabase(node)
             | Self::StaleDatabase(node, _)

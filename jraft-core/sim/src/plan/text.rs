@@ -75,6 +75,7 @@ impl fmt::Display for Action {
             }
             Self::ForeignGroup(node) => write!(f, "foreign-group {node}"),
             Self::Wipe(node) => write!(f, "wipe {node}"),
+            Self::OldDirectory(node) => write!(f, "old-directory {node}"),
             Self::Backup(node) => write!(f, "backup {node}"),
             Self::LoseDatabase(node) => write!(f, "lose-database {node}"),
             Self::StaleDatabase(node, age) => write!(f, "stale-database {node} {age}"),
@@ -306,6 +307,7 @@ impl FromStr for Action {
             ),
             "foreign-group" => Self::ForeignGroup(words.value()?),
             "wipe" => Self::Wipe(words.value()?),
+            "old-directory" => Self::OldDirectory(words.value()?),
             "backup" => Self::Backup(words.value()?),
             "lose-database" => Self::LoseDatabase(words.value()?),
             "stale-database" => Self::StaleDatabase(words.value()?, words.value()?),

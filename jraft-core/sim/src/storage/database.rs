@@ -123,6 +123,14 @@ impl<S: Clone + Default> SimDatabase<S> {
         }
     }
 
+    /// Installs the contents that the replaced data directory needs, without waiting for a refusal.
+    pub fn match_directory(&self) {
+        let mut storage = self.0.lock();
+        if let Some(matching) = storage.remedy.take() {
+            storage.replace(matching);
+        }
+    }
+
     /// Records that the node has accepted the database.
     pub fn on_started(&self) {
         self.0.lock().remedy = None;

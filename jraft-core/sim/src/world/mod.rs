@@ -62,6 +62,8 @@ pub struct SimNode {
     pub(crate) exits_on_corruption: Mutex<u32>,
     /// A backup of the disk.
     pub(crate) backup: Mutex<Option<Backup>>,
+    /// The directory that was last removed from the node.
+    pub(crate) old_directory: Mutex<Option<Backup>>,
     /// The request handler, for injecting requests from outside the group.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
 }
@@ -76,6 +78,8 @@ pub(crate) struct Backup {
 /// What a [`Backup`] holds of one member.
 pub(crate) struct MemberBackup {
     pub(crate) database: Contents<MachineState>,
+    /// Whether `database` may be behind the checkpoint.
+    pub(crate) lost_database: bool,
     /// The checker's record of what the disk contains.
     pub(crate) tracked_contents: DiskContents,
     /// The persisted configuration.
@@ -188,6 +192,7 @@ impl SimNode {
             is_corrupt: Mutex::new(false),
             exits_on_corruption: Mutex::new(0),
             backup: Mutex::new(None),
+            old_directory: Mutex::new(None),
             server: Arc::default(),
         }
     }
