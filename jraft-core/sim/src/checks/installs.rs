@@ -127,7 +127,8 @@ impl Installs {
         let retains_enough = old.appended_bytes + SAMPLING_ERROR
             <= raft.log_retention_for_peer_bytes
             && runtime.log_dir_bytes >= NodeOptions::default().runtime.log_dir_bytes;
-        // A leader with a corrupt log may be unable to read the entries that it has retained.
+        // Guarantee: "A leader that cannot read a committed entry keeps serving". It sends a
+        // snapshot instead of the corrupt entries.
         if !old.is_complete
             || old.was_unresponsive
             || old.term != term
@@ -154,6 +155,7 @@ impl Check for Installs {
             Observation::Wiped { node }
             | Observation::Corrupted { node }
             | Observation::DatabaseReplaced { node } => {
+                // Guarantee: the member "is repaired", which takes another snapshot.
                 // A transfer in flight continues, and so does the count of its retained entries.
                 for ((_, peer), install) in &mut self.latest {
                     if peer == node {

@@ -2,6 +2,9 @@
 //! them.
 //!
 //! The checks inspect a node after each poll of one of its tasks and whenever it sends a message.
+//!
+//! Where a fault makes a check allow what it otherwise forbids, a comment with "Guarantee:" quotes
+//! the statement of `docs/concepts/guarantees.md` that permits this.
 
 pub mod acceptance;
 pub mod append_only;

@@ -191,7 +191,7 @@ impl Check for Progress {
 }
 
 /// Returns whether enough voters are running to commit an entry. Bootstrap needs all voters.
-/// Afterwards a quorum is enough.
+/// Afterwards a quorum is enough. Guarantee: "The group elects a leader and commits" assumes both.
 fn has_running_quorum(facts: &Facts) -> bool {
     let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
     let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));

@@ -323,8 +323,8 @@ impl DurabilityTracker {
         // buffers, and that the next fsync completes.
         let is_buffered = self.contents.log_pending.back().is_some_and(|(_, op)| op.is_none());
         if self.may_lose_data {
-            // If a snapshot covers the corrupt entries, the storage may drop them and report no
-            // loss.
+            // Guarantee: "Corrupt entries that a snapshot covers are not a data loss". The storage
+            // may drop them, and `index_order` checks that a snapshot covers them.
             self.on_log_compacted(recovered.as_slice().first);
         }
 
@@ -420,7 +420,7 @@ impl DurabilityTracker {
 
     /// Records the recovered term and vote, and checks that they were either durable or being saved
     /// (`crash_recovery`). If the storage has reported data loss, they may also be older, or
-    /// missing.
+    /// missing. Guarantee: corruption may be "detected as a data loss".
     pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, has_lost_data: bool, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
@@ -529,7 +529,8 @@ impl DurabilityTracker {
 
     /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
     /// durable or pending (`crash_recovery`). An older snapshot is accepted only if the disk was
-    /// corrupted.
+    /// corrupted. Guarantee: corruption "is harmless, is detected as a data loss, or gives an
+    /// error", which `detected_corruption` checks.
     pub fn on_snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.contents.snapshots_pending.iter().any(|(last, _)| *last == recovered);

@@ -79,7 +79,8 @@ impl<S: Sharded> World<S> {
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
         let mut newest = BTreeMap::<GroupId, LogId>::new();
         for replica in runtimes.flat_map(Runtime::nodes) {
-            // A log is no copy without its database, as during the import of a snapshot.
+            // A log is no copy without its database, as during the import of a snapshot. Guarantee:
+            // a repair assumes that a voter "with the most recent log has its database".
             if replica.report().lost_database {
                 continue;
             }
@@ -90,6 +91,7 @@ impl<S: Sharded> World<S> {
     }
 
     /// Records which entries `plan` may lose: those between the `newest` surviving one and `end`.
+    /// Guarantee: "`reset-peers` keeps only what the backup or the listed members have".
     fn record_losses(
         &mut self,
         plan: &Recovery,

@@ -187,6 +187,7 @@ impl World {
     /// - It has become a learner, and configurations record only the incarnations of voters.
     /// - It was restored from a stale backup, and has kept its incarnation, but installed a
     ///   snapshot. That may have hidden the loss, so only runs without one test the detection.
+    ///   Guarantee: the detection assumes that "The data directory as a whole is not an old copy".
     fn has_caught_up_without_readmission(&self, group: &SimGroup) -> bool {
         let Some(WipedMember { node, old_incarnation }) = *group.last_wiped.lock() else {
             return false;

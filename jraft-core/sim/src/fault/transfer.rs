@@ -56,7 +56,8 @@ pub(crate) fn check_transfer(world: &Arc<World>, group: &SimGroup) {
     world.run_until(deadline, |_| result.lock().is_some());
     let response = result.lock().take();
 
-    // A member that must save a snapshot before it accepts entries declines to lead.
+    // A member that must save a snapshot before it accepts entries declines to lead. Guarantee:
+    // "The group elects a leader and commits" assumes "working disks".
     let may_decline = group.node(to).is_some_and(|node| node.status().disk_full.is_some());
     if !matches!(&response, Some(Ok(_))) && !may_decline {
         group.fail(format!(

@@ -424,13 +424,15 @@ impl HealthyQuorum {
         world.run_for(nanos);
         for (group, leader) in world.groups.iter().zip(leaders) {
             // The signals can be briefly out of date after a leader change, or after the arrival of
-            // a message that a fault has delayed.
+            // a message that a fault has delayed. Guarantee: they assume that "Faults are at least
+            // three election timeouts old".
             let is_settled =
                 leader == Self::leader(world, group) && world.last_delayed_arrival() <= started_at;
             let Some((leader, _)) = leader.filter(|_| is_settled) else { continue };
             Signals::read(world, group).check(group, |node| {
                 // Only the leader can detect that a follower's responses are lost. It notifies the
-                // follower, unless one of the two runs SOFAJRaft.
+                // follower, unless one of the two runs SOFAJRaft. Guarantee: "Under a SOFAJRaft
+                // leader, an idle member cannot detect that its responses are lost".
                 let is_notified =
                     [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
                 let is_connected =

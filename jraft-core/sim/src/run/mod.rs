@@ -314,7 +314,7 @@ fn check_final_state(world: &World, group: &SimGroup) {
 }
 
 /// Returns whether too few voters have intact disks. Progress requires a quorum, and bootstrap
-/// requires all voters.
+/// requires all voters. Guarantee: "With too few intact voters there is no leader".
 fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voter_count();
     let is_bootstrapped =

@@ -103,7 +103,9 @@ fn build_task(
         match &outcome {
             // If the client has timed out and recorded an unknown outcome, change it to a failure.
             Outcome::Rejected(_) => group.history.record_late_rejection(number),
-            // A state machine or storage error justifies any unknown outcome.
+            // A state machine or storage error justifies any unknown outcome. Guarantee: "No
+            // command of a failed batch is reported as applied". `progress` checks that a node
+            // fails or halts only after an injected fault.
             Outcome::Unknown(status)
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {

@@ -298,8 +298,11 @@ impl RemoteClient {
         started_at: u64,
     ) -> Result<(), String> {
         let elapsed = self.now() - started_at;
-        let is_evicted = status.is(RaftError::ESTALE) && self.requests().record_eviction(number);
-        if is_evicted || !self.has_steady_time || elapsed >= self.timeout_nanos {
+        // Guarantee: a retry returns the original reply only if "the session has not been evicted".
+        // A jump of the group time can evict any session.
+        let is_evicted = status.is(RaftError::ESTALE)
+            && (self.requests().record_eviction(number) || !self.has_steady_time);
+        if is_evicted || elapsed >= self.timeout_nanos {
             return Ok(());
         }
         let millis = elapsed / 1_000_000;

@@ -254,6 +254,7 @@ impl RequestTracker {
             tracked.applied_entry.is_some_and(|entry| entry.index == at)
                 || tracked.failed_at.contains(&at)
         });
+        // Guarantee: "After an eviction, a reply becomes `ReplyUnavailable`".
         if is_at_index && state.is_memory_limited {
             return Ok(());
         }

@@ -117,9 +117,7 @@ impl World {
         let sim_node = &self.nodes[node];
         let usage = sim_node.process.lock().as_ref().map(|process| process.wal.usage());
         let Some(LogUsage { live_bytes, groups: 1.., .. }) = usage else { return Ok(()) };
-        // A corrupt entry keeps its segment, and damaged files are set aside for the operator.
-        let is_exempt = self.groups[0].checker.lock().facts.nodes[node].was_corrupted;
-        let file_bytes = if is_exempt { 0 } else { self.log_file_bytes(node) };
+        let file_bytes = self.log_file_bytes(node);
         budgets.check_log(node, live_bytes, file_bytes, self.plan.segment_bytes)?;
 
         let members = self.groups.iter().filter_map(|group| group.node(node));

@@ -267,7 +267,7 @@ impl World {
         let is_corrupt = sim_node.may_find_corruption();
         if is_corrupt {
             // Discard any violation found in the recovered state, because the node never used that
-            // state.
+            // state. Guarantee: corruption may give "an error that names the file".
             for member in self.members(node) {
                 member.durability.lock().take_violation();
             }
