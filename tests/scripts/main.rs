@@ -103,6 +103,9 @@ scripts! {
     fn slow_uplink_with_real_transport() {}
     fn slow_uplink_with_shared_connection() {}
     fn small_queues_do_not_deadlock() {}
+    fn snapshot_for_follower_behind_compacted_log() {}
+    fn snapshot_install_across_leader_change() {}
+    fn snapshot_published_before_crash() {}
     fn split_vote_resolves() {}
     fn stale_append_response_is_ignored() {}
     fn stale_vote_is_ignored() {}

@@ -9,8 +9,9 @@ use super::words::{Words, parse_kinds};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
-/// The columns of the `status` command. All but `members` are printed by default.
-const COLUMNS: [&str; 7] = ["role", "term", "leader", "last", "committed", "applied", "members"];
+/// The columns of the `status` command. The first six are printed by default.
+const COLUMNS: [&str; 8] =
+    ["role", "term", "leader", "last", "committed", "applied", "members", "snapshot"];
 
 impl Scenario {
     /// `name L as old`: assigns the additional name `old` to the node `L`.
@@ -79,6 +80,7 @@ impl Scenario {
             "last" => format!("last {}@{}", status.last_log.index, status.last_log.term),
             "members" if status.conf.is_empty() => "no members".to_owned(),
             "members" => format!("members {}", status.conf),
+            "snapshot" => format!("snapshot {}@{}", status.snapshot.index, status.snapshot.term),
             "committed" => format!("committed {}", status.committed),
             _ => format!("applied {}", status.applied),
         }

@@ -142,6 +142,7 @@ mod tests {
             ("group 1\nrun 1s 2s\n", "unexpected argument \"2s\""),
             ("group 1\ncrash b kill\n", "unknown node \"b\""),
             ("group 1\ncrash-at a kill 1 nowhere\n", "unknown crash point"),
+            ("group 1\nsnapshot a\n", "needs the setting `snapshots`"),
             ("group 1\nrelease vote\n", "only 0 matching messages are held"),
             ("group 3\nuntil a failed within 1s\n", "condition not met within 1s"),
         ] {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jraft_sim::plan::{Action, CrashMode};
 
 use super::interpreter::{CommandResult, Scenario};
+use super::waits::DEFAULT_TIMEOUT;
 use super::words::Words;
 
 /// The time limit for a start or a shutdown.
@@ -78,6 +79,23 @@ impl Scenario {
     pub(super) fn transfer(&mut self, words: &mut Words<'_>) -> CommandResult {
         let to = self.parse_node(words)?;
         self.world.inject(&Action::Transfer(to));
+        NO_OUTPUT
+    }
+
+    /// `snapshot a b`: saves a snapshot on each node, and waits until it covers what was applied.
+    pub(super) fn snapshot(&mut self, words: &mut Words<'_>) -> CommandResult {
+        if !self.world.plan().snapshots {
+            return Err("the group needs the setting `snapshots`".to_owned());
+        }
+        for node in self.parse_nodes(words)? {
+            let name = self.node_name(node);
+            let handle = self.node(node).ok_or_else(|| format!("{name} is down"))?;
+            let applied = handle.status().applied;
+            self.world.inject(&Action::Snapshot(node));
+            if !self.wait(DEFAULT_TIMEOUT, |_| handle.status().snapshot.index >= applied) {
+                return Err(format!("{name} saved no snapshot up to index {applied}"));
+            }
+        }
         NO_OUTPUT
     }
 
