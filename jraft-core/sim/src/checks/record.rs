@@ -481,6 +481,11 @@ impl DurabilityTracker {
 
     fn set_durable_meta(&mut self, meta: RaftMeta) {
         if meta.incarnation != 0 && meta.incarnation != self.contents.incarnation() {
+            // Otherwise a node could exempt itself from the checks by claiming a data loss.
+            if self.archived_logs.is_empty() {
+                let violation = "detected_corruption: a new incarnation, but no data was lost";
+                self.violation.get_or_insert_with(|| violation.to_owned());
+            }
             self.archived_logs.push(self.contents.to_archived());
         }
         self.contents.meta = Some(meta.clone());

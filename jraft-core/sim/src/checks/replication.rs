@@ -108,11 +108,6 @@ fn check_progress(
     if previous.matched == matched {
         return Ok(());
     }
-    // Guarantee: a member that has lost data "is repaired without an operator". The leader first
-    // discards the progress of the previous incarnation.
-    if matched == LogIndex::ZERO && facts.nodes[peer].durability.lock().has_changed_incarnation() {
-        return Ok(());
-    }
     let is_member = view.conf().contains(progress.peer) || view.conf().is_learner(progress.peer);
     if matched == LogIndex::ZERO && !is_member {
         // The peer was removed and is being added again. It has a new replicator, whose match index
@@ -120,6 +115,9 @@ fn check_progress(
         return Ok(());
     }
     if matched < previous.matched {
+        if follows_data_loss(peer, leader_entry(previous.matched, view, facts), matched, facts) {
+            return Ok(());
+        }
         return Err(format!(
             "the match index of {} decreased from {} to {matched}",
             progress.peer, previous.matched
@@ -132,9 +130,7 @@ fn check_progress(
     if has_newer_term || !facts.guarantees_durability() {
         return Ok(());
     }
-    // If the leader has compacted the entry at the match index, use the term of the entry that was
-    // committed at that index.
-    let leader_term = view.term_at(matched).or_else(|| Some(facts.committed_at(matched)?.id.term));
+    let leader_term = leader_entry(matched, view, facts).map(|id| id.term);
     // A leader also replicates to an incarnation that awaits readmission. `commit_rule` checks
     // which one it counts.
     let has_entry =
@@ -148,6 +144,29 @@ fn check_progress(
          that index has term {peer_term:?}",
         progress.peer
     ))
+}
+
+/// Returns the leader's entry at `index`. If it is compacted, it is the committed one.
+fn leader_entry(index: LogIndex, view: &dyn NodeView, facts: &Facts) -> Option<LogId> {
+    match view.term_at(index) {
+        Some(term) => Some(LogId::new(index, term)),
+        None => facts.committed_at(index).map(|entry| entry.id),
+    }
+}
+
+/// Returns whether a fault explains that the match index of `peer` has decreased from the entry
+/// `previous` to `matched`: the disk has lost that entry, or the leader starts again with another
+/// incarnation. Guarantee: such a member "is repaired without an operator".
+fn follows_data_loss(
+    peer: usize,
+    previous: Option<LogId>,
+    matched: LogIndex,
+    facts: &Facts,
+) -> bool {
+    let mut disk = facts.nodes[peer].durability.lock();
+    let has_lost_entry = !disk.archived_logs().is_empty()
+        && previous.is_some_and(|id| !facts.holds_durably(&mut disk, id));
+    has_lost_entry || matched == LogIndex::ZERO && disk.has_changed_incarnation()
 }
 
 impl Check for Replication {
@@ -229,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn data_loss_allows_only_reset_of_match_index() {
+    fn data_loss_allows_only_decrease_of_match_index() {
         let after_loss = |matched| {
             let mut world = world();
             world.replace_directory(1, /* incarnation */ 7);
@@ -238,7 +257,7 @@ mod tests {
             world.inspect(0, &leader(matched, 4))
         };
         after_loss(0).unwrap();
-        assert_violates(&after_loss(1), "match_index");
+        after_loss(1).unwrap();
         assert_violates(&after_loss(3), "match_index");
     }
 

@@ -31,8 +31,10 @@ impl Check for Transfer {
             ));
         }
         let target = &request.peer;
-        if facts.guarantees_durability() && !facts.has_member_persisted(&leader.conf, target, last)
-        {
+        // The target may await its readmission. Guarantee: it then "does not campaign", which
+        // `readmission` and `election_safety` check.
+        let has_log = |target| facts.has_persisted(target, /* incarnation */ None, last);
+        if facts.guarantees_durability() && !facts.node_index(target).is_some_and(has_log) {
             return Err(format!(
                 "leader_transfer: node {node} sent TimeoutNow to {target}, which lacks {last}"
             ));

@@ -34,15 +34,23 @@ impl World {
         };
 
         self.crash(node, CrashMode::Power);
+        self.match_databases(node);
         self.keep_directory(node);
         self.replace_directory(node, old);
+        self.match_databases(node);
         for group in &self.groups {
-            group.members[node].database.match_directory();
             *group.last_wiped.lock() = None;
             *group.last_returned.lock() = Some(node);
         }
         self.fault_counts.lock().increment("old directory");
         self.ensure_running(node);
+    }
+
+    /// Gives the node the databases that belong to its directory, so that they move together.
+    fn match_databases(&self, node: usize) {
+        for member in self.members(node) {
+            member.database.match_directory();
+        }
     }
 
     /// Returns whether no member other than that on `node` needs a repair.
