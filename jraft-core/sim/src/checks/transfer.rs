@@ -32,7 +32,7 @@ impl Check for Transfer {
         }
         let target = &request.peer;
         // The target may await its readmission. Guarantee: it then "does not campaign", which
-        // `readmission` and `election_safety` check.
+        // `readmission` checks after a corruption. `election_safety` never counts its vote.
         let has_log = |target| facts.has_persisted(target, /* incarnation */ None, last);
         if facts.guarantees_durability() && !facts.node_index(target).is_some_and(has_log) {
             return Err(format!(

@@ -133,6 +133,22 @@ fn tracks_durable_snapshot() {
 }
 
 #[test]
+fn detects_new_incarnation_without_fault() {
+    for has_fault in [false, true] {
+        let (mut tracker, _) = tracker_and_disk();
+        if has_fault {
+            tracker.archive_log();
+        }
+        let mut meta = RaftMeta::new(Term(1), None);
+        meta.incarnation = 7;
+        tracker.on_meta_written(&meta);
+        tracker.on_log_synced(1, &Ok(()));
+        assert_eq!(tracker.incarnation(), 7);
+        assert_eq!(tracker.take_violation().is_none(), has_fault);
+    }
+}
+
+#[test]
 fn retains_votes_of_older_terms() {
     let (mut tracker, disk) = tracker_and_disk();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
