@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::LogIndex;
+use jraft_core::sim::NodeView;
 
 use self::convergence::{await_convergence, check_same_state};
 use super::app::checker::{AppChecker, AppKind, AppSpec};
@@ -35,6 +36,8 @@ use crate::checks::progress::check_converged;
 /// How long clients keep running after the faults end, in a run that tests a user's application
 /// (see [`run_app`]).
 const APP_RECOVERY_NANOS: u64 = 500_000_000;
+/// The library retries a failed snapshot after 10 s. This adds a second for the save.
+const SAVE_RETRY_NANOS: u64 = 11_000_000_000;
 const NANOS_PER_MICRO: u64 = 1000;
 
 /// The result of a run.
@@ -220,6 +223,7 @@ fn recovery_phase(world: &Arc<World>) {
         world.restart_down_nodes();
         should_stop
     });
+    await_retry_of_failed_saves(world);
 
     for group in &world.groups {
         group.history.stop_clients();
@@ -266,6 +270,22 @@ fn recovery_phase(world: &Arc<World>) {
         await_convergence(world, 2 * limit);
     }
     run_final_checks(world);
+}
+
+/// Waits while a member rejects entries until it has saved a snapshot. A save that failed just
+/// before the faults ended may not have been retried yet, so its group is not healthy.
+///
+/// Guarantee: "A full disk accepts writes again once entries are compacted".
+fn await_retry_of_failed_saves(world: &Arc<World>) {
+    let all_accept_entries = |world: &Arc<World>| {
+        world.all_groups(|group| {
+            let mut members = (0..world.nodes.len()).filter_map(|node| group.node(node));
+            members.all(|member| member.inspect(|view| !view.exceeds_log_share()))
+        })
+    };
+    if world.is_ok() && !all_accept_entries(world) {
+        world.run_until(world.executor.now() + SAVE_RETRY_NANOS, all_accept_entries);
+    }
 }
 
 /// Runs the final checks on the converged groups, and shuts them down.
