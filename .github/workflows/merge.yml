@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [sim, shuttle, process, slow, fuzz, package]
+        stage: [model, sim, shuttle, process, slow, fuzz, package]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}
