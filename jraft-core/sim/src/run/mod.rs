@@ -275,7 +275,8 @@ fn recovery_phase(world: &Arc<World>) {
 /// Waits while a member rejects entries until it has saved a snapshot. A save that failed just
 /// before the faults ended may not have been retried yet, so its group is not healthy.
 ///
-/// Guarantee: "A full disk accepts writes again once entries are compacted".
+/// Guarantee: "A full disk accepts writes again once entries are compacted". `limits.md` has the
+/// delay.
 fn await_retry_of_failed_saves(world: &Arc<World>) {
     let all_accept_entries = |world: &Arc<World>| {
         world.all_groups(|group| {
