@@ -109,7 +109,9 @@ impl Check for Order {
             // The term belongs to the directory. `crash_recovery` checks that of one that returns.
             Observation::Wiped { node } => self.nodes[*node] = NodeHistory::default(),
             Observation::Corrupted { node } => {
-                self.nodes[*node].corrupted_incarnation.get_or_insert(facts.incarnation(*node));
+                self.nodes[*node]
+                    .corrupted_incarnation
+                    .get_or_insert_with(|| facts.incarnation(*node));
             }
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
