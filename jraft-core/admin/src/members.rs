@@ -57,6 +57,10 @@ impl Members<'_> {
         self.wait_for_leader(LEADER_TIMEOUT).await?;
         let inventory = self.admin.try_inventory(&[]).await;
         let Some(group) = inventory.groups.get(self.group) else { return Ok(()) };
+        // This ignores a node that is no member yet, and has only entries from before a recovery.
+        if group.check_same_group().is_ok() {
+            return Ok(());
+        }
         let is_in_peers = |peer: &PeerId| self.admin.is_in_peers(peer.endpoint());
         group.check_same_group_among(is_in_peers).map_err(Failure::rejected)
     }

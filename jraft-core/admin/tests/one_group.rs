@@ -413,6 +413,26 @@ fn distinguishes_groups_with_same_name() {
     [cluster, other].into_iter().for_each(TestCluster::shutdown);
 }
 
+/// A node is in the same state if its addition was interrupted before it had caught up.
+#[test]
+fn adds_node_whose_log_ends_before_recovery() {
+    let mut cluster = TestCluster::start("unit", &cluster::options(1000));
+    let removed = cluster.await_leader();
+    let removed_address = cluster.address(removed).to_owned();
+    let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index)).join(",") };
+    admin.change_members(&["remove", &removed_address]);
+    cluster.world().until("the removed node to step down", || !cluster.node(removed).is_leader());
+
+    let survivor = cluster.await_leader();
+    cluster.stop((0..3).find(|index| ![removed, survivor].contains(index)).unwrap());
+    let has_no_leader = || cluster.node(survivor).status().leader.is_none();
+    cluster.world().until("the loss of the quorum", has_no_leader);
+    let (exit, out, err) = admin.run(&["reset-peers", cluster.address(survivor), "--yes"]);
+    assert_eq!(exit, 0, "{out}{err}");
+    admin.change_members(&["add", &removed_address]);
+    cluster.shutdown();
+}
+
 #[test]
 fn status_reports_unhealthy_member() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
