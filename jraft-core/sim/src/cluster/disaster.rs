@@ -91,7 +91,7 @@ impl<S: Sharded> World<S> {
     }
 
     /// Records which entries `plan` may lose: those between the `newest` surviving one and `end`.
-    /// Guarantee: "`reset-peers` keeps only what the backup or the listed members have".
+    /// Guarantee: a new history "has only the writes that it inherits".
     fn record_losses(
         &mut self,
         plan: &Recovery,

@@ -101,6 +101,8 @@ impl World {
     /// can detect the loss only if each has persisted the member's incarnation, which is the random
     /// ID of its data. The readmission of any member that has lost data earlier must be committed,
     /// but that member need not have received it yet.
+    ///
+    /// Guarantee: a data loss is one of the exceptions if a "leader has no incarnation for it".
     fn is_expendable(&self, group: &SimGroup, node: usize) -> bool {
         let knows_incarnation =
             |other| persisted_conf(group, other).incarnation(&self.peers()[node]).is_some();
@@ -187,7 +189,7 @@ impl World {
     /// - It has become a learner, and configurations record only the incarnations of voters.
     /// - It was restored from a stale backup, and has kept its incarnation, but installed a
     ///   snapshot. That may have hidden the loss, so only runs without one test the detection.
-    ///   Guarantee: the detection assumes that "The data directory as a whole is not an old copy".
+    ///   Guarantee: an "**old copy** of its data directory" is one of the exceptions.
     fn has_caught_up_without_readmission(&self, group: &SimGroup) -> bool {
         let Some(WipedMember { node, old_incarnation }) = *group.last_wiped.lock() else {
             return false;
