@@ -199,6 +199,7 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         let recorded = Value::decode(reply)?;
         let expected = Value::decode(&encode(&decoded_reply))?;
         let new_reply = Value::decode(&encode(&app.apply(decoded_command)))?;
+        // Guarantee: a new version may "Add a field to a reply" (`upgrades.md`).
         let actual = mask_new_fields(&recorded, &expected, new_reply);
         if let Some(difference) = expected.difference(&actual) {
             // `difference` has the form "path: 1, not 2". The path is empty if the reply is a

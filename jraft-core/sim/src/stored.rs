@@ -156,6 +156,7 @@ impl<S: Store> Store for SimStore<S> {
         // A limit in real time would make the run depend on the speed of the host.
         let mut call = *call;
         call.timeout = None;
+        // Guarantee: a panic "undoes that command alone, and halts no member".
         self.call(|store| store.record(transaction, &call, &mut || panics::ignore(&mut *run)))
     }
 

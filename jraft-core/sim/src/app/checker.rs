@@ -281,6 +281,16 @@ impl AppChecker {
         self.reference.lock().wake_at
     }
 
+    /// Returns the length of the reply to the command at `index`, if one was applied there.
+    pub(crate) fn reply_len(&self, index: LogIndex) -> Option<usize> {
+        self.reference.lock().replies.get(&index).map(Bytes::len)
+    }
+
+    /// Returns the total length of the replies to all applied commands.
+    pub(crate) fn total_reply_len(&self) -> usize {
+        self.reference.lock().replies.values().map(Bytes::len).sum()
+    }
+
     /// Counts a completed execution of the test's client code.
     pub fn count_session(&self) {
         self.sessions.fetch_add(1, Ordering::Relaxed);
@@ -314,6 +324,7 @@ impl AppChecker {
         let expected = self.reference_outcome(step).map_err(add_context)?;
         let expected_reply = match step {
             Step::Command(..) if self.spec.previous.is_none() => expected.reply.clone(),
+            // Guarantee: a reply may get a new field, and "Old versions ignore it" (`upgrades.md`).
             Step::Command(..) => app.convert_reply(&expected.reply).map_err(add_context)?,
             Step::Time(_) => Bytes::new(),
         };
@@ -401,6 +412,7 @@ impl AppChecker {
         let expected =
             self.reference.lock().states.range(..=last_step).next_back().map(|(key, _)| *key);
         // Before its first migration, a database lacks the tables that the invariants read.
+        // Guarantee: "A new group serves no command or read before its first migration".
         if expected.is_none() && self.spec.kind == AppKind::Stored {
             return Ok(());
         }
@@ -445,6 +457,8 @@ impl AppChecker {
         key: StepKey,
     ) -> Result<(), String> {
         let expected = self.reference.lock().states[&key];
+        // Guarantee: a state with a `HashSet` "has no deterministic encoding" (`determinism.md`).
+        // Sets are encoded as lists, so the order of all lists in such a state is ignored.
         let is_same = expected.exact == state.exact
             || expected.without_order == state.without_order && app.has_hash_sets();
         if is_same {

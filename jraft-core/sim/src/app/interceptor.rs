@@ -13,7 +13,7 @@ use crate::checks::linear::Completion;
 use crate::executor::ProcessId;
 use crate::group::SimGroup;
 use crate::timeline::columns::LineKind;
-use crate::workload::command::{Call, Command, Output};
+use crate::workload::command::{Call, Command, OUTPUT_BYTES, Output};
 use crate::workload::forwarding::{AttemptChecker, AttemptOutcome};
 use crate::workload::requests::Attempt;
 
@@ -42,6 +42,11 @@ const MAX_CALLS_PER_POLL: u32 = 10_000;
 /// The key under which the history records every operation of the application. Keys matter only in
 /// the register and counter workloads.
 const UNUSED_KEY: u64 = 0;
+/// The length of the longest reply that a group stores for retries.
+const MAX_STORED_REPLY_BYTES: usize = 64 << 10;
+/// Replies of this total length always fit. IDs that are ahead of the group time may use only a
+/// quarter of the simulator's `reply_bytes`.
+const MIN_REPLY_CAPACITY: usize = 1_000_000;
 
 impl Interceptor {
     /// Counts a proposal or read. Panics if the client is in a busy loop, which would otherwise
@@ -84,7 +89,9 @@ impl Interceptor {
 
         // The checks do not apply to an error that the client caused, so only record that the
         // attempt has ended.
-        if has_request_id && result.as_ref().is_err_and(is_client_error) {
+        if has_request_id
+            && result.as_ref().is_err_and(|error| is_client_error(&group, number, error))
+        {
             if let Some(requests) = &group.request_tracker {
                 requests.end_attempt(attempt);
             }
@@ -133,6 +140,7 @@ impl ClientInterceptor for Interceptor {
         // A retry with the same request ID reuses the operation number of the first attempt.
         let number =
             id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
+        requests.record_command(number, hash_bytes(command));
         let command =
             Command { number, key: UNUSED_KEY, call: Call::App }.encode_with_app_command(command);
 
@@ -167,7 +175,20 @@ impl ClientInterceptor for Interceptor {
 
 /// Returns whether a retry failed because of the client: the reply was too large for the dedup
 /// table, or the request ID was reused for another command.
-fn is_client_error(error: &Error) -> bool {
-    matches!(error, Error::Rejected(Rejection::RequestIdReused { .. }))
-        || (matches!(error, Error::ReplyUnavailable { .. }) && error.status().is(RaftError::ENOENT))
+fn is_client_error(group: &SimGroup, request: u64, error: &Error) -> bool {
+    match error {
+        // Guarantee: "An ID that is reused for other command bytes fails with `RequestIdReused`".
+        Error::Rejected(Rejection::RequestIdReused { .. }) => {
+            group.request_tracker.as_ref().is_some_and(|requests| requests.is_id_reused(request))
+        }
+        // Guarantee: "The group stores replies of up to 64 KiB for retries" (`clients.md`), and
+        // "After an eviction, a reply becomes `ReplyUnavailable`".
+        Error::ReplyUnavailable { index, reason } if reason.is(RaftError::ENOENT) => {
+            let Some(checker) = group.app_checker.get() else { return false };
+            let Some(len) = checker.reply_len(*index) else { return false };
+            OUTPUT_BYTES + len > MAX_STORED_REPLY_BYTES
+                || checker.total_reply_len() > MIN_REPLY_CAPACITY
+        }
+        _ => false,
+    }
 }

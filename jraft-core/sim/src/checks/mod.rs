@@ -4,7 +4,7 @@
 //! The checks inspect a node after each poll of one of its tasks and whenever it sends a message.
 //!
 //! Where a fault makes a check allow what it otherwise forbids, a comment with "Guarantee:" quotes
-//! the statement of `docs/concepts/guarantees.md` that permits this.
+//! the statement of `docs/concepts/guarantees.md` that permits this, or of the page that it names.
 
 pub mod acceptance;
 pub mod append_only;

@@ -126,6 +126,8 @@ impl<S: Sharded> World<S> {
                 return Ok(Ok(()));
             }
             for group in groups.into_iter().filter(|group| group.replicas.is_empty()) {
+                // Guarantee: if shards have no copy, "`recreate` starts them empty"
+                // (`lost-machines.md`).
                 world.observer.allow_bootstrap(group.name);
             }
             world.note(format_args!("fill the missing shards from {backup:?}"));
@@ -145,6 +147,8 @@ impl<S: Sharded> World<S> {
         for node in lost {
             self.start(*node);
         }
+        // Guarantee: a lost machine exits only "once it reaches any current machine"
+        // (`lost-machines.md`).
         self.sleep_ms(0, if is_cut { 10_000 } else { 0 })?;
         self.set_partition(lost, /* is_cut */ false);
         for node in lost.iter().copied() {

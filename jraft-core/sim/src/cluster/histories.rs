@@ -92,6 +92,7 @@ impl Histories {
             return;
         }
         let mut histories = self.by_group_and_history_id.lock();
+        // Guarantee: "A term of a history has at most one leader".
         if let Err(violation) = check(histories.entry((group.clone(), id)).or_default()) {
             self.executor.fail(format!("{violation} (group {group}, history ID {id:x})"));
         }

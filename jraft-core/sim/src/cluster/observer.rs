@@ -1,4 +1,4 @@
-//! Checks that only the operator creates groups, and that no member of a group is deleted.
+//! Checks that only the operator creates shards, and that no member of a shard is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

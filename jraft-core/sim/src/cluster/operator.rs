@@ -209,6 +209,8 @@ impl<S: Sharded> World<S> {
             let start = self.now();
             let result = self.block_on(async move { shard.new_request_id().await })?;
             let time = self.now() - start;
+            // Guarantee: "A shard without a quorum rejects calls, at once after the first 10 s"
+            // (`lost-machines.md`).
             let is_expected = if has_quorum {
                 result.is_ok()
             } else {
@@ -257,15 +259,27 @@ impl<S: Sharded> World<S> {
     fn check_converged(&self, status: &ClusterStatus) -> Result<(), String> {
         let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
         let replicas: usize = runtimes.map(|runtime| runtime.nodes().len()).sum();
-        // With too few zones, that problem is permanent.
+        // Guarantee: surviving the loss of a zone needs "at least three zones"
+        // (`tasks/cluster/README.md`).
+        let permanent_problem =
+            self.must_have_quorum_in_zone().then_some(ProblemKind::QuorumInZone);
         let has_converged =
-            status.problems.iter().all(|problem| problem.kind == ProblemKind::QuorumInZone)
+            status.problems.iter().all(|problem| Some(problem.kind) == permanent_problem)
                 && status.groups.iter().all(|group| self.is_spread_over_zones(group))
                 && status.is_balanced
                 && status.machines.len() == self.members.len()
                 && replicas == status.groups.len() * self.settings.replicas
                 && self.now() > self.faults_until + Duration::from_secs(3);
         if has_converged { Ok(()) } else { Err(format!("{replicas} replicas run; {status:?}")) }
+    }
+
+    /// Returns whether every possible placement of a group has a quorum in one zone.
+    fn must_have_quorum_in_zone(&self) -> bool {
+        let minority = self.settings.replicas / 2;
+        let zone_size =
+            |zone: usize| self.members.iter().filter(|node| **node % self.zones == zone).count();
+        let capacity: usize = (0..self.zones).map(|zone| zone_size(zone).min(minority)).sum();
+        capacity < self.settings.replicas
     }
 
     fn is_spread_over_zones(&self, group: &GroupStatus) -> bool {

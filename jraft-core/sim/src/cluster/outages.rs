@@ -10,7 +10,8 @@ use jraft_core::status::NodeStatus;
 use jraft_core::{GroupId, LogIndex};
 
 /// How long before the request for a status an outage must have begun.
-const DETECTION_TIME: Duration = Duration::from_secs(12);
+/// Guarantee: "A new fault can take three election timeouts to show" (`health.md`).
+const DETECTION_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Outages {

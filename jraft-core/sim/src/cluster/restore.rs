@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jraft_cluster::Sharded;
 use jraft_cluster::admin::RestoreOptions;
 use jraft_cluster::placement::Group;
-use jraft_core::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, Runtime, Term};
 
 use super::world::{Check, Loss, MACHINES, World};
 
@@ -16,7 +16,7 @@ const SLOW_PERIOD_NANOS: u64 = 4_000_000_000;
 impl<S: Sharded> World<S> {
     pub(super) fn restore_random_backup(&mut self) -> Check {
         // The cluster has converged, so these entries commit before any fault.
-        let newest = self.newest_copies();
+        let mut newest = self.newest_copies();
         self.sleep_ms(1000, 1000)?;
         if self.members.len() < 7 && self.rng.chance(500) {
             self.join();
@@ -26,6 +26,16 @@ impl<S: Sharded> World<S> {
         if self.rng.chance(700) {
             let node = self.rng.choose(&self.members);
             self.delay_backups_on(node);
+        }
+        // Guarantee: a restore loses only the "writes after that backup" (`cluster/restore.md`), so
+        // it must also keep what has been committed under the faults.
+        let runtimes = self.members.iter().flat_map(|node| &self.machines[*node].runtime);
+        for replica in runtimes.flat_map(Runtime::nodes) {
+            let status = replica.status();
+            if status.committed == status.last_log.index {
+                let kept = newest.entry(replica.group().clone()).or_default();
+                *kept = status.last_log.max(*kept);
+            }
         }
         let backup = self.back_up()?;
         self.end_faults();

@@ -65,6 +65,8 @@ impl<S: Sharded> ClusterSim<S> {
         F: Future<Output = Result<bool, BoxError>> + Send + 'static,
     {
         let check = move |cluster, losses: Vec<Loss>| {
+            // Guarantee: after a recovery, each shard "continues from its newest surviving copy"
+            // (`lost-machines.md`), so the shards may be inconsistent with each other.
             if losses.iter().all(|loss| loss.is_consistent) {
                 check(cluster).boxed()
             } else {

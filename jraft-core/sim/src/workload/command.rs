@@ -87,7 +87,7 @@ impl Output {
 }
 
 /// The length of an encoded [`Output`].
-const OUTPUT_BYTES: usize = 24;
+pub(crate) const OUTPUT_BYTES: usize = 24;
 
 /// Decodes the first `N` little-endian words.
 pub(crate) fn decode_words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {

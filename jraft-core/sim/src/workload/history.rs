@@ -273,6 +273,7 @@ impl History {
             resolve_unknown(&mut ops, requests);
         }
 
+        // An inconclusive search is repeated with stricter intervals. It never counts as a success.
         let verdict = match (check_register_ops(&ops), requests) {
             (Verdict::Inconclusive { .. }, Some(requests)) => {
                 check_register_ops(&narrow_to_apply_time(&ops, requests))

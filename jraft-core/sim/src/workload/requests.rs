@@ -69,6 +69,8 @@ struct Request {
     sent_at: Option<u64>,
     attempts: u32,
     rejections: u32,
+    /// The hashes of the commands that the client code under test has proposed as this request.
+    command_hashes: BTreeSet<u64>,
     /// The attempts on members that have not been rejected.
     candidates: Vec<Attempt>,
     /// The node that last received the request from a remote client.
@@ -129,6 +131,17 @@ impl RequestTracker {
         let attempt = Attempt { request, number, pid, instance, started_at: now };
         state.begin(request, id, now).candidates.push(attempt);
         attempt
+    }
+
+    /// Records the hash of a command that the client code under test proposes.
+    pub(crate) fn record_command(&self, request: u64, hash: u64) {
+        self.0.lock().by_number.entry(request).or_default().command_hashes.insert(hash);
+    }
+
+    /// Returns whether the ID of `request` was used for different commands.
+    pub(crate) fn is_id_reused(&self, request: u64) -> bool {
+        let state = self.0.lock();
+        state.by_number.get(&request).is_some_and(|tracked| tracked.command_hashes.len() > 1)
     }
 
     /// Records the end of an attempt.

@@ -117,6 +117,7 @@ impl Cluster {
         let volume = volume.clone();
         let task = async move {
             let mut started = cluster.start_service(pid, &volume).await;
+            // Guarantee: "A node does not start with the database of another group or history".
             let is_refused = started
                 .as_ref()
                 .is_err_and(|error| volume.database.resolve_refusal(&error.to_string()));
@@ -228,6 +229,8 @@ impl Cluster {
             if let Ok((version, is_descendant)) = handle.read(read).await {
                 self.record(node, version);
                 self.with_process(node, |process| process.last_read = Some(version));
+                // Another leader may belong to another history. Guarantee: a new history "has only
+                // the writes that it inherits".
                 if !is_descendant && leadership() == leadership_before {
                     self.world.executor.fail(format!(
                         "single_history: node {node} served {version:?}, but its leader served \

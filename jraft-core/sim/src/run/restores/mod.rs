@@ -67,7 +67,7 @@ impl Operator {
         let peers = world.peers()[..size].iter().map(|peer| PeerId::from(peer.endpoint().clone()));
         let mut voters: Vec<PeerId> = peers.collect();
         let learners = voters.split_off(if size > 1 && rng.chance(300) { size - 1 } else { size });
-        // Fencing tokens grow only if the wall clocks are correct.
+        // Guarantee: fencing tokens grow only if the first leader's "wall clock is correct".
         for node in 0..size {
             world.executor.with_clock(Some(node), |clock, now| {
                 clock.set_drift(now, 0);
@@ -227,6 +227,9 @@ impl Operator {
         self.world.run_for(10 * TIMEOUT_NANOS);
         for node in self.nodes() {
             let nodes = self.nodes();
+            // Only a node that a leader replicates to must join or name a remedy. Guarantee: "With
+            // too few intact voters there is no leader", and the report of a rejected member
+            // assumes that it "is in the configuration of the group".
             let needs_remedy = |cluster: &Cluster| {
                 let has_leader =
                     cluster.node(node).is_some_and(|node| node.status().leader.is_some());
