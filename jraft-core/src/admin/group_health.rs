@@ -316,7 +316,8 @@ impl Subject<'_> {
             warnings.push(reason.to_owned());
         }
         if kind == Membership::OtherGroup {
-            warnings.push(format!("its writes are missing from this group; {SPLIT_BRAIN_ADVICE}"));
+            warnings
+                .push(format!("it may have writes that this group lacks; {SPLIT_BRAIN_ADVICE}"));
         }
         // A wrong clock does not make the member unhealthy.
         warnings.extend(report.and_then(NodeReport::clock_warning));

@@ -334,10 +334,10 @@ impl NoLeader {
         if let Some(peer) = candidate.or_else(|| self.voter_that_rejected(VoteRejection::NewerLog))
         {
             return format!(
-                "{peer} has data of a group with this name. If that group was destroyed, stop \
-                 {peer}, and discard its data for this group. Otherwise start all members that \
-                 have data, and if a majority is permanently lost, run `jraft-admin .. \
-                 reset-peers` on each running member, listing all of them"
+                "{peer} has data of a group with this name. Check that this member's volume is \
+                 mounted, and start all members that have data. If a majority is permanently \
+                 lost, run `jraft-admin .. reset-peers`, listing all running members. If that \
+                 group was destroyed, stop {peer}, and discard its data for this group"
             );
         }
         if let Some(voter) = self.voter_that_rejected(VoteRejection::BootstrapDenied) {
@@ -413,8 +413,9 @@ const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same histor
  status` shows each member's last entry. Stop each member that has other data, discard its data \
  for this group (see docs/tasks/group/discard-data.md), and start it without a \
  backup, or with the chosen one";
-const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
- listing all running members. Otherwise see docs/tasks/group/split-brain.md";
+const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, and they have no leader, run `jraft-admin .. \
+ reset-peers`, listing all running members. Otherwise see docs/tasks/group/split-brain.md";
 const DATABASE_ADVICE: &str = ". See docs/tasks/group/lost-database.md";
-const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \
- `jraft-admin .. reset-peers` on each running member, listing all of them";
+const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data, each with the directory that it had when the \
+ group was last healthy. If the quorum is permanently lost, run `jraft-admin .. reset-peers`, \
+ listing all running members";
