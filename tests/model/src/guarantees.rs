@@ -30,7 +30,8 @@ pub enum Guarantee {
 pub enum Exception {
     /// A member has started with an old copy of its directory, which has the same incarnation.
     RolledBackDirectory,
-    /// A SOFAJRaft member has lost its directory. It has no incarnation that would show this.
+    /// A SOFAJRaft member has lost its directory. It has no incarnation that would show this. The
+    /// same holds for a member that keeps its log in memory.
     JavaMemberLostDirectory,
     /// A jraft member has lost its directory or its vote, and a leader at that time or later has no
     /// incarnation for it. That leader runs SOFAJRaft, or has its entries from one that does.

@@ -9,7 +9,7 @@
 //! # Reading order
 //!
 //! 1. `log.rs`, `member.rs` and `state.rs` define the state.
-//! 2. `actions` has one function per step, which names the handler that it stands for.
+//! 2. `actions` has one function per step, which names the handler that it models.
 //! 3. `guarantees.rs` says what must hold in every state, and the exceptions.
 //! 4. `search.rs` runs the search, and `tests.rs` lists the bounds that are checked.
 //!

@@ -106,7 +106,7 @@ impl HistoryId {
         }
     }
 
-    /// Returns whether this ID from a log replaces the `stored` one. Stands for `supersedes`.
+    /// Returns whether this ID from a log replaces the `stored` one. Models `supersedes`.
     pub(crate) fn supersedes(self, stored: Self) -> bool {
         let ends_recovery = stored.current == 0 && self.parent == stored.parent;
         let is_later = ends_recovery || self.fork >= stored.fork;
@@ -114,7 +114,7 @@ impl HistoryId {
     }
 }
 
-/// A configuration. Stands for `ConfigurationEntry`.
+/// A configuration. Models `ConfigurationEntry`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Conf {
     /// The voters; in a joint configuration, the new ones.
@@ -163,7 +163,7 @@ impl Conf {
         }
     }
 
-    /// Takes from `previous` what a SOFAJRaft member has stripped. Stands for `inherit_missing`.
+    /// Takes from `previous` what a SOFAJRaft member has stripped. Models `inherit_missing`.
     fn inherit_missing(mut self, previous: Self) -> Self {
         if self.incarnations == Incarnations::default() {
             self.record(previous.incarnations);

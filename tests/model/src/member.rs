@@ -56,7 +56,7 @@ pub enum Role {
     Leader(LeadershipId),
 }
 
-/// The process that runs at one address. Stands for `NodeState`.
+/// The process that runs at one address. Models `NodeState`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Member {
     /// The directory with which the process was started.
@@ -76,7 +76,7 @@ impl Member {
         Self { committed: disk.snapshot, disk, ..Self::default() }
     }
 
-    /// Returns the forced voters, while they apply. Stands for `has_forced_conf`.
+    /// Returns the forced voters, while they apply. Models `has_forced_conf`.
     pub(crate) fn forced_voters(&self) -> Option<Addresses> {
         let forced_conf = self.disk.forced_conf?;
         (self.disk.log.last_term() <= forced_conf.up_to_term).then_some(forced_conf.voters)
@@ -87,7 +87,7 @@ impl Member {
         self.disk.log.is_empty() || self.forced_voters().is_some()
     }
 
-    /// Returns the history to which the member belongs. Stands for `history_id`.
+    /// Returns the history to which the member belongs. Models `history_id`.
     pub fn history(&self) -> HistoryId {
         let logged = self.disk.log.last_conf().history;
         let stored = self.disk.history;
@@ -98,7 +98,7 @@ impl Member {
         if stored.current == 0 && is_stripped { HistoryId::default() } else { stored }
     }
 
-    /// Returns the history ID in its vote requests. Stands for `history_id_for_candidate`.
+    /// Returns the history ID in its vote requests. Models `history_id_for_candidate`.
     pub(crate) fn history_as_candidate(&self) -> HistoryId {
         match self.forced_voters() {
             Some(_) => self.history().child(self.disk.log.last_id()),
@@ -106,7 +106,7 @@ impl Member {
         }
     }
 
-    /// Returns whether the member processes a request of the history `sender`. Stands for
+    /// Returns whether the member processes a request of the history `sender`. Models
     /// `check_sender_history`.
     pub(crate) fn accepts(&self, sender: HistoryId) -> bool {
         if self.leader_history == Some(sender.current) {
@@ -125,7 +125,7 @@ impl Member {
         is_unknown || is_same || is_child
     }
 
-    /// Records the history of the current leader. Stands for `follow_history`.
+    /// Records the history of the current leader. Models `follow_history`.
     pub(crate) fn follow_history(&mut self, history: HistoryId) {
         self.leader_history = (history.current != 0).then_some(history.current);
         let (fork_term, _) = history.fork;
@@ -136,7 +136,7 @@ impl Member {
         }
     }
 
-    /// Advances the commit index of the member at `address`. Stands for `commit`.
+    /// Advances the commit index of the member at `address`. Models `commit`.
     pub(crate) fn commit(&mut self, address: Address, index: Index) {
         let commits_conf = (self.committed + 1..=index).contains(&self.disk.log.last_conf_index());
         self.committed = index;
@@ -145,7 +145,7 @@ impl Member {
         }
     }
 
-    /// Stands for `adopt_committed_history_id` and `clear_lost_data_if_readmitted`.
+    /// Models `adopt_committed_history_id` and `clear_lost_data_if_readmitted`.
     pub(crate) fn adopt_committed_conf(&mut self, address: Address) {
         let disk = &mut self.disk;
         let conf = disk.log.conf_at(self.committed);

@@ -115,7 +115,7 @@ impl State {
         state
     }
 
-    /// Returns the configuration that is in effect on a member. Stands for `active_conf`.
+    /// Returns the configuration that is in effect on a member. Models `active_conf`.
     pub fn conf(&self, address: Address) -> Conf {
         let member = &self.members[address];
         if let Some(voters) = member.forced_voters() {
@@ -155,7 +155,7 @@ impl State {
         Directory { incarnation: self.last_incarnations[address], ..Directory::default() }
     }
 
-    /// Makes a member a follower in `term`. Stands for `step_down`.
+    /// Makes a member a follower in `term`. Models `step_down`.
     pub(crate) fn become_follower(&mut self, address: Address, term: Term) {
         if let Some(id) = self.leadership_of(address) {
             self.leadership_mut(id).acknowledged = Default::default();
@@ -169,7 +169,7 @@ impl State {
         }
     }
 
-    /// Appends an entry to the log of a current leader. Stands for `append_as_leader`.
+    /// Appends an entry to the log of a current leader. Models `append_as_leader`.
     pub(crate) fn append_as_leader(&mut self, id: LeadershipId, payload: Payload) {
         let Leadership { leader, term, .. } = *self.leadership(id);
         let entry = self.as_stored_by(leader, Entry { term, payload, author: id });

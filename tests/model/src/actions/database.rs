@@ -6,7 +6,7 @@ use crate::log::{Address, Index};
 use crate::state::{LeadershipId, State};
 
 impl State {
-    /// A member discards its database for a leader's snapshot that ends at `last`. Stands for
+    /// A member discards its database for a leader's snapshot that ends at `last`. Models
     /// `on_ready_to_import`.
     pub(super) fn discard_database(
         &self,
@@ -26,7 +26,7 @@ impl State {
         Some(next)
     }
 
-    /// The snapshot has arrived. It replaces the log, unless that has its last entry. Stands for
+    /// The snapshot has arrived. It replaces the log, unless that has its last entry. Models
     /// `on_published`.
     pub(super) fn finish_import(&self, member: Address) -> Option<Self> {
         let (from, last) = self.members[member].import?;

@@ -6,7 +6,7 @@ use crate::member::{Candidacy, Role};
 use crate::state::{Leadership, LeadershipId, State};
 
 impl State {
-    /// A member starts an election in the next term. Stands for `elect_self`.
+    /// A member starts an election in the next term. Models `elect_self`.
     pub(super) fn campaign(&self, member: Address) -> Option<Self> {
         let disk = &self.members[member].disk;
         let is_forced = self.members[member].forced_voters().is_some();
@@ -21,7 +21,7 @@ impl State {
         Some(next)
     }
 
-    /// A member grants its vote. Stands for `on_request_vote`.
+    /// A member grants its vote. Models `on_request_vote`.
     pub(super) fn vote(&self, member: Address, candidate: Address) -> Option<Self> {
         let Role::Candidate(candidacy) = self.members[candidate].role else { return None };
         let own = &self.members[member].disk;
@@ -43,7 +43,7 @@ impl State {
         Some(next)
     }
 
-    /// A candidate receives `votes`, and becomes the leader. Stands for `on_vote_response` and
+    /// A candidate receives `votes`, and becomes the leader. Models `on_vote_response` and
     /// `become_leader`.
     pub(super) fn win(&self, member: Address, votes: Addresses) -> Option<Self> {
         let Role::Candidate(candidacy) = self.members[member].role else { return None };
@@ -65,7 +65,7 @@ impl State {
     }
 
     /// A member gives up its role, or sees a higher term in a request that it rejects or in a
-    /// response. Stands for `step_down`.
+    /// response. Models `step_down`.
     pub(super) fn step_down(&self, member: Address, term: Term) -> Option<Self> {
         let is_in_use = self.members.iter().any(|other| other.disk.term == term);
         // A member that gets requests from two leaders of one term moves to the next term.
@@ -78,8 +78,8 @@ impl State {
         Some(next)
     }
 
-    /// Returns whether a member is a voter, or does not know that its removal has committed. Stands
-    /// for `promotable`.
+    /// Returns whether a member is a voter, or does not know that its removal has committed. Models
+    /// `promotable`.
     fn may_be_voter(&self, member: Address) -> bool {
         let log = &self.members[member].disk.log;
         let mut indexes = self.members[member].committed..=log.len();
@@ -87,19 +87,19 @@ impl State {
             || indexes.any(|index| log.conf_at(index).all_voters().contains(member))
     }
 
-    /// Stands for `is_barred_from_voting`.
+    /// Models `is_barred_from_voting`.
     fn awaits_readmission(&self, member: Address) -> bool {
         let disk = &self.members[member].disk;
         disk.lost_data && self.conf(member).incarnations[member] != disk.incarnation
     }
 
-    /// Stands for `needs_all_votes`. SOFAJRaft bootstraps with a majority.
+    /// Models `needs_all_votes`. SOFAJRaft bootstraps with a majority.
     fn needs_all_votes(&self, candidate: Address) -> bool {
         self.members[candidate].would_begin_history() && !self.is_java(candidate)
     }
 
-    /// Returns whether comparing the logs suffices, although `voter` may have lost entries. Stands
-    /// for `check_candidate_log`.
+    /// Returns whether comparing the logs suffices, although `voter` may have lost entries. Models
+    /// `check_candidate_log`.
     fn can_judge_log_of(&self, voter: Address, candidate: Address) -> bool {
         if self.members[candidate].disk.log.is_empty() {
             return self.needs_all_votes(candidate) && !self.awaits_readmission(voter);
@@ -139,7 +139,7 @@ impl State {
         id
     }
 
-    /// Stands for `history_id_for_leader`. A new ID is the number of the leadership, from 1.
+    /// Models `history_id_for_leader`. A new ID is the number of the leadership, from 1.
     fn history_for_leader(&self, leader: Address, id: LeadershipId) -> HistoryId {
         let known = self.members[leader].history_as_candidate();
         let log = &self.members[leader].disk.log;

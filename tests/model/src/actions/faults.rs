@@ -1,5 +1,5 @@
-//! Crashes and disk faults. Each ends with a start of the member, which stands for
-//! `NodeState::new`. A member that is down needs no action: it is one that takes no steps.
+//! Crashes and disk faults. Each ends with a start of the member, which models `NodeState::new`. A
+//! member that is down needs no action: it is one that takes no steps.
 
 use super::require;
 use crate::log::{Address, HistoryId, Index, MAX_INCARNATION};
@@ -33,7 +33,7 @@ impl State {
         Some(next)
     }
 
-    /// A member finds that its entries after `kept` are corrupt. Stands for `meta_after_loss`.
+    /// A member finds that its entries after `kept` are corrupt. Models `meta_after_loss`.
     pub(super) fn lose_entries(&self, member: Address, kept: Index) -> Option<Self> {
         let mut disk = self.members[member].disk.clone();
         disk.log.0.truncate(kept);
@@ -43,7 +43,7 @@ impl State {
         self.started_after_loss(member, disk).renew_incarnation(member)
     }
 
-    /// A member finds that its term and vote are corrupt. Stands for `meta_after_loss`.
+    /// A member finds that its term and vote are corrupt. Models `meta_after_loss`.
     pub(super) fn lose_metadata(&self, member: Address) -> Option<Self> {
         let mut disk = self.members[member].disk.clone();
         disk.history = HistoryId::default();
@@ -88,7 +88,7 @@ impl State {
     }
 }
 
-/// Returns whether a member starts after it has detected a loss. Stands for `check_repairable`.
+/// Returns whether a member starts after it has detected a loss. Models `check_repairable`.
 fn is_repairable(member: Address, disk: &Directory) -> bool {
     let conf = disk.log.last_conf();
     let may_be_voter = conf.all_voters().contains(member) || disk.log.is_empty();

@@ -9,8 +9,8 @@ use crate::member::{ForcedConf, Role};
 use crate::state::{LeadershipId, State};
 
 impl State {
-    /// A leader starts to change the voters, with a joint configuration. Stands for
-    /// `on_change_members` and `advance_conf_change`.
+    /// A leader starts to change the voters, with a joint configuration. Models `on_change_members`
+    /// and `advance_conf_change`.
     pub(super) fn change_voters(
         &self,
         member: Address,
@@ -28,7 +28,7 @@ impl State {
     }
 
     /// A leader replaces the incarnation of `voter`, with a joint configuration whose old voters
-    /// are all the others. Stands for `readmit_voter`.
+    /// are all the others. Models `readmit_voter`.
     pub(super) fn readmit(
         &self,
         member: Address,
@@ -47,7 +47,7 @@ impl State {
         Some(next)
     }
 
-    /// A leader completes a change or a readmission. Stands for `on_conf_committed`.
+    /// A leader completes a change or a readmission. Models `on_conf_committed`.
     pub(super) fn leave_joint(&self, member: Address, reported: Incarnations) -> Option<Self> {
         let (id, conf) = self.committed_conf_of_leader(member)?;
         require(conf.is_joint())?;
@@ -57,7 +57,7 @@ impl State {
         Some(next)
     }
 
-    /// A leader records incarnations that a SOFAJRaft leader has not. Stands for
+    /// A leader records incarnations that a SOFAJRaft leader has not. Models
     /// `append_conf_if_incarnations_changed`.
     pub(super) fn record_incarnations(
         &self,
@@ -74,7 +74,7 @@ impl State {
         Some(next)
     }
 
-    /// A follower concludes that it has lost data. Stands for `renew_incarnation`.
+    /// A follower concludes that it has lost data. Models `renew_incarnation`.
     pub(super) fn renew_incarnation(&self, member: Address) -> Option<Self> {
         require(self.members[member].role == Role::Follower && !self.is_java(member))?;
         require(self.last_incarnations[member] < MAX_INCARNATION)?;
@@ -86,8 +86,7 @@ impl State {
         Some(next)
     }
 
-    /// An operator forces `voters` on one member, which forks its history. Stands for
-    /// `on_reset_peers`.
+    /// An operator forces `voters` on one member, which forks its history. Models `on_reset_peers`.
     pub(super) fn reset_peers(&self, member: Address, voters: Addresses) -> Option<Self> {
         let own = &self.members[member];
         require(voters.contains(member) && !own.disk.lacks_database)?;
@@ -109,7 +108,7 @@ impl State {
         Some((id, self.conf(member)))
     }
 
-    /// Appends `conf` with all incarnations that the leader knows. Stands for `append_conf_entry`.
+    /// Appends `conf` with all incarnations that the leader knows. Models `append_conf_entry`.
     pub(super) fn append_conf(&mut self, id: LeadershipId, mut conf: Conf, reported: Incarnations) {
         conf.record(self.conf(self.leadership(id).leader).incarnations);
         conf.record(reported);

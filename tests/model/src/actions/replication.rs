@@ -6,7 +6,7 @@ use crate::member::Role;
 use crate::state::{Leadership, LeadershipId, State};
 
 impl State {
-    /// A leader appends a client's write. Stands for `on_proposals`.
+    /// A leader appends a client's write. Models `on_proposals`.
     pub(super) fn propose(&self, member: Address) -> Option<Self> {
         let id = self.leadership_of(member)?;
 
@@ -16,7 +16,7 @@ impl State {
         Some(next)
     }
 
-    /// A leader appends an entry without content. Stands for `append_no_op`.
+    /// A leader appends an entry without content. Models `append_no_op`.
     pub(super) fn append_no_op(&self, member: Address) -> Option<Self> {
         let id = self.leadership_of(member)?;
 
@@ -25,7 +25,7 @@ impl State {
         Some(next)
     }
 
-    /// A member recognizes the sender of a request as its leader. Stands for the first half of
+    /// A member recognizes the sender of a request as its leader. Models the first half of
     /// `on_append_entries` and of `on_install_snapshot`.
     pub(super) fn heartbeat(&self, member: Address, from: LeadershipId) -> Option<Self> {
         let sender = self.leadership(from);
@@ -41,7 +41,7 @@ impl State {
         Some(next)
     }
 
-    /// A member stores a leader's entries up to `last`, and acknowledges them. Stands for
+    /// A member stores a leader's entries up to `last`, and acknowledges them. Models
     /// `accept_entries`.
     pub(super) fn append(&self, member: Address, from: LeadershipId, last: Index) -> Option<Self> {
         let sender = self.leadership(from);
@@ -60,7 +60,7 @@ impl State {
     }
 
     /// A leader receives acknowledgements, commits the entries up to `last`, and acknowledges their
-    /// writes to the clients. Stands for `on_append_response` and `BallotBox::commit_at`.
+    /// writes to the clients. Models `on_append_response` and `BallotBox::commit_at`.
     pub(super) fn commit(&self, member: Address, last: Index) -> Option<Self> {
         let id = self.leadership_of(member)?;
         let leadership = self.leadership(id);
@@ -84,8 +84,7 @@ impl State {
         Some(next)
     }
 
-    /// A follower learns that the entries up to `last` are committed. Stands for
-    /// `commit_as_follower`.
+    /// A follower learns that the entries up to `last` are committed. Models `commit_as_follower`.
     pub(super) fn learn_commit(
         &self,
         member: Address,
@@ -104,7 +103,7 @@ impl State {
     }
 
     /// Replaces a member's entries after `kept` with those of a leader up to `last`, if there are
-    /// any. Stands for `merge_entries`.
+    /// any. Models `merge_entries`.
     pub(super) fn copy_entries(
         &mut self,
         member: Address,

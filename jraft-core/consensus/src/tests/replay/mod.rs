@@ -8,7 +8,7 @@
 //! | file | topic |
 //! | --- | --- |
 //! | `node.rs` | one real node and its disk |
-//! | `steps.rs` | the inputs that stand for each action |
+//! | `steps.rs` | the inputs for each action |
 //! | `network.rs` | the delivery of requests and responses |
 //! | `compare.rs` | the comparison with the model |
 //! | `traces.rs` | the tests |

@@ -22,7 +22,7 @@ use crate::tests::support::peer;
 pub(super) struct Directory {
     id: u64,
     pub(super) meta: RaftMeta,
-    /// All entries from index 1, including those that the snapshot stands for.
+    /// All entries from index 1, including those that the snapshot covers.
     pub(super) log: Vec<LogEntry>,
     /// The last index of the snapshot.
     pub(super) snapshot: Index,
@@ -138,7 +138,7 @@ pub(super) fn conf_of(voters: Addresses) -> Configuration {
     Configuration::new(voters.iter().map(peer).collect(), Vec::new())
 }
 
-/// Returns the last ID and the configuration of a snapshot that stands for `entries`.
+/// Returns the last ID and the configuration of a snapshot that covers `entries`.
 pub(super) fn snapshot_of(entries: &[LogEntry]) -> ConfigurationEntry {
     let id = entries.last().map(|entry| entry.id).unwrap_or_default();
     let conf = summarize(0, entries).conf_at(ConfigurationEntry::default(), id.index);
