@@ -390,7 +390,7 @@ fn survivors_and_returning_members_never_mix_logs() {
         group.run_random_actions(&action_weights, &mut rng, 100, &[]);
         let down_nodes = [2, 3, 4];
         group.run_random_actions(&action_weights, &mut rng, 10, &down_nodes);
-        group.checker.has_several_groups = true;
+        group.checker.allows_forks = true;
         let survivors = if rng.chance(30) { &[0][..] } else { &[0, 1] };
         survivors.iter().for_each(|&i| group.ensure_running(i));
         while let Some(packet) = group.net.pop_front() {

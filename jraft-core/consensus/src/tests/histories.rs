@@ -20,7 +20,6 @@ fn lone_follower() -> (Group, HistoryId) {
     group.settle();
     group.run_heartbeat_round(0);
     [0, 2].into_iter().for_each(|i| group.crash(i));
-    group.checker.has_several_groups = true;
     let history_id = group.state(1).history_id();
     (group, history_id)
 }

@@ -80,6 +80,7 @@ pub(super) struct StateBeforeStep {
     last: LogIndex,
     committed: LogIndex,
     conf: Arc<ConfigurationEntry>,
+    has_forced_conf: bool,
 }
 
 impl StateBeforeStep {
@@ -91,28 +92,35 @@ impl StateBeforeStep {
             last: state.last_log().index,
             committed: state.committed(),
             conf: Arc::clone(&state.conf),
+            has_forced_conf: state.has_forced_conf(),
         }
     }
 }
 
+/// The committed entries in index order, each with the term in which it was committed.
+type CommittedEntries = Vec<(LogId, Term)>;
+
+/// The ID of the history that a forced configuration has begun, or `None` for the original one.
+type Fork = Option<u64>;
+
 /// Records the history of a group and checks new events against it.
 #[derive(Debug, Default)]
 pub(super) struct InvariantChecker {
-    leaders: BTreeMap<Term, usize>,
-    /// The committed entries in index order, each with the term in which it was committed.
-    pub(super) committed: Vec<(LogId, Term)>,
+    leaders: BTreeMap<(Term, Fork), usize>,
+    /// The committed entries of the original history.
+    pub(super) committed: CommittedEntries,
+    committed_in_forks: BTreeMap<u64, CommittedEntries>,
     /// The vote of each node, by incarnation and term.
     votes: BTreeMap<(usize, u64, Term), PeerId>,
     /// For every entry seen so far, the term of the preceding entry and the entry's own payload.
-    entries: BTreeMap<LogId, (Term, Bytes)>,
+    entries: BTreeMap<LogId, BTreeSet<(Term, Bytes)>>,
     /// The sender, the term and the last entry of each successful InstallSnapshot response.
     acknowledged_installs: BTreeSet<(PeerId, Term, LogId)>,
     pub(super) stats: Stats,
-    /// Set once a configuration has been forced without a quorum. That can split the members into
-    /// two independent groups, and `reset_peers` keeps only what the listed members have (see
-    /// `docs/concepts/guarantees.md`). Terms and entry IDs are then not unique, so the checks that
-    /// compare them across the whole run are off.
-    pub(super) has_several_groups: bool,
+    /// Whether the first leader of a forced configuration begins a history that is checked on its
+    /// own, because the original one may continue. Guarantee: "A term of a history has at most one
+    /// leader". By default, a forced configuration must lose nothing.
+    pub(super) allows_forks: bool,
 }
 
 impl InvariantChecker {
@@ -166,14 +174,14 @@ impl InvariantChecker {
     }
 
     /// Called when node `i` loses its disk. A node without an incarnation, as in SOFAJRaft, can
-    /// then vote again in the same term; see `docs/concepts/data-loss.md`.
+    /// then vote again in the same term. Guarantee: that is one of the exceptions.
     pub(super) fn forget_votes_without_incarnation(&mut self, i: usize) {
         self.votes.retain(|&(voter, incarnation, _), _| voter != i || incarnation != 0);
     }
 
     /// Returns whether any node has written or sent an entry with this payload.
     pub(super) fn has_seen_payload(&self, payload: &[u8]) -> bool {
-        self.entries.values().any(|(_, data)| data == payload)
+        self.entries.values().flatten().any(|(_, data)| data == payload)
     }
 
     /// Checks that a snapshot that is published on `image` ends in a committed entry
@@ -221,8 +229,8 @@ impl InvariantChecker {
             self.check_quorum(state, conf, members);
         }
 
-        if self.has_several_groups {
-            return;
+        if role.is_leader_like() && before.has_forced_conf && self.allows_forks {
+            self.begin_fork(state, before.committed);
         }
         if role.is_leader_like() {
             self.check_leader(i, was_leader, state, members);
@@ -233,11 +241,32 @@ impl InvariantChecker {
         }
     }
 
+    /// Records a new history, which inherits the entries of its first `leader` up to `committed`.
+    fn begin_fork(&mut self, leader: &NodeState, committed: LogIndex) {
+        let id_at = |index| self.id_at(leader, LogIndex(index)).expect("the entry is committed");
+        let inherited = (1..=committed.0).map(|index| (id_at(index), leader.term())).collect();
+        let history_id = leader.membership.leader_history_id.current;
+        let original_id = leader.log.conf_at(LogIndex(1)).history_id.current;
+        assert_ne!(history_id, original_id, "a forced configuration must begin a new history");
+        self.committed_in_forks.entry(history_id).or_insert(inherited);
+    }
+
+    /// Returns the history that a node leads or follows.
+    fn fork_of(&self, state: &NodeState) -> Fork {
+        let history_id = state.membership.leader_history_id.current;
+        self.committed_in_forks.contains_key(&history_id).then_some(history_id)
+    }
+
+    fn committed_in(&self, fork: Fork) -> &CommittedEntries {
+        fork.map_or(&self.committed, |history_id| &self.committed_in_forks[&history_id])
+    }
+
     /// `was_leader` is set if node `i` was already the leader of this term before the step.
     fn check_leader(&mut self, i: usize, was_leader: bool, state: &NodeState, members: &[Member]) {
         if !was_leader {
             // Even the same address must not win twice, because it may have another log by then.
-            let earlier_leader = self.leaders.insert(state.term(), i);
+            let fork = self.fork_of(state);
+            let earlier_leader = self.leaders.insert((state.term(), fork), i);
             assert_eq!(
                 earlier_leader,
                 None,
@@ -245,7 +274,7 @@ impl InvariantChecker {
                 state.term()
             );
             self.stats.elections += 1;
-            for &(id, commit_term) in &self.committed {
+            for &(id, commit_term) in self.committed_in(fork) {
                 // Delayed votes can elect a leader after a later term has committed entries.
                 let has_entry =
                     commit_term >= state.term() || self.id_at(state, id.index) == Some(id);
@@ -285,7 +314,8 @@ impl InvariantChecker {
             let Some(other) = &member.state else { continue };
             let is_leased = other.lease_read_index(now).is_some();
             self.stats.steps_with_lease += u64::from(is_leased && j == i);
-            let is_in_older_term = other.term() < state.term();
+            let is_in_older_term =
+                other.term() < state.term() && self.fork_of(other) == self.fork_of(state);
             assert!(
                 !is_leased || !is_in_older_term,
                 "lease_safety: {j} has a lease in term {} while {i} leads term {}",
@@ -296,10 +326,11 @@ impl InvariantChecker {
     }
 
     fn check_commit(&mut self, before: &StateBeforeStep, state: &NodeState, is_leader: bool) {
+        let fork = self.fork_of(state);
         for index in before.committed.next().0..=state.committed().0 {
             let index = LogIndex(index);
             let id = self.id_at(state, index).expect("a committed entry must be in the log");
-            match self.committed.get(index.0 as usize - 1) {
+            match self.committed_in(fork).get(index.0 as usize - 1) {
                 Some(&(committed_id, _)) => {
                     assert_eq!(
                         committed_id, id,
@@ -308,7 +339,8 @@ impl InvariantChecker {
                 }
                 None => {
                     assert!(is_leader, "commit_rule: {id} was committed by a non-leader");
-                    self.committed.push((id, state.term()));
+                    let in_fork = fork.and_then(|fork| self.committed_in_forks.get_mut(&fork));
+                    in_fork.unwrap_or(&mut self.committed).push((id, state.term()));
                     self.stats.commits += 1;
                     let conf = state.log.conf_at(index);
                     self.stats.joint_commits += u64::from(conf.id == id && !conf.is_stable());
@@ -341,19 +373,18 @@ impl InvariantChecker {
     }
 
     /// Checks log matching (`log_matching`): if two entries have the same index and term, their
-    /// payloads are equal, and so are the terms of their preceding entries.
+    /// payloads are equal, and so are the terms of their preceding entries. Only the leaders of two
+    /// histories may create different entries with one ID.
     pub(super) fn check_log_matching(&mut self, prev_term: Term, entries: &[LogEntry]) {
-        if self.has_several_groups {
-            return;
-        }
         let mut prev_term = prev_term;
         for entry in entries {
-            let known_entry =
-                self.entries.entry(entry.id).or_insert_with(|| (prev_term, entry.data.clone()));
-            assert_eq!(
-                *known_entry,
-                (prev_term, entry.data.clone()),
-                "log_matching: two different entries have the ID {}",
+            let term = entry.id.term;
+            let leader_count = self.leaders.range((term, None)..=(term, Some(u64::MAX))).count();
+            let variants = self.entries.entry(entry.id).or_default();
+            variants.insert((prev_term, entry.data.clone()));
+            assert!(
+                variants.len() <= leader_count.max(1),
+                "log_matching: two different entries have the ID {}: {variants:?}",
                 entry.id
             );
             prev_term = entry.id.term;
@@ -362,8 +393,10 @@ impl InvariantChecker {
 
     /// Checks that only committed entries are applied (`state_machine_safety`).
     pub(super) fn check_apply(&self, entry: &LogEntry) {
-        let committed_id = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
-        let is_committed = self.has_several_groups || committed_id == Some(entry.id);
+        let position = entry.id.index.0 as usize - 1;
+        let mut histories = self.committed_in_forks.values().chain([&self.committed]);
+        let is_committed = histories
+            .any(|committed| committed.get(position).is_some_and(|(id, _)| *id == entry.id));
         assert!(is_committed, "state_machine_safety: an uncommitted entry was applied");
     }
 
