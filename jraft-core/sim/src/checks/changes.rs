@@ -46,7 +46,8 @@ impl Check for Changes {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
         let Some((new, old)) = appended_conf(*view, facts) else { return Ok(()) };
         // Guarantee: `reset-peers` begins "a new *history* of the log".
-        if facts.is_forced(new) && is_first_in_term(new, *view) {
+        let candidate_conf = &facts.nodes[*node].conf;
+        if facts.is_forced(candidate_conf) && facts.is_forced(new) && is_first_in_term(new, *view) {
             return Ok(());
         }
 

@@ -48,7 +48,7 @@ pub struct NodeFacts {
     pub lost_database: bool,
     /// The history of its disk writes, which determines what is durable.
     pub durability: Arc<Mutex<DurabilityTracker>>,
-    /// Whether a file on its disk was ever corrupted.
+    /// Whether a file in its current directory was ever corrupted.
     pub was_corrupted: bool,
     /// The simulated time at which it last started or changed its log.
     pub log_changed_at: u64,
@@ -215,10 +215,13 @@ impl Facts {
             || id.index < disk.durable_snapshot().index && self.is_committed(id)
     }
 
-    /// Returns whether `conf` is the configuration that `reset_peers` has forced.
+    /// Returns whether `conf` is the configuration that `reset_peers` has forced, and not an entry
+    /// that a leader has appended since.
     pub fn is_forced(&self, conf: &ConfigurationEntry) -> bool {
-        conf.is_stable()
-            && self.forced_conf.as_ref().is_some_and(|forced| has_same_members(forced, &conf.conf))
+        let Some(forced) = &self.forced_conf else { return false };
+        let has_forced_members =
+            |conf: &ConfigurationEntry| conf.is_stable() && has_same_members(forced, &conf.conf);
+        has_forced_members(conf) && !self.confs.get(conf.id).is_some_and(has_forced_members)
     }
 
     /// Returns whether acknowledged writes must be durable. They need not be if fsync is disabled
@@ -232,6 +235,7 @@ impl Facts {
         let facts = &mut self.nodes[node];
         facts.term = Term::ZERO;
         facts.voted_for = None;
+        facts.was_corrupted = false;
         let mut disk = facts.durability.lock();
         disk.archive_log();
         disk.replace_contents(DiskContents::default());

@@ -124,8 +124,11 @@ pub struct DurabilityTracker {
     meta_history: Vec<(u64, RaftMeta)>,
     /// An acknowledgement can reach the leader after the disk has lost the entry.
     archived_logs: Vec<ArchivedLog>,
-    /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
-    snapshot_may_be_corrupt: bool,
+    /// Whether a fault may have destroyed data since the member last changed its incarnation.
+    may_have_unreported_loss: bool,
+    /// Whether a read has failed since the snapshots were last opened, so that recovery may find an
+    /// older one or none.
+    has_read_failed: bool,
     /// Whether a file is corrupt, so that the next start may not recover all durable data.
     may_lose_data: bool,
     /// Whether the last start recovered less than the node had written.
@@ -149,7 +152,8 @@ impl DurabilityTracker {
             recovered_term: Term::ZERO,
             meta_history: Vec::new(),
             archived_logs: Vec::new(),
-            snapshot_may_be_corrupt: false,
+            may_have_unreported_loss: false,
+            has_read_failed: false,
             may_lose_data: false,
             lost_writes_on_restart: false,
             has_write_failed: false,
@@ -203,6 +207,7 @@ impl DurabilityTracker {
     pub fn archive_log(&mut self) {
         self.advance_durable();
         self.archived_logs.push(self.contents.to_archived());
+        self.may_have_unreported_loss = true;
     }
 
     /// Returns what was durable before each data loss and each change of the incarnation.
@@ -363,7 +368,8 @@ impl DurabilityTracker {
     }
 
     /// Records whether a file is corrupt.
-    pub const fn set_may_lose_data(&mut self, may_lose_data: bool) {
+    pub fn set_may_lose_data(&mut self, may_lose_data: bool) {
+        self.advance_durable();
         self.may_lose_data = may_lose_data;
     }
 
@@ -481,8 +487,12 @@ impl DurabilityTracker {
 
     fn set_durable_meta(&mut self, meta: RaftMeta) {
         if meta.incarnation != 0 && meta.incarnation != self.contents.incarnation() {
-            // Otherwise a node could exempt itself from the checks by claiming a data loss.
-            if self.archived_logs.is_empty() {
+            // Otherwise a node could exempt itself from the checks by claiming a data loss. Until
+            // it is repaired, each start may detect the same loss again.
+            let awaits_repair = self.contents.meta.as_ref().is_some_and(|old| old.lost_data);
+            let has_fault =
+                std::mem::take(&mut self.may_have_unreported_loss) || self.may_lose_data;
+            if !has_fault && !awaits_repair {
                 let violation = "detected_corruption: a new incarnation, but no data was lost";
                 self.violation.get_or_insert_with(|| violation.to_owned());
             }
@@ -527,20 +537,21 @@ impl DurabilityTracker {
         }
     }
 
-    /// Records that the simulator corrupted the disk, so recovery may find an older snapshot.
-    pub const fn mark_corrupt(&mut self) {
-        self.snapshot_may_be_corrupt = true;
+    /// Records that a read has failed. The storage treats an unreadable snapshot as corrupt.
+    pub const fn on_read_failed(&mut self) {
+        self.has_read_failed = true;
     }
 
     /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
-    /// durable or pending (`crash_recovery`). An older snapshot is accepted only if the disk was
-    /// corrupted. Guarantee: corruption "is harmless, is detected as a data loss, or gives an
+    /// durable or pending (`crash_recovery`). An older snapshot is accepted only if the disk is
+    /// corrupt. Guarantee: corruption "is harmless, is detected as a data loss, or gives an
     /// error", which `detected_corruption` checks.
     pub fn on_snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.contents.snapshots_pending.iter().any(|(last, _)| *last == recovered);
-        let is_older_after_corruption = recovered.index < self.contents.snapshot.index
-            && std::mem::take(&mut self.snapshot_may_be_corrupt);
+        let is_corrupt = std::mem::take(&mut self.has_read_failed) || self.may_lose_data;
+        let is_older_after_corruption =
+            is_corrupt && recovered.index < self.contents.snapshot.index;
         if recovered != self.contents.snapshot && !is_pending && !is_older_after_corruption {
             let violation = format!(
                 "crash_recovery: recovered a snapshot up to {recovered}, but one up to {} was \

@@ -124,10 +124,10 @@ fn check_progress(
         ));
     }
 
-    // The peer need not have the entry on disk if a newer leader may have truncated its log, or if
-    // the run combines power failures with disabled fsync.
-    let has_newer_term = facts.durable_meta_term(peer) > view.term();
-    if has_newer_term || !facts.guarantees_durability() {
+    // The peer need not have an uncommitted entry if a newer leader may have replaced it, or any
+    // entry if the run combines power failures with disabled fsync.
+    let may_be_replaced = facts.durable_meta_term(peer) > view.term() && matched > view.committed();
+    if may_be_replaced || !facts.guarantees_durability() {
         return Ok(());
     }
     let leader_term = leader_entry(matched, view, facts).map(|id| id.term);
@@ -262,9 +262,13 @@ mod tests {
     }
 
     #[test]
-    fn exempts_peer_with_newer_term() {
-        let mut newer = world();
-        newer.persist_meta(1, /* term */ 4, /* vote */ None);
-        newer.inspect(0, &leader(3, 4)).unwrap();
+    fn newer_term_may_replace_only_uncommitted_entry() {
+        let with_commit_index = |committed| {
+            let mut world = world();
+            world.persist_meta(1, /* term */ 4, /* vote */ None);
+            world.inspect(0, &leader(3, 4).committed(committed))
+        };
+        with_commit_index(2).unwrap();
+        assert_violates(&with_commit_index(3), "match_index");
     }
 }

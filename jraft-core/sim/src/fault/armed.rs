@@ -39,8 +39,10 @@ pub struct ArmedFaults {
     has_disk_fault: bool,
     /// Whether a state machine fault has fired since the node last started.
     has_state_machine_fault: bool,
-    /// Whether the disk has ever been nearly full, which is a valid reason for a node to fail to
-    /// start. A node that is already running does not fail; it waits for space.
+    /// Whether the disk is nearly full now.
+    is_disk_full: bool,
+    /// Whether the disk has been nearly full since the node last started, which is a valid reason
+    /// for that start to fail. A node that is already running does not fail; it waits for space.
     was_disk_full: bool,
 }
 
@@ -89,7 +91,8 @@ impl ArmedFaults {
         self.has_state_machine_fault || self.has_disk_fault || self.has_latent_corruption
     }
 
-    /// Returns whether an injected fault may prevent the node from starting.
+    /// Returns whether a disk operation of the node's latest process may have failed, which can
+    /// prevent it from starting. Guarantee: progress assumes "working disks".
     pub const fn may_fail_to_start(&self) -> bool {
         self.has_disk_fault || self.was_disk_full
     }
@@ -98,10 +101,12 @@ impl ArmedFaults {
     pub const fn reset_for_restart(&mut self) {
         self.has_disk_fault = false;
         self.has_state_machine_fault = false;
+        self.was_disk_full = self.is_disk_full;
     }
 
-    /// Records that the disk is nearly full.
+    /// Records that the disk is nearly full, until [`disarm`](Self::disarm).
     pub const fn mark_disk_full(&mut self) {
+        self.is_disk_full = true;
         self.was_disk_full = true;
     }
 

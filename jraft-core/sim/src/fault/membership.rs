@@ -97,17 +97,18 @@ impl World {
             && self.all_groups(|group| self.is_expendable(group, node))
     }
 
-    /// Returns whether `group` tolerates that its member on `node` loses its data. The other voters
-    /// can detect the loss only if each has persisted the member's incarnation, which is the random
-    /// ID of its data. The readmission of any member that has lost data earlier must be committed,
-    /// but that member need not have received it yet.
+    /// Returns whether `group` tolerates that its member on `node` loses its data. The readmission
+    /// of any member that has lost data earlier must be committed, but that member need not have
+    /// received it yet.
     ///
-    /// Guarantee: a data loss is one of the exceptions if a "leader has no incarnation for it".
+    /// In a group with SOFAJRaft members, each other voter must also have persisted the member's
+    /// incarnation. Guarantee: it is one of the exceptions if a "leader has no incarnation for it".
     fn is_expendable(&self, group: &SimGroup, node: usize) -> bool {
         let knows_incarnation =
             |other| persisted_conf(group, other).incarnation(&self.peers()[node]).is_some();
+        let mut other_voters = (0..self.voter_count()).filter(|&other| other != node);
         self.is_readmission_committed(group)
-            && (0..self.voter_count()).filter(|&other| other != node).all(knows_incarnation)
+            && (self.plan().sofajraft.is_empty() || other_voters.all(knows_incarnation))
             && self.committed_incarnation(group, node).is_some()
     }
 

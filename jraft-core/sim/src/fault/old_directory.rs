@@ -2,7 +2,8 @@
 //! volume, and the volume is mounted later.
 //!
 //! Unlike a stale backup, such a directory has everything that its incarnation has ever persisted.
-//! All guarantees therefore hold, and it may return during any other fault.
+//! All guarantees therefore hold, and it may return during crashes, partitions and stalls.
+//! Like every data loss, it waits until no other member needs a repair.
 
 use std::sync::Arc;
 

@@ -49,12 +49,27 @@ impl Signals {
     /// Fails the run if an unusable voter is ready or counts toward the failure tolerance
     /// (`readiness`). `defect` returns why a voter is unusable, or `None` if the voter is usable.
     pub(super) fn check(&self, group: &SimGroup, defect: impl Fn(usize) -> Option<String>) {
+        self.check_readiness(group, &defect);
+        self.check_tolerance(group, &defect);
+    }
+
+    pub(super) fn check_readiness(
+        &self,
+        group: &SimGroup,
+        defect: impl Fn(usize) -> Option<String>,
+    ) {
         if let Some((node, defect)) =
             self.ready_nodes().find_map(|node| Some((node, defect(node)?)))
         {
             group.fail(format!("readiness: node {node} is ready, but {defect}"));
-            return;
         }
+    }
+
+    pub(super) fn check_tolerance(
+        &self,
+        group: &SimGroup,
+        defect: impl Fn(usize) -> Option<String>,
+    ) {
         let usable_count = (0..self.0.len()).filter(|&node| defect(node).is_none()).count();
         let tolerance = self.failure_tolerance();
         if tolerance > usable_count.saturating_sub(self.quorum()) {

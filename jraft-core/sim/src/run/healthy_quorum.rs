@@ -429,19 +429,23 @@ impl HealthyQuorum {
             let is_settled =
                 leader == Self::leader(world, group) && world.last_delayed_arrival() <= started_at;
             let Some((leader, _)) = leader.filter(|_| is_settled) else { continue };
-            Signals::read(world, group).check(group, |node| {
-                // Only the leader can detect that a follower's responses are lost. It notifies the
-                // follower, unless one of the two runs SOFAJRaft. Guarantee: "Under a SOFAJRaft
-                // leader, an idle member cannot detect that its responses are lost".
-                let is_notified =
-                    [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
-                let is_connected =
-                    self.can_send(leader, node) && (self.can_send(node, leader) || !is_notified);
+            let defect = |node, needs_responses: bool| {
+                let is_connected = self.can_send(leader, node)
+                    && (self.can_send(node, leader) || !needs_responses);
                 if node != leader && (!is_connected || group.node(node).is_none()) {
                     return Some("it is not connected to the leader".to_owned());
                 }
                 lacks_entry(group, node, old_commits[group.number])
-            });
+            };
+            // Only the leader can detect that a follower's responses are lost. It notifies the
+            // follower, unless one of the two runs SOFAJRaft, which has no readiness of its own.
+            // Guarantee: "Under a SOFAJRaft leader, an idle member cannot detect that its responses
+            // are lost".
+            let is_notified =
+                |node| [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
+            let signals = Signals::read(world, group);
+            signals.check_readiness(group, |node| defect(node, is_notified(node)));
+            signals.check_tolerance(group, |node| defect(node, /* needs_responses */ true));
         }
     }
 

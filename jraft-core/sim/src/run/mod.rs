@@ -272,15 +272,17 @@ fn recovery_phase(world: &Arc<World>) {
     run_final_checks(world);
 }
 
-/// Waits while a member rejects entries until it has saved a snapshot. A save that failed just
-/// before the faults ended may not have been retried yet, so its group is not healthy.
+/// Waits while a member whose disk has failed rejects entries until it has saved a snapshot. A save
+/// that failed just before the faults ended may not have been retried yet.
 ///
 /// Guarantee: "A full disk accepts writes again once entries are compacted". `limits.md` has the
 /// delay.
 fn await_retry_of_failed_saves(world: &Arc<World>) {
+    let had_disk_fault = |node: &usize| world.nodes[*node].armed_faults.lock().may_fail_to_start();
     let all_accept_entries = |world: &Arc<World>| {
         world.all_groups(|group| {
-            let mut members = (0..world.nodes.len()).filter_map(|node| group.node(node));
+            let nodes = (0..world.nodes.len()).filter(had_disk_fault);
+            let mut members = nodes.filter_map(|node| group.node(node));
             members.all(|member| member.inspect(|view| !view.exceeds_log_share()))
         })
     };

@@ -27,6 +27,8 @@ const PERSIST_NANOS: u64 = 10_000_000;
 pub(crate) fn run(world: &Arc<World>) {
     let voters = world.voter_count();
     let survivor_count = world.plan().survivors;
+    // A survivor could lose its data when it restarts. Guarantee: the first leader after
+    // `reset-peers` "needs all voters, with the data directories that they had then".
     let has_corrupt_node = (0..world.nodes.len())
         .any(|node| world.failed_to_start(node) || world.nodes[node].may_find_corruption());
     if survivor_count == 0 || has_corrupt_node || world.executor.violation().is_some() {

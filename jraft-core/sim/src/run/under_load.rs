@@ -33,7 +33,8 @@ const REMOVAL_PAUSE: Duration = Duration::from_secs(12);
 pub(super) fn run(world: &Arc<World>) {
     await_healing(world);
     let Some(shortage) = world.plan().shortage else { return };
-    // A node with a corrupt disk would be a second fault, which a quorum may not survive.
+    // A node with a corrupt disk would be a second fault. Guarantee: progress assumes a quorum that
+    // "has working disks, and has not lost data".
     if !world.is_ok() || world.nodes.iter().any(|node| node.may_find_corruption()) {
         return;
     }

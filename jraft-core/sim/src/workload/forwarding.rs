@@ -238,11 +238,12 @@ impl AttemptChecker {
     }
 
     /// Returns how long the member must wait for the outcome before it may report it as unknown, in
-    /// nanoseconds. There is no minimum if the member's clock has jumped, since a jump can expire
-    /// its timeout early.
+    /// nanoseconds. There is no minimum if the member's clock has jumped during the attempt, since
+    /// a jump can expire its timeout early.
     fn min_wait_nanos(&self) -> u64 {
         let checker = self.group.checker.lock();
-        let has_jumped = checker.facts.nodes[self.pid.node].clock_jumped_at.is_some();
+        let jumped_at = checker.facts.nodes[self.pid.node].clock_jumped_at;
+        let has_jumped = jumped_at.is_some_and(|at| at >= self.attempt.started_at);
         let millis = checker.facts.options.request_timeout_ms;
         if has_jumped { 0 } else { millis * 1_000_000 * MIN_TIMEOUT_PERCENT / 100 }
     }

@@ -99,7 +99,7 @@ pub struct Attempt {
     pid: ProcessId,
     /// How often the member had stopped before.
     instance: u64,
-    started_at: u64,
+    pub(super) started_at: u64,
 }
 
 type CheckResult = Result<(), String>;

@@ -318,9 +318,8 @@ impl World {
                 if !armed_faults.lock().on_read() {
                     return None;
                 }
-                // The recovery check treats an unreadable sector like disk corruption.
                 for tracker in &trackers {
-                    tracker.lock().mark_corrupt();
+                    tracker.lock().on_read_failed();
                 }
                 Some(ErrorKind::Other)
             })));

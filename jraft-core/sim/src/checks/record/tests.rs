@@ -133,18 +133,35 @@ fn tracks_durable_snapshot() {
 }
 
 #[test]
-fn detects_new_incarnation_without_fault() {
-    for has_fault in [false, true] {
-        let (mut tracker, _) = tracker_and_disk();
-        if has_fault {
-            tracker.archive_log();
-        }
+fn each_fault_allows_one_new_incarnation() {
+    let (mut tracker, _) = tracker_and_disk();
+    let is_renewal_allowed = |tracker: &mut DurabilityTracker, incarnation| {
         let mut meta = RaftMeta::new(Term(1), None);
-        meta.incarnation = 7;
+        meta.incarnation = incarnation;
         tracker.on_meta_written(&meta);
         tracker.on_log_synced(1, &Ok(()));
-        assert_eq!(tracker.incarnation(), 7);
-        assert_eq!(tracker.take_violation().is_none(), has_fault);
+        assert_eq!(tracker.incarnation(), incarnation);
+        tracker.take_violation().is_none()
+    };
+    assert!(!is_renewal_allowed(&mut tracker, 7));
+    tracker.archive_log();
+    assert!(is_renewal_allowed(&mut tracker, 8));
+    assert!(!is_renewal_allowed(&mut tracker, 9));
+}
+
+#[test]
+fn failed_read_excuses_lost_snapshot_only_at_next_start() {
+    let last = LogId::new(LogIndex(4), Term(1));
+    for has_started_since in [false, true] {
+        let (mut tracker, _) = tracker_and_disk();
+        tracker.on_snapshot_sealed(last);
+        tracker.on_snapshot_published(last, 1);
+        tracker.on_read_failed();
+        if has_started_since {
+            tracker.on_snapshot_opened(last, 2);
+        }
+        tracker.on_snapshot_opened(LogId::NONE, 3);
+        assert_eq!(tracker.take_violation().is_some(), has_started_since);
     }
 }
 
