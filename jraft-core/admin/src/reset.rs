@@ -209,10 +209,12 @@ fn plan_surviving_voters<'a>(
 
 /// Returns whether `node` has a configuration in which the survivors with data are no quorum.
 fn lacks_quorum(group: &Group, node: &NodeReport, survivors: &[Endpoint]) -> bool {
-    let survives_with_data = |peer: &PeerId| {
-        survivors.contains(peer.endpoint())
-            && group.nodes.get(peer).is_some_and(NodeReport::has_data)
-    };
+    let survives = |peer: &&PeerId| survivors.contains(peer.endpoint());
+    let surviving: Vec<PeerId> = group.nodes.keys().filter(survives).cloned().collect();
+    // Only the newest log is certain to have the readmissions that the next leader needs.
+    let newest = most_up_to_date(group, &surviving).unwrap_or(node);
+    let survives_with_data =
+        |peer: &PeerId| surviving.contains(peer) && group.nodes[peer].counts_for(newest);
     !node.status.conf.is_empty() && !node.status.is_quorum(survives_with_data)
 }
 

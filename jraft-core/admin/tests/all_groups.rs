@@ -186,6 +186,27 @@ fn recovers_all_groups_from_two_lost_disks() {
     wiped.into_iter().chain([first]).for_each(Process::stop);
 }
 
+/// The log on that volume has no readmission, so its node does not know that it is excluded.
+#[test]
+fn recovers_all_groups_although_survivor_has_returned_to_its_volume() {
+    let world = World::with_tcp();
+    let (addresses, [first, second, third]) = start_three(&world);
+    let ([_, b, c], peers) = (&addresses, addresses.join(","));
+    block_on(third.runtime.shutdown()).unwrap();
+    let without_volume = Process::start(&world, c, &peers, &GROUPS);
+    wait_until_healthy(&world, b);
+    [first, without_volume].into_iter().for_each(Process::stop);
+    world.until("no group has a leader", || has_no_leaders(b));
+
+    let mut with_volume = Process::without_groups(&world, third.dir);
+    let options = cluster::options(/* election_timeout_ms */ 1000);
+    GROUPS.iter().for_each(|group| with_volume.add(&world, group, c, &peers, &options));
+    let reset = format!("{b} --all reset-peers {b},{c} --yes");
+    assert_prints(&reset, 0, "forced the configuration of 6 groups");
+    wait_until_healthy(&world, b);
+    [second, with_volume].into_iter().for_each(Process::stop);
+}
+
 #[test]
 fn forces_configuration_of_all_groups_only_after_quorum_loss() {
     let world = World::with_tcp();

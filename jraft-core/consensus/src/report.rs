@@ -64,6 +64,12 @@ pub struct NodeReport {
     /// A description of the mismatch, if the members' hashes of their applied entries or of their
     /// state differ. Set only on the leader, which compares the hashes.
     pub state_divergence: Option<String>,
+    /// The node's incarnation: a random ID that changes when it loses data. 0 if it has none, as
+    /// with SOFAJRaft.
+    pub incarnation: u64,
+    /// The incarnation that the node's configuration records for each voter. Another incarnation of
+    /// that voter does not count toward the node's quorum.
+    pub recorded_incarnations: BTreeMap<PeerId, u64>,
     /// Whether the node has lost data, and is excluded from the quorum until a leader readmits it.
     pub lost_data: bool,
     /// Whether the node has its log but not its database, and waits for a snapshot from a leader.

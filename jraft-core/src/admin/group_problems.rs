@@ -148,7 +148,7 @@ impl<'a> Subject<'a> {
 
     fn may_vote(&self, voter: &PeerId) -> bool {
         match self.group.nodes.get(voter) {
-            Some(node) => node.has_data(),
+            Some(node) => node.counts_for(self.view),
             None => {
                 self.leader == Some(voter)
                     || self.view.peers.get(voter).is_some_and(|progress| progress.reachable)
@@ -208,7 +208,10 @@ impl<'a> Subject<'a> {
             Some(Problem::of_process(kind, member.endpoint(), predicate, detail))
         };
         if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
-            return problem(ProblemKind::NoData, "has no data", "");
+            let error = self.view.peers.get(member).and_then(|progress| progress.error.as_ref());
+            let detail =
+                error.map(|error| format!("it has no data, and its repair fails: {error}"));
+            return problem(ProblemKind::NoData, "has no data", &detail.unwrap_or_default());
         }
         if node.is_sofajraft()
             && let Some((own, leader)) = node.status.leader.as_ref().zip(self.leader)

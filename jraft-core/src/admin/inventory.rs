@@ -203,7 +203,7 @@ impl Group {
 /// Returns whether `node` has its data, and follows `leader` in the leader's term.
 fn follows_with_data(node: &NodeReport, leader: &NodeReport) -> bool {
     let is_term_unknown = node.is_sofajraft() || leader.is_sofajraft();
-    node.has_data()
+    node.counts_for(leader)
         && node.status.leader == leader.status.leader
         && (is_term_unknown || node.status.term == leader.status.term)
 }
@@ -240,8 +240,9 @@ pub trait NodeReportExt {
     /// Returns `false` if the node's log is known to be empty.
     fn may_have_log(&self) -> bool;
 
-    /// Returns whether the node counts toward the quorum if it is a voter.
-    fn has_data(&self) -> bool;
+    /// Returns whether the node counts toward the quorum of `other`, if it is a voter there. A node
+    /// that has returned to an earlier data directory does not know itself that it is excluded.
+    fn counts_for(&self, other: &Self) -> bool;
 }
 
 impl NodeReportExt for NodeReport {
@@ -253,7 +254,10 @@ impl NodeReportExt for NodeReport {
         self.status.last_log.index.0 > 0 || self.is_sofajraft()
     }
 
-    fn has_data(&self) -> bool {
-        self.may_have_log() && !self.lost_data
+    fn counts_for(&self, other: &Self) -> bool {
+        let recorded = other.recorded_incarnations.get(&self.status.id);
+        let is_recorded =
+            self.incarnation == 0 || recorded.is_none_or(|id| *id == self.incarnation);
+        self.may_have_log() && !self.lost_data && is_recorded
     }
 }

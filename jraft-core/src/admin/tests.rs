@@ -208,6 +208,29 @@ fn names_leaders_reason_and_members_without_data() {
 }
 
 #[test]
+fn names_error_that_blocks_repair() {
+    let mut inventory = healthy_inventory();
+    node(&mut inventory, "g0", "c:1").status.last_log.index = LogIndex::ZERO;
+    progress(&mut inventory, "c:1").error = Some("no space left".to_owned());
+    let warnings = &assess_g0(&inventory).members[2].warnings;
+    assert_eq!(warnings, &["it has no data, and its repair fails: no space left"]);
+}
+
+#[test]
+fn quorum_counts_only_incarnations_that_leader_records() {
+    let has_quorum = |incarnation| {
+        let mut inventory = healthy_inventory();
+        set_listing(&mut inventory, "b:1", failed(RaftError::EHOSTDOWN));
+        node(&mut inventory, "g0", "a:1").recorded_incarnations.insert("c:1".parse().unwrap(), 7);
+        node(&mut inventory, "g0", "c:1").incarnation = incarnation;
+        let group = group(&mut inventory, "g0");
+        group.leader_with_quorum(group.view()).is_some()
+    };
+    assert!(has_quorum(7));
+    assert!(!has_quorum(8));
+}
+
+#[test]
 fn counts_removed_members_but_not_joining_ones() {
     let mut inventory = healthy_inventory();
     for group in ["g0", "g1", "g2"] {

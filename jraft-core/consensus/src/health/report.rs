@@ -43,6 +43,8 @@ pub fn new_report(status: NodeStatus) -> NodeReport {
         failure_tolerance: None,
         warnings: Vec::new(),
         state_divergence: None,
+        incarnation: 0,
+        recorded_incarnations: BTreeMap::new(),
         lost_data: false,
         lost_database: false,
         database_ahead_of_log: None,
@@ -87,6 +89,9 @@ impl NodeState {
         report.app_failures.extend(shortage.map(|error| error.message().to_owned()));
         report.open_exports = self.snapshots.activity.open_exports;
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
+        report.incarnation = self.membership.incarnation;
+        let recorded = self.conf.incarnations.iter().map(|(voter, id)| (voter.clone(), *id));
+        report.recorded_incarnations = recorded.collect();
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();
         let database = self.snapshots.checkpoints.as_ref().map(|on_disk| on_disk.replay_until);
