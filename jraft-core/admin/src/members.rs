@@ -51,13 +51,14 @@ impl Members<'_> {
         })
     }
 
-    /// Waits for a leader, and checks that the nodes in PEERS belong to one group. The operator can
-    /// remove a member that belongs to another group, by omitting it from PEERS.
+    /// Waits for a leader, and fails if the members are split into two groups that both have a node
+    /// in PEERS. The operator can remove a member of the other group, by omitting it from PEERS.
     async fn prepare_change(&self) -> Result<(), Failure> {
         self.wait_for_leader(LEADER_TIMEOUT).await?;
         let inventory = self.admin.try_inventory(&[]).await;
         let Some(group) = inventory.groups.get(self.group) else { return Ok(()) };
-        // This ignores a node that is no member yet, and has only entries from before a recovery.
+        // This ignores nodes that are not members, because one with only entries from before a
+        // recovery can be added. Any other node with another history rejects the leader itself.
         if group.check_same_group().is_ok() {
             return Ok(());
         }

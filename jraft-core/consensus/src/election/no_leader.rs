@@ -413,8 +413,9 @@ const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same histor
  status` shows each member's last entry. Stop each member that has other data, discard its data \
  for this group (see docs/tasks/group/discard-data.md), and start it without a \
  backup, or with the chosen one";
-const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, and they have no leader, run `jraft-admin .. \
- reset-peers`, listing all running members. Otherwise see docs/tasks/group/split-brain.md";
+const HISTORY_ID_ADVICE: &str = ". If this member has newer data than the others, and `jraft-admin .. status` reports no split \
+ brain, run `jraft-admin .. reset-peers`, listing all running members. Otherwise see \
+ docs/tasks/group/split-brain.md";
 const DATABASE_ADVICE: &str = ". See docs/tasks/group/lost-database.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data, each with the directory that it had when the \
  group was last healthy. If the quorum is permanently lost, run `jraft-admin .. reset-peers`, \

@@ -41,7 +41,7 @@
 //!
 //! These rules were checked with a model of three nodes that can crash at any point. In that model,
 //! each of the following shortcuts lost entries or elected two leaders: deferring only the first
-//! response of a term, answering a duplicate RequestVote immediately, and counting a heartbeat
+//! response of a term, granting a duplicate RequestVote immediately, and counting a heartbeat
 //! response as an acknowledgement of entries.
 //!
 //! # Backpressure
