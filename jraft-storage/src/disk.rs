@@ -160,8 +160,8 @@ pub trait DiskFile: Send + Sync {
 
 /// A guard for a lock taken by [`Disk::lock`]. Dropping it releases the lock.
 pub trait DiskLock: Send + Sync {
-    /// Returns whether the lock file was removed. The lock then no longer excludes a process that
-    /// creates a new file at the same path.
+    /// Returns whether the lock file was removed from its path, for example by a mount over its
+    /// directory. The lock then no longer excludes a process that opens the same path.
     fn is_removed(&self) -> bool;
 }
 
@@ -313,15 +313,18 @@ struct RealLock {
 }
 
 impl DiskLock for RealLock {
-    /// The lock file counts as removed if its path is gone, or if the path has a different inode
-    /// number and the locked file has no links left. The inode number alone is not enough, because
-    /// it is not stable on some file systems. Errors other than `NotFound` are inconclusive and
-    /// yield `false`.
+    /// The lock file counts as removed if its path is gone, or leads to another file. Inode numbers
+    /// are not stable on some file systems, so a different one is not enough: the locked file must
+    /// also have no links left, or the file at the path must be unlocked. Errors other than
+    /// `NotFound` are inconclusive and yield `false`.
     fn is_removed(&self) -> bool {
         match (std::fs::metadata(&self.path), self.file.metadata()) {
             (Err(error), _) => error.kind() == io::ErrorKind::NotFound,
             (Ok(at_path), Ok(locked_file)) => {
-                at_path.ino() != locked_file.ino() && locked_file.nlink() == 0
+                let is_unlocked =
+                    || File::open(&self.path).is_ok_and(|file| file.try_lock().is_ok());
+                (at_path.dev(), at_path.ino()) != (locked_file.dev(), locked_file.ino())
+                    && (locked_file.nlink() == 0 || is_unlocked())
             }
             (Ok(_), Err(_)) => false,
         }

@@ -242,6 +242,19 @@ fn detects_files_removed_while_in_use() {
     }
 }
 
+/// The same happens if a volume is mounted over the directory. Both directories have all files.
+#[test]
+fn detects_directory_replaced_by_another_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let [path, volume, hidden] = ["data", "volume", "hidden"].map(|name| dir.path().join(name));
+    drop(open_real(&volume).unwrap());
+    let mut log = open_real(&path).unwrap();
+    std::fs::rename(&path, hidden).unwrap();
+    std::fs::rename(volume, &path).unwrap();
+    let error = log.engine.check_files().unwrap_err().to_string();
+    assert!(error.contains("LOCK was removed or moved"), "{error}");
+}
+
 #[test]
 fn detects_directory_recreated_at_same_path() {
     let dir = tempfile::tempdir().unwrap();
