@@ -64,8 +64,9 @@ impl Admin {
 
         let prompt = format!(
             "This removes the unlisted members from {} without consensus. Writes that only they \
-             stored will be lost, as will those in missing or corrupt files. If those members \
-             are still running, the groups will split in two.\n\
+             stored will be lost, as will those in missing or corrupt files, or in a data \
+             directory that a listed member no longer uses. If the unlisted members are still \
+             running, the groups will split in two.\n\
              Type yes if they are permanently lost:",
             count_of(resets.len(), "group")
         );

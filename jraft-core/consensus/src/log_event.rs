@@ -89,8 +89,8 @@ pub enum LogEvent {
     )]
     DataLoss(PeerId),
     #[error(
-        "acknowledged entries are missing, so the data directory is a stale copy; this node \
-         is excluded from the quorum until the leader readmits it"
+        "acknowledged entries are missing, so the data directory is an earlier one or a stale \
+         copy; this node is excluded from the quorum until the leader readmits it"
     )]
     StaleDirectory,
     #[error("this node is repaired after its data loss, and votes again")]

@@ -31,7 +31,8 @@
 //!
 //! The log carries the exact value of each parameter of a write. It cannot carry a pointer, such as
 //! the array that rusqlite passes to `rarray(?1)`. A write with one fails the whole call, but a
-//! query may use it. To write with a list of values, pass it as JSON text, such as `[1, 2, 3]`:
+//! query may use it if [`Sqlite::open_with`] loads the module. To write with a list of values, pass
+//! it as JSON text, such as `[1, 2, 3]`:
 //!
 //! ```text
 //! DELETE FROM users WHERE id NOT IN (SELECT value FROM json_each(?1))
