@@ -19,7 +19,7 @@ pub enum Guarantee {
     /// A leader has every entry that was committed in an earlier term of its history.
     LeaderCompleteness,
     /// A member acknowledges and commits only the entries that its leader really has.
-    LogMatching,
+    FollowerMatchesLeader,
     /// Every leader has a database. Unless a disk fails, so does a member with all committed
     /// entries.
     NoLostDatabase,
@@ -51,7 +51,7 @@ pub(crate) struct Record {
     /// Whether a member has taken an entry for the leader's because the terms were equal.
     pub(crate) mistook_entries: bool,
     /// Whether there has been any disk fault.
-    pub(crate) lost_data: bool,
+    pub(crate) had_disk_fault: bool,
     /// The members that have lost their term and vote, with or without the rest of the directory.
     pub(crate) lost_votes: Addresses,
     pub(crate) leader_missed_loss: bool,
@@ -66,7 +66,7 @@ impl State {
             (Guarantee::ElectionSafety, self.has_one_leader_per_term()),
             (Guarantee::NoLostWrite, self.keeps_acknowledged_writes()),
             (Guarantee::LeaderCompleteness, self.leaders_have_committed_entries()),
-            (Guarantee::LogMatching, self.logs_match()),
+            (Guarantee::FollowerMatchesLeader, self.followers_match_leaders()),
             (Guarantee::NoLostDatabase, self.keeps_database()),
         ];
         checks.into_iter().find_map(|(guarantee, holds)| (!holds).then_some(guarantee))
@@ -129,7 +129,7 @@ impl State {
             .all(|(earlier, later)| later.log.shared_length(&earlier.log) >= earlier.committed)
     }
 
-    fn logs_match(&self) -> bool {
+    fn followers_match_leaders(&self) -> bool {
         let has_true_commit_index = |member: &Member| {
             let committed =
                 |past: &Leadership| past.committed.min(past.log.shared_length(&member.disk.log));
@@ -145,7 +145,7 @@ impl State {
             intact.any(|member| member.disk.log.shared_length(&past.log) >= past.committed)
         };
         self.leaders().all(has_database)
-            && (self.record.lost_data || self.leaderships.iter().all(has_copy))
+            && (self.record.had_disk_fault || self.leaderships.iter().all(has_copy))
     }
 
     /// Returns the pairs of leaderships of one history, in the order of their terms.
@@ -193,6 +193,6 @@ impl State {
         for voter in self.conf(leader).voters.minus(candidacy.votes).iter() {
             writes |= self.acknowledged_writes_of(voter);
         }
-        ((is_forced || self.record.lost_data).then_some(id), writes)
+        ((is_forced || self.record.had_disk_fault).then_some(id), writes)
     }
 }

@@ -6,11 +6,26 @@
 //! traces on the real code, which shows whether the two agree. `docs/concepts/testing.md` has the
 //! results.
 //!
+//! # What jraft adds to Raft
+//!
+//! - An *incarnation* identifies the data of a member, and changes when the member loses any. A
+//!   configuration records one for each voter, and only the votes and acknowledgements of that
+//!   incarnation count.
+//! - A *readmission* is the configuration change that records another incarnation. It needs a
+//!   majority of the other voters.
+//! - A *forced configuration* is one that an operator sets without a quorum. Like a bootstrap, it
+//!   begins a new *history*, whose first leader needs the votes of all voters.
+//! - A *history ID* identifies a history. A member rejects the requests of another one, unless that
+//!   continues its own log.
+//!
+//! `docs/concepts/data-loss.md` explains these for users.
+//!
 //! # Reading order
 //!
-//! 1. `log.rs`, `member.rs` and `state.rs` define the state.
-//! 2. `actions` has one function per step, which names the handler that it models.
-//! 3. `guarantees.rs` says what must hold in every state, and the exceptions.
+//! 1. `actions` has one function per step, which names the handler of `jraft-consensus` that it
+//!    models. Start with `election.rs` and `replication.rs`, which follow figure 2 of the paper.
+//! 2. `guarantees.rs` says what must hold in every state, and the exceptions.
+//! 3. `state.rs`, `member.rs` and `log.rs` define the state, and the rules for history IDs.
 //! 4. `search.rs` runs the search, and `tests.rs` lists the bounds that are checked.
 //!
 //! # What the model leaves out

@@ -87,7 +87,8 @@ impl Member {
         self.disk.log.is_empty() || self.forced_voters().is_some()
     }
 
-    /// Returns the history to which the member belongs. Models `history_id`.
+    /// Returns the history to which the member belongs: the one in its log, unless it has stored a
+    /// later one. A fork that ended without an ID was led by SOFAJRaft. Models `history_id`.
     pub fn history(&self) -> HistoryId {
         let logged = self.disk.log.last_conf().history;
         let stored = self.disk.history;
@@ -108,6 +109,10 @@ impl Member {
 
     /// Returns whether the member processes a request of the history `sender`. Models
     /// `check_sender_history`.
+    ///
+    /// A term and an index identify an entry only within one history. The member therefore follows
+    /// a child of its own history only if it has no entry after the fork. While it catches up or
+    /// imports a snapshot, its log may not show its history yet, and that of its leader applies.
     pub(crate) fn accepts(&self, sender: HistoryId) -> bool {
         if self.leader_history == Some(sender.current) {
             return true;

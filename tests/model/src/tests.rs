@@ -111,6 +111,20 @@ mod large {
 
     #[test]
     #[ignore = "takes minutes"]
+    fn majority_of_directories_returns() {
+        let without_writes = Bounds::new(voters(3), 2, 3);
+        assert_holds(without_writes.allow(2, LoseDirectory).allow(2, ReturnDirectory));
+    }
+
+    #[test]
+    #[ignore = "takes minutes"]
+    fn lost_directories_and_commits_on_followers() {
+        let returning = bounds(voters(3), 2, 4).allow(1, LoseDirectory).allow(1, ReturnDirectory);
+        assert_holds(returning.allow_any(&[LearnCommit]));
+    }
+
+    #[test]
+    #[ignore = "takes minutes"]
     fn corruption() {
         let detected = bounds(voters(3), 2, 3).allow(1, LoseEntries).allow(1, RenewIncarnation);
         assert_holds(detected.allow_any(&[LearnCommit]));

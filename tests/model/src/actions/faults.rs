@@ -83,7 +83,7 @@ impl State {
 
     fn started_after_loss(&self, member: Address, disk: Directory) -> Self {
         let mut next = self.started_with(member, disk);
-        next.record.lost_data = true;
+        next.record.had_disk_fault = true;
         next
     }
 }
