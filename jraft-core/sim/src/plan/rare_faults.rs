@@ -8,7 +8,6 @@
 use super::DATA_DIR_PARTS;
 use super::bolt_clients::add_bolt_clients;
 use super::corruption::{add_file_corruptions, prevents_corruption};
-use super::old_directories::add_old_directories;
 use super::on_disk::enable_on_disk;
 use super::snapshots::add_snapshots;
 use super::steps::{add_steps, random_data_loss_time, random_fault_time};
@@ -44,7 +43,6 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     enable_on_disk(plan);
     super::member_faults::add_member_faults(plan);
     add_bolt_clients(plan);
-    add_old_directories(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease

@@ -47,6 +47,7 @@ pub(super) fn generate_plan_for_groups(seed: u64, groups: usize) -> Plan {
     }
     plan.events = faults.generate_events(&mut rng, fault_phase_ms * 1000);
     super::rare_faults::add_rare_faults(&mut plan);
+    super::old_directories::add_old_directories(&mut plan);
     plan
 }
 
