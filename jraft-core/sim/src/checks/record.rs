@@ -126,9 +126,8 @@ pub struct DurabilityTracker {
     archived_logs: Vec<ArchivedLog>,
     /// Whether a fault may have destroyed data since the member last changed its incarnation.
     may_have_unreported_loss: bool,
-    /// Whether a read has failed since the snapshots were last opened, so that recovery may find an
-    /// older one or none.
-    has_read_failed: bool,
+    /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
+    snapshot_may_be_corrupt: bool,
     /// Whether a file is corrupt, so that the next start may not recover all durable data.
     may_lose_data: bool,
     /// Whether the last start recovered less than the node had written.
@@ -153,7 +152,7 @@ impl DurabilityTracker {
             meta_history: Vec::new(),
             archived_logs: Vec::new(),
             may_have_unreported_loss: false,
-            has_read_failed: false,
+            snapshot_may_be_corrupt: false,
             may_lose_data: false,
             lost_writes_on_restart: false,
             has_write_failed: false,
@@ -489,7 +488,8 @@ impl DurabilityTracker {
         if meta.incarnation != 0 && meta.incarnation != self.contents.incarnation() {
             // Otherwise a node could exempt itself from the checks by claiming a data loss. Until
             // it is repaired, each start may detect the same loss again.
-            let awaits_repair = self.contents.meta.as_ref().is_some_and(|old| old.lost_data);
+            let awaits_repair = !self.archived_logs.is_empty()
+                && self.contents.meta.as_ref().is_some_and(|old| old.lost_data);
             let has_fault =
                 std::mem::take(&mut self.may_have_unreported_loss) || self.may_lose_data;
             if !has_fault && !awaits_repair {
@@ -537,9 +537,9 @@ impl DurabilityTracker {
         }
     }
 
-    /// Records that a read has failed. The storage treats an unreadable snapshot as corrupt.
-    pub const fn on_read_failed(&mut self) {
-        self.has_read_failed = true;
+    /// Records a corruption or a failed read, so recovery may find an older snapshot once.
+    pub const fn mark_corrupt(&mut self) {
+        self.snapshot_may_be_corrupt = true;
     }
 
     /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
@@ -549,9 +549,10 @@ impl DurabilityTracker {
     pub fn on_snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.contents.snapshots_pending.iter().any(|(last, _)| *last == recovered);
-        let is_corrupt = std::mem::take(&mut self.has_read_failed) || self.may_lose_data;
-        let is_older_after_corruption =
-            is_corrupt && recovered.index < self.contents.snapshot.index;
+        let is_older_after_corruption = recovered.index < self.contents.snapshot.index
+            && std::mem::take(&mut self.snapshot_may_be_corrupt);
+        // A fault that had no effect must not excuse the loss of a later snapshot.
+        self.snapshot_may_be_corrupt &= self.may_lose_data;
         if recovered != self.contents.snapshot && !is_pending && !is_older_after_corruption {
             let violation = format!(
                 "crash_recovery: recovered a snapshot up to {recovered}, but one up to {} was \

@@ -149,6 +149,9 @@ impl World {
     fn mark_corrupt(&self, node: usize, kind: &'static str) {
         self.observe(&Observation::Corrupted { node });
         self.set_corrupt(node, true);
+        for member in self.members(node) {
+            member.durability.lock().mark_corrupt();
+        }
         *self.last_corrupted.lock() = Some(node);
         self.fault_counts.lock().increment(kind);
     }

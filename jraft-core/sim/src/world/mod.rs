@@ -318,8 +318,9 @@ impl World {
                 if !armed_faults.lock().on_read() {
                     return None;
                 }
+                // The recovery check treats an unreadable sector like disk corruption.
                 for tracker in &trackers {
-                    tracker.lock().on_read_failed();
+                    tracker.lock().mark_corrupt();
                 }
                 Some(ErrorKind::Other)
             })));

@@ -156,7 +156,7 @@ fn failed_read_excuses_lost_snapshot_only_at_next_start() {
         let (mut tracker, _) = tracker_and_disk();
         tracker.on_snapshot_sealed(last);
         tracker.on_snapshot_published(last, 1);
-        tracker.on_read_failed();
+        tracker.mark_corrupt();
         if has_started_since {
             tracker.on_snapshot_opened(last, 2);
         }
