@@ -15,8 +15,8 @@ use jraft_core::snapshot::SaveSnapshot;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{
-    ApplyError, Entries, Error, GroupId, Node, Position, RaftGroupBuilder, RaftGroupService,
-    Runtime, StartError, StateMachine,
+    ApplyError, Entries, Error, GroupId, Node, RaftGroupBuilder, RaftGroupService, Runtime,
+    StartError, StateMachine,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -69,17 +69,10 @@ fn start_waits_until_dropped_service_has_stopped() {
     });
 }
 
-/// Blocks forever in the call of this name.
-struct Stalled(&'static str);
+/// Blocks forever while it writes a snapshot.
+struct StalledSave;
 
-impl StateMachine for Stalled {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        if self.0 == "open" {
-            block(pending::<()>());
-        }
-        Ok(None)
-    }
-
+impl StateMachine for StalledSave {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.for_each(drop);
         Ok(())
@@ -91,24 +84,10 @@ impl StateMachine for Stalled {
 }
 
 #[test]
-fn cancelled_start_excludes_second_instance_while_it_runs() {
-    in_virtual_time(async {
-        let runtime = blocking_runtime();
-        let mut start = Box::pin(builder(&runtime).start(Stalled("open")));
-        assert!(poll_once(start.as_mut()).is_pending());
-        drop(start);
-        let error = builder(&runtime).start(Sum::default()).await.unwrap_err();
-        assert!(error.to_string().contains("has not stopped"), "{error}");
-        let error = runtime.shutdown().await.unwrap_err();
-        assert!(error.message().contains("is being started"), "{error}");
-    });
-}
-
-#[test]
 fn stalled_snapshot_does_not_block_shutdown() {
     in_virtual_time(async {
         let builder = builder(&blocking_runtime());
-        let service = builder.start(Stalled("save")).await.unwrap();
+        let service = builder.start(StalledSave).await.unwrap();
         service.node().watch().until(|status| status.applied.0 > 0).await.unwrap();
         assert!(poll_once(Box::pin(service.node().snapshot()).as_mut()).is_pending());
         sleep_ms(100).await;

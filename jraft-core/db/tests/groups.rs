@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, thread};
 
+use jraft_core::backup::{BackupError, Target};
 use jraft_core::client::Client;
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
@@ -92,6 +93,13 @@ pub(crate) fn start<A: StoredApp>(builder: RaftGroupBuilder) -> Service<A> {
     Service(Some(block_on(builder.start_stored()).unwrap()))
 }
 
+/// Downloads a backup of the group "g" from its leader at `address` into `dir`.
+pub(crate) fn back_up(runtime: &Runtime, address: &str, dir: &Path) -> Result<(), BackupError> {
+    let target = block_on(Target::create(runtime, dir))?;
+    block_on(target.download_group(&"g".parse().unwrap(), &address.parse().unwrap()))?;
+    block_on(target.complete())
+}
+
 fn set<F: Fixture>(service: &Service<Text<F>>, text: &str) -> Result<u64, Error> {
     block_on(service.handle().propose(text.to_owned()))
 }
@@ -168,11 +176,12 @@ fn destroy_deletes_database<F: Fixture>() {
 
 fn backup_restores_rows<F: Fixture>() {
     let (old, new) = (tempdir().unwrap(), tempdir().unwrap());
-    let service = start::<Text<F>>(single(&old));
+    let runtime = runtime(&Network::new(), /* is_low_on_space */ false);
+    let service = start::<Text<F>>(single(old.path().join("data")).runtime(&runtime));
     set(&service, "saved").unwrap();
-    let index = block_on(service.node().snapshot()).unwrap().index;
+    let backup = old.path().join("backup");
+    back_up(&runtime, "a:1", &backup).unwrap();
     set(&service, "later").unwrap();
-    let backup = old.path().join(format!("snapshot/1-g/snapshot_{index}"));
     assert_eq!(get(&start::<Text<F>>(single(&new).recover_from(backup))).unwrap(), "saved");
 }
 
@@ -206,7 +215,6 @@ fn commands_need_quorum_with_space_unless_they_free_space() {
         set(member, "").unwrap();
         assert_eq!(get(member).unwrap(), "");
     }
-    assert_contains(block_on(a.node().snapshot()).unwrap_err(), "no room for a copy");
     assert!(a.node().metrics().log.is_low_on_space && !c.node().metrics().log.is_low_on_space);
 
     b.stop();
@@ -280,12 +288,13 @@ fn exports_disk_space_as_metrics() {
 #[test]
 fn corruption_that_export_finds_stops_node() {
     let dir = tempdir().unwrap();
-    let service = start::<Text<OnSqlite>>(single(&dir));
+    let runtime = runtime(&Network::new(), /* is_low_on_space */ false);
+    let service = start::<Text<OnSqlite>>(single(&dir).runtime(&runtime));
     // This exceeds SQLite's log, so it reaches the database file.
     set(&service, &"x".repeat(3 << 20)).and_then(|_| set(&service, &"y".repeat(3 << 20))).unwrap();
     let file =
         fs::File::options().write(true).open(dir.path().join("database/groups/g/state.sqlite"));
     file.unwrap().write_all_at(&vec![0xff; 1 << 20], 1 << 20).unwrap();
-    assert_contains(block_on(service.node().snapshot()).unwrap_err(), "malformed");
+    assert_contains(back_up(&runtime, "a:1", tempdir().unwrap().path()).unwrap_err(), "malformed");
     wait_until(|| service.node().status().error.is_some());
 }

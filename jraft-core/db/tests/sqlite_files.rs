@@ -5,19 +5,20 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use jraft_core::memory::Network;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::store::{Backup, Location};
 use jraft_core::{App, ApplyContext, ApplyError, RaftError, RaftGroupBuilder, RaftGroupService};
-use jraft_core::{Node, Runtime, StoredApp, block_on};
+use jraft_core::{Runtime, StoredApp, Term, block_on};
 use jraft_db::sqlite::rusqlite::functions::FunctionFlags;
 use jraft_db::sqlite::rusqlite::types::Value;
 use jraft_db::sqlite::rusqlite::{self, Connection};
 use jraft_db::sqlite::{FileOptions, Sqlite, Transaction, backup_to_file, file_to_backup};
-use tempfile::{TempDir, tempdir};
+use tempfile::{TempDir, tempdir, tempdir_in};
 
-use crate::groups::{Service, single, start};
+use crate::groups::{Service, back_up, single, start};
 use crate::notes::{Cluster, ORIGINAL};
 use crate::support::{assert_contains, wait_until};
 
@@ -104,9 +105,31 @@ impl<A: StoredApp<Command = Script, Reply = ()>> Group<A> {
 
     /// Returns a backup of the database of `member`, with all acknowledged writes.
     pub(crate) fn backup(&self, member: usize) -> PathBuf {
-        // Without a new entry, the member could return a snapshot that it has received.
-        self.catch_up(member);
-        save_backup(self.members[member].node())
+        let runtime = runtime(&self.network);
+        // Only the leader exports its database.
+        loop {
+            let term = self.make_leader(member);
+            let dir = tempdir_in(&self.dir).unwrap().keep();
+            back_up(&runtime, MEMBERS[member], &dir).unwrap();
+            if self.members[member].node().status().term == term {
+                return dir;
+            }
+        }
+    }
+
+    /// Transfers the leadership to `member`, and returns its term.
+    fn make_leader(&self, member: usize) -> Term {
+        let target = self.members[member].node();
+        let mut status = target.status();
+        wait_until(|| {
+            if let Some(leader) = self.members.iter().find(|it| it.node().is_leader()) {
+                let to = Some(target.id().clone());
+                drop(block_on(leader.node().transfer_leadership(to, Duration::from_secs(5))));
+            }
+            status = target.status();
+            status.is_leader()
+        });
+        status.term
     }
 }
 
@@ -115,11 +138,6 @@ fn runtime(network: &Network) -> Runtime {
     options.wal_segment_bytes = 1 << 20;
     options.min_free_disk_bytes = 0;
     Runtime::builder().in_memory(network).options(options).build().unwrap()
-}
-
-fn save_backup(node: &Node) -> PathBuf {
-    wait_until(|| block_on(node.snapshot()).is_ok());
-    block_on(node.backup()).unwrap().dir().unwrap().to_owned()
 }
 
 pub(crate) fn query(db: &Connection, sql: &str) -> Vec<Vec<Value>> {
@@ -371,17 +389,24 @@ impl StoredApp for OnRows {
 #[test]
 fn rejects_backup_of_rows_or_app() {
     let paths = Paths::new();
-    let builder = |name: &str| {
-        let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-        builder.runtime(&runtime(&Network::new())).data_dir(paths.dir.path().join(name))
+    let network = Network::new();
+    let builder = |address: &str| {
+        let builder = RaftGroupService::builder("g", address).initial_conf(address);
+        builder.runtime(&runtime(&network)).data_dir(paths.dir.path().join(address))
     };
-    let app = block_on(builder("app").start_app(InMemory(0))).unwrap();
+    let backups = tempdir().unwrap();
+    let error_with_backup_of = |address: &str| {
+        let backup = backups.path().join(address);
+        back_up(&runtime(&network), address, &backup).unwrap();
+        paths.file_error(&backup)
+    };
+    let app = block_on(builder("app:1").start_app(InMemory(0))).unwrap();
     wait_until(|| block_on(app.handle().propose(())).is_ok());
-    assert_contains(paths.file_error(&save_backup(app.node())), "it is of an `App`");
+    assert_contains(error_with_backup_of("app:1"), "it is of an `App`");
 
-    let rows = start::<OnRows>(builder("rows"));
+    let rows = start::<OnRows>(builder("rows:1"));
     wait_until(|| block_on(rows.handle().propose(())).is_ok());
-    assert_contains(paths.file_error(&save_backup(rows.node())), "jraft rows");
+    assert_contains(error_with_backup_of("rows:1"), "jraft rows");
 }
 
 /// An application that has had two migrations before it was replicated.

@@ -1,8 +1,7 @@
-//! When entries reach the database, and what a failed transaction undoes.
+//! When entries reach the database, and what a failed replay leaves.
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use jraft_core::{Error, GroupTime, Rejection};
 
 use super::*;
@@ -53,67 +52,6 @@ fn failed_replay_halts_at_its_entry_and_keeps_those_before() {
     });
 }
 
-/// Starts a single voter without forwarding, whose entries therefore go to `on_apply`.
-async fn start_alone(disk: &Disk, database: &Database) -> RaftGroupService {
-    let builder = RaftGroupService::builder("sum", PEERS[A]).initial_conf(PEERS[A]);
-    let builder = disk.attach(builder.runtime(&runtime()).in_memory());
-    let service = builder.start(database.machine()).await.unwrap();
-    wait_until(|| service.node().report().is_ready()).await;
-    service
-}
-
-#[test]
-fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
-    in_virtual_time(async {
-        let (disk, database): (Disk, Database) = Default::default();
-        let service = start_alone(&disk, &database).await;
-        let first = service.node().status().last_log.index.next();
-        let proposal = service.node().propose::<Bytes>(encode_number(1));
-        let failing = service.node().propose::<Bytes>(encode_number(FAIL));
-        for result in [proposal.await, failing.await] {
-            assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
-        }
-        wait_until(|| service.node().status().halted.is_some()).await;
-        let halted = service.node().status().halted.unwrap();
-        assert_eq!(halted.index, first);
-        assert!(halted.reason.message().contains(&format!("up to {}", first.next())), "{halted:?}");
-        drop(service.shutdown().await);
-
-        database.lock().accepts_all_commands = true;
-        let service = start_alone(&disk, &database).await;
-        assert_eq!(service.node().read(move || database.rows().sum).await.unwrap(), 1 + FAIL);
-    });
-}
-
-/// Proposes one command, and returns why that has halted the state machine.
-async fn halt_reason(database: &Database) -> String {
-    let service = start_alone(&Disk::default(), database).await;
-    drop(service.node().propose::<Bytes>(encode_number(1)).await);
-    wait_until(|| service.node().status().halted.is_some()).await;
-    service.node().status().halted.unwrap().reason.to_string()
-}
-
-#[test]
-fn batch_without_position_halts() {
-    in_virtual_time(async {
-        let database = Database::default();
-        database.lock().ignores_positions = true;
-        let reason = halt_reason(&database).await;
-        assert!(reason.contains("did not call `entries.position()`"), "{reason}");
-    });
-}
-
-#[test]
-fn position_without_on_open_halts() {
-    in_virtual_time(async {
-        let database = Database::default();
-        database.lock().lacks_on_open = true;
-        let reason = halt_reason(&database).await;
-        assert!(reason.contains("`on_open` returned `None`"), "{reason}");
-    });
-}
-
-/// Uses `start`, which also covers a group without forwarding.
 #[test]
 fn leader_with_stalled_log_applies_nothing_and_steps_down() {
     in_virtual_time(async {
@@ -122,14 +60,14 @@ fn leader_with_stalled_log_applies_nothing_and_steps_down() {
         let start = async |i: usize| {
             let builder = RaftGroupService::builder("sum", PEERS[i]).initial_conf(PEERS.join(","));
             let builder = disks[i].attach(builder.runtime(&runtime).in_memory());
-            builder.start(databases[i].machine()).await.unwrap()
+            builder.start_raw(databases[i].machine()).await.unwrap()
         };
         let mut services = vec![start(A).await, start(B).await, start(C).await];
         wait_until(|| services.iter().all(|service| service.node().report().is_ready())).await;
         let leader = services.iter().position(|service| service.node().is_leader()).unwrap();
         let node = services[leader].node().clone();
         *disks[leader].faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
-        let _proposal = node.propose::<Bytes>(encode_number(1));
+        let _proposal = services[leader].handle().propose(encode_number(1));
         sleep_ms(2500).await;
         assert!(!node.is_leader());
         assert_eq!(ALL.map(|i| databases[i].rows().sum), ALL.map(|i| i64::from(i != leader)));
@@ -140,7 +78,7 @@ fn leader_with_stalled_log_applies_nothing_and_steps_down() {
         let service = start(leader).await;
         wait_until(|| service.node().report().is_ready()).await;
         let database = databases[leader].clone();
-        assert_eq!(service.node().read(move || database.rows().sum).await.unwrap(), 1);
+        assert_eq!(service.handle().read(move || database.rows().sum).await.unwrap(), 1);
     });
 }
 

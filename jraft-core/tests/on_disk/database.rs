@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use jraft_core::sim::{
     EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RoundEvaluator,
 };
@@ -14,62 +14,69 @@ use tokio::sync::oneshot;
 use crate::support::{FAIL, block, encode_number};
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Rows {
-    pub(super) position: Position,
-    pub(super) sum: i64,
+pub(crate) struct Rows {
+    pub(crate) position: Position,
+    pub(crate) sum: i64,
     /// The number of wake-ups.
-    pub(super) ticks: i64,
+    pub(crate) ticks: i64,
 }
 
 /// The contents of a database, what has been done to it, and the faults to inject.
 #[derive(Default)]
-pub(super) struct Contents {
+pub(crate) struct Contents {
     rows: Rows,
     /// What survives a power loss.
-    pub(super) synced: Rows,
-    pub(super) saves: usize,
-    pub(super) loads: usize,
-    pub(super) wake_at: Option<GroupTime>,
-    pub(super) fails_to_sync: bool,
-    pub(super) fails_to_save: bool,
-    pub(super) fails_to_load: bool,
-    pub(super) accepts_all_commands: bool,
-    pub(super) ignores_positions: bool,
-    pub(super) lacks_on_open: bool,
+    pub(crate) synced: Rows,
+    pub(crate) saves: usize,
+    pub(crate) loads: usize,
+    pub(crate) wake_at: Option<GroupTime>,
+    pub(crate) fails_to_sync: bool,
+    pub(crate) fails_to_save: bool,
+    pub(crate) fails_to_load: bool,
+    pub(crate) accepts_all_commands: bool,
+    pub(crate) ignores_positions: bool,
+    pub(crate) lacks_on_open: bool,
     /// The name of the call that blocks next, and the channel whose closing ends that call.
-    pub(super) stall: Option<(&'static str, oneshot::Receiver<()>)>,
+    pub(crate) stall: Option<(&'static str, oneshot::Receiver<()>)>,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Database(Arc<Mutex<Contents>>);
+pub(crate) struct Database(Arc<Mutex<Contents>>);
 
 impl Database {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Contents> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Contents> {
         self.0.lock().unwrap()
     }
 
-    pub(super) fn rows(&self) -> Rows {
+    pub(crate) fn rows(&self) -> Rows {
         self.lock().rows.clone()
     }
 
-    pub(super) fn set_rows(&self, rows: Rows) {
+    pub(crate) fn set_rows(&self, rows: Rows) {
         self.lock().rows = rows;
     }
 
     /// Makes the state machine behave as one whose state is in memory.
-    pub(super) fn set_in_memory(&self, is_in_memory: bool) {
+    pub(crate) fn set_in_memory(&self, is_in_memory: bool) {
         let mut contents = self.lock();
         (contents.lacks_on_open, contents.ignores_positions) = (is_in_memory, is_in_memory);
     }
 
-    pub(super) fn block_if_stalled(&self, call: &str) {
+    /// Blocks the next `call`, until the result is dropped.
+    pub(crate) fn stall(&self, call: &'static str) -> oneshot::Sender<()> {
+        let (stall, end) = oneshot::channel();
+        self.lock().stall = Some((call, end));
+        stall
+    }
+
+    pub(crate) fn block_if_stalled(&self, call: &str) {
         let stall = self.lock().stall.take_if(|(name, _)| *name == call);
         if let Some((_, end)) = stall {
             block(end).unwrap_err();
         }
     }
 
-    pub(super) fn machine(&self) -> Machine {
+    pub(crate) fn machine(&self) -> Machine {
         Machine { database: self.clone() }
     }
 }
@@ -77,7 +84,7 @@ impl Database {
 /// Sums the proposed numbers, and fails to store [`FAIL`].
 ///
 /// In a forwarding group, the writes of an entry are the number to add, or [`TICK`].
-pub(super) struct Machine {
+pub(crate) struct Machine {
     database: Database,
 }
 
@@ -85,13 +92,18 @@ const TICK: &[u8] = b"tick";
 
 impl Machine {
     fn add(&self, rows: &mut Rows, amount: &[u8]) -> Result<(), ApplyError> {
-        let amount = i64::from_be_bytes(amount.try_into()?);
+        let amount = decode_amount(amount)?;
         if amount == FAIL && !self.database.lock().accepts_all_commands {
             return Err(ApplyError::new("injected failure"));
         }
         rows.sum += amount;
         Ok(())
     }
+}
+
+/// Decodes a command, which may be followed by padding.
+fn decode_amount(mut command: &[u8]) -> io::Result<i64> {
+    Ok(command.try_get_i64()?)
 }
 
 impl Drop for Machine {
@@ -102,6 +114,7 @@ impl Drop for Machine {
 
 impl StateMachine for Machine {
     fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        self.database.block_if_stalled("open");
         let contents = self.database.lock();
         Ok(Some(contents.rows.position).filter(|_| !contents.lacks_on_open))
     }
@@ -221,12 +234,12 @@ struct Round {
 
 impl RoundEvaluator for Round {
     fn repeat(&mut self, _: &ApplyContext, writes: &Bytes) -> io::Result<()> {
-        self.sum += i64::from_be_bytes(writes[..].try_into().map_err(io::Error::other)?);
+        self.sum += decode_amount(writes)?;
         Ok(())
     }
 
     fn command(&mut self, _: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
-        self.sum += i64::from_be_bytes(command.try_into().map_err(io::Error::other)?);
+        self.sum += decode_amount(command)?;
         let reply = encode_number(self.sum).into();
         Ok(Evaluation { writes: command.to_vec(), reply, ends_round: false })
     }

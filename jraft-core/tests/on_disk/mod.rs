@@ -1,8 +1,8 @@
-//! State machines that keep their state in a database. The simulator covers crashes at each step.
+//! Groups that keep their state in a database. The simulator covers crashes at each step.
 #![cfg(all(feature = "wal", feature = "bolt"))]
 
 mod applying;
-mod database;
+pub(crate) mod database;
 mod second_faults;
 mod snapshots;
 mod stalled_saves;
@@ -11,11 +11,11 @@ mod startup;
 mod transfers;
 
 use std::fs;
-use std::ops::Deref;
 use std::path::PathBuf;
 
+use jraft_core::backup::Target;
 use jraft_core::sim::RawHandle;
-use jraft_core::{Node, RaftGroupBuilder, RaftGroupService, RequestId};
+use jraft_core::{RaftGroupBuilder, RaftGroupService, RequestId};
 
 use self::database::{Database, Rows};
 use crate::support::cluster::{ALL, Machine, Started};
@@ -39,72 +39,12 @@ impl Machine for Database {
     }
 }
 
-/// Like [`Cluster`], but with a plain `StateMachine`, whose snapshots are files and not a stream.
-type FileCluster = crate::support::Cluster<WithFiles>;
-
-#[derive(Default)]
-struct WithFiles(Database);
-
-impl Deref for WithFiles {
-    type Target = Database;
-
-    fn deref(&self) -> &Database {
-        &self.0
-    }
-}
-
-impl Machine for WithFiles {
-    type Handle = Node;
-
-    async fn start(&mut self, builder: RaftGroupBuilder) -> Started<Node> {
-        builder.start(self.machine()).await
-    }
-}
-
-/// What differs between a [`Cluster`] and a [`FileCluster`].
-trait OnDisk: Machine {
-    fn database(&self) -> &Database;
-    async fn add_one(handle: &Self::Handle);
-    async fn read(handle: &Self::Handle, database: Database) -> Rows;
-}
-
-impl OnDisk for Database {
-    fn database(&self) -> &Database {
-        self
-    }
-
-    async fn read(handle: &RawHandle, database: Database) -> Rows {
-        handle.read(move || database.rows()).await.unwrap()
-    }
-
-    async fn add_one(handle: &RawHandle) {
-        handle.propose(encode_number(1)).await.unwrap();
-    }
-}
-
-impl OnDisk for WithFiles {
-    fn database(&self) -> &Database {
-        self
-    }
-
-    async fn read(node: &Node, database: Database) -> Rows {
-        node.read(move || database.rows()).await.unwrap()
-    }
-
-    async fn add_one(leader: &Node) {
-        leader.propose::<bytes::Bytes>(encode_number(1)).await.unwrap();
-    }
-}
-
 impl Cluster {
     async fn add_once(&self, i: usize, id: RequestId) -> Result<i64, jraft_core::Error> {
         let reply = self.handle(i).propose_once(id, encode_number(1)).await?;
         Ok(i64::from_be_bytes(reply[..].try_into().unwrap()))
     }
-}
 
-#[allow(private_bounds, reason = "the methods are private too")]
-impl<M: OnDisk> crate::support::Cluster<M> {
     /// Starts all members of the group "sum", with A as the leader, and counts to `count`.
     async fn with_count(count: i64) -> Self {
         let mut cluster = Self::stopped("sum");
@@ -130,9 +70,9 @@ impl<M: OnDisk> crate::support::Cluster<M> {
 
     /// Asserts that member `i` fails to start and leaves its database unchanged. Returns the error.
     async fn refused_start(&mut self, i: usize) -> String {
-        let rows = self.machine(i).database().rows();
+        let rows = self.machine(i).rows();
         let error = self.try_start(i, self.builder(i)).await.unwrap_err();
-        assert_eq!(self.machine(i).database().rows(), rows);
+        assert_eq!(self.machine(i).rows(), rows);
         error
     }
 
@@ -140,13 +80,13 @@ impl<M: OnDisk> crate::support::Cluster<M> {
     async fn kill(&mut self, members: &[usize]) {
         let image = tempfile::tempdir().unwrap();
         let image_of = |i: usize| image.path().join(i.to_string());
-        let rows = ALL.map(|i| self.machine(i).database().rows());
+        let rows = ALL.map(|i| self.machine(i).rows());
         members.iter().for_each(|&i| copy_dir(&self.dir(i), &image_of(i)));
         self.stop(members).await;
         for &i in members {
             fs::remove_dir_all(self.dir(i)).unwrap();
             copy_dir(&image_of(i), &self.dir(i));
-            self.machine(i).database().set_rows(rows[i].clone());
+            self.machine(i).set_rows(rows[i].clone());
         }
     }
 
@@ -161,14 +101,14 @@ impl<M: OnDisk> crate::support::Cluster<M> {
     /// Adds 1 to the sum `count` times, and lets all running members apply that.
     async fn add(&self, i: usize, count: i64) {
         for _ in 0..count {
-            M::add_one(self.handle(i)).await;
+            self.handle(i).propose(encode_number(1)).await.unwrap();
         }
         sleep_ms(200).await;
     }
 
     async fn read(&self, i: usize) -> Rows {
-        let database = self.machine(i).database().clone();
-        M::read(self.handle(i), database).await
+        let database = self.machine(i).clone();
+        self.handle(i).read(move || database.rows()).await.unwrap()
     }
 
     /// Asserts that each member becomes a healthy voter, and holds the sum `expected`.
@@ -176,6 +116,20 @@ impl<M: OnDisk> crate::support::Cluster<M> {
         for i in ALL {
             wait_until(|| self.node(i).report().is_ready()).await;
             assert_eq!(self.read(i).await.sum, expected, "{}", PEERS[i]);
+        }
+    }
+
+    /// Downloads a backup from the leader into the directory `name`, and returns its path.
+    fn back_up(&self, name: &str) -> impl Future<Output = PathBuf> + Send + use<> {
+        let runtime = self.runtime_of(A);
+        let dir = self.root().join(name);
+        let group = self.group.parse().unwrap();
+        let members = self.conf.parse().unwrap();
+        async move {
+            let target = Target::create(&runtime, &dir).await.unwrap();
+            target.download_group(&group, &members).await.unwrap();
+            target.complete().await.unwrap();
+            dir
         }
     }
 

@@ -1,7 +1,6 @@
 //! Lost and swapped databases, combined with a recovery of the group or a halt.
 
 use jraft_core::members::ConfigurationChange;
-use tokio::sync::oneshot;
 
 use super::startup::corrupt_checkpoint;
 use super::*;
@@ -13,21 +12,13 @@ impl Cluster {
         fs::remove_dir_all(self.dir(i)).unwrap();
         self.machine(i).set_rows(Rows::default());
     }
-
-    /// Saves a snapshot on member `i`, and returns the directory of a copy.
-    async fn back_up(&self, i: usize) -> PathBuf {
-        let index = self.node(i).snapshot().await.unwrap().index;
-        let backup = self.root().join(format!("backup_{index}"));
-        copy_dir(&self.saved(i, "snapshot_")[0], &backup);
-        backup
-    }
 }
 
 #[test]
 fn database_from_before_restore_is_replaced_only_if_backup_covers_it() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(2).await;
-        let (backup, covered_rows) = (cluster.back_up(B).await, cluster.machine(B).rows());
+        let (backup, covered_rows) = (cluster.back_up("backup").await, cluster.machine(B).rows());
         cluster.add(A, 5).await;
         cluster.stop(&ALL).await;
         let later_rows = cluster.machine(B).rows();
@@ -52,10 +43,10 @@ fn database_from_before_restore_is_replaced_only_if_backup_covers_it() {
 fn restores_newest_backup_although_other_members_have_older_data() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(2).await;
-        let old_backup = cluster.back_up(B).await;
+        let old_backup = cluster.back_up("old").await;
         cluster.stop(&[C]).await;
         cluster.add(A, 3).await;
-        let new_backup = cluster.back_up(A).await;
+        let new_backup = cluster.back_up("new").await;
         cluster.stop(&[A, B]).await;
         for (i, backup) in [(A, new_backup), (B, old_backup)] {
             cluster.wipe(i);
@@ -119,59 +110,45 @@ fn empty_members_do_not_bootstrap_beside_lost_database() {
     });
 }
 
-/// The save for B's repair does not end. B is needed for the quorum meanwhile, with or without its
-/// database.
-async fn check_entries_are_persisted_during_stalled_repair<M: OnDisk>(pause_ms: u64) {
-    let mut cluster = crate::support::Cluster::<M>::with_count(2).await;
-    cluster.checkpoint().await;
-    cluster.stop(&[A]).await;
-    cluster.try_start(A, cluster.builder(A).runtime(&cluster.blocking_runtime())).await.unwrap();
-    cluster.make_leader(A).await;
-    cluster.stop(&[B]).await;
-    let rows = cluster.machine(B).database().rows();
-    let (stall, end) = oneshot::channel();
-    cluster.machine(A).database().lock().stall = Some(("save", end));
-    cluster.machine(B).database().set_rows(Rows::default());
-    cluster.start(&[B]).await;
-    cluster.add(A, 1).await;
-    wait_until(|| cluster.machine(A).database().lock().stall.is_none()).await;
-    cluster.stop(&[C]).await;
-    sleep_ms(pause_ms).await;
-    cluster.add(A, 3).await;
-
-    cluster.stop(&[B]).await;
-    cluster.machine(B).database().set_rows(rows);
-    cluster.start(&[B, C]).await;
-    cluster.assert_sum(6).await;
-    drop(stall);
-    sleep_ms(5000).await;
-    assert_eq!(cluster.machine(B).database().lock().loads, 0);
-}
-
-#[test]
-fn member_that_waits_for_repair_of_database_keeps_persisting_entries() {
-    in_virtual_time(check_entries_are_persisted_during_stalled_repair::<WithFiles>(0));
-}
-
+/// The export for B's repair does not end. B is needed for the quorum meanwhile, with or without
+/// its database.
 #[test]
 fn member_persists_entries_again_after_its_stream_has_stalled() {
-    in_virtual_time(check_entries_are_persisted_during_stalled_repair::<Database>(45_000));
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        cluster.checkpoint().await;
+        cluster.stop(&[A]).await;
+        let builder = cluster.builder(A).runtime(&cluster.blocking_runtime());
+        cluster.try_start(A, builder).await.unwrap();
+        cluster.make_leader(A).await;
+        cluster.stop(&[B]).await;
+        let rows = cluster.machine(B).rows();
+        let stall = cluster.machine(A).stall("save");
+        cluster.machine(B).set_rows(Rows::default());
+        cluster.start(&[B]).await;
+        cluster.add(A, 1).await;
+        wait_until(|| cluster.machine(A).lock().stall.is_none()).await;
+        cluster.stop(&[C]).await;
+        sleep_ms(45_000).await;
+        cluster.add(A, 3).await;
+
+        cluster.stop(&[B]).await;
+        cluster.machine(B).set_rows(rows);
+        cluster.start(&[B, C]).await;
+        cluster.assert_sum(6).await;
+        drop(stall);
+        sleep_ms(5000).await;
+        assert_eq!(cluster.machine(B).lock().loads, 0);
+    });
 }
 
 /// B and C could commit the change, but neither could then become leader.
 #[test]
 fn only_voter_with_database_is_not_removed() {
     in_virtual_time(async {
-        let mut cluster = FileCluster::with_count(2).await;
+        let mut cluster = Cluster::with_count(2).await;
         cluster.checkpoint().await;
-        cluster.stop(&[A]).await;
-        cluster
-            .try_start(A, cluster.builder(A).runtime(&cluster.blocking_runtime()))
-            .await
-            .unwrap();
-        cluster.make_leader(A).await;
-        let (_stall, end) = oneshot::channel();
-        cluster.machine(A).lock().stall = Some(("save", end));
+        cluster.machine(A).lock().fails_to_save = true;
         for i in [B, C] {
             cluster.stop(&[i]).await;
             cluster.machine(i).set_rows(Rows::default());

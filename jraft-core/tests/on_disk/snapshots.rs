@@ -1,6 +1,5 @@
-//! Checkpoints, full snapshots on demand, and backups.
+//! Checkpoints, streams to peers, and backups.
 
-use bytes::Bytes;
 use jraft_core::members::ConfigurationChange;
 
 use super::*;
@@ -27,9 +26,9 @@ fn log_growth_causes_checkpoints_but_no_snapshots() {
 }
 
 #[test]
-fn idle_leader_saves_snapshot_only_for_responsive_peer_and_then_deletes_it() {
+fn idle_leader_exports_only_for_responsive_peer_and_keeps_no_copy() {
     in_virtual_time(async {
-        let mut cluster = FileCluster::with_count(1).await;
+        let mut cluster = Cluster::with_count(1).await;
         cluster.stop(&[C]).await;
         cluster.add(A, 4).await;
         cluster.stop(&[B, A]).await;
@@ -44,8 +43,6 @@ fn idle_leader_saves_snapshot_only_for_responsive_peer_and_then_deletes_it() {
         cluster.assert_sum(5).await;
         sleep_ms(1000).await;
         assert_eq!(cluster.machine(C).lock().synced.sum, 5);
-        assert_eq!(ALL.map(|i| cluster.saved(i, "snapshot_").len()), [1, 0, 0]);
-        sleep_ms(61_000).await;
         assert_eq!(ALL.map(|i| cluster.saved(i, "").len()), [1; 3]);
         assert_eq!(ALL.map(|i| cluster.saved(i, "checkpoint_").len()), [1; 3]);
         cluster.checkpoint().await;
@@ -55,31 +52,13 @@ fn idle_leader_saves_snapshot_only_for_responsive_peer_and_then_deletes_it() {
 }
 
 #[test]
-fn leader_replaces_corrupt_snapshot() {
-    in_virtual_time(async {
-        let mut cluster = FileCluster::with_count(1).await;
-        cluster.stop(&[C]).await;
-        cluster.add(A, 4).await;
-        sleep_ms(1000).await;
-        cluster.node(A).snapshot().await.unwrap();
-        sleep_ms(1000).await;
-        fs::write(cluster.saved(A, "snapshot_")[0].join("rows"), [9; 16]).unwrap();
-        cluster.start(&[C]).await;
-        cluster.assert_sum(5).await;
-        assert_eq!(cluster.machine(A).lock().saves, 2);
-    });
-}
-
-#[test]
-fn backup_outlives_checkpoints_and_restores_group() {
+fn backup_restores_group_but_checkpoint_does_not() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
-        let last = cluster.node(B).snapshot().await.unwrap();
-        assert_eq!(cluster.node(B).snapshot().await.unwrap(), last);
+        let backup = cluster.back_up("backup").await;
         cluster.add(A, 2).await;
-        sleep_ms(70_000).await;
-        let (backup, checkpoint) = (cluster.dir(7), cluster.dir(8));
-        copy_dir(&cluster.saved(B, "snapshot_")[0], &backup);
+        cluster.checkpoint().await;
+        let checkpoint = cluster.dir(8);
         copy_dir(&cluster.saved(B, "checkpoint_")[0], &checkpoint);
         cluster.stop(&ALL).await;
 
@@ -106,31 +85,26 @@ fn backup_outlives_checkpoints_and_restores_group() {
 }
 
 #[test]
-#[ignore = "takes several seconds"]
-fn backup_outlives_later_snapshots_until_next_backup() {
-    for is_in_memory in [true, false] {
-        in_virtual_time(async {
-            let mut cluster = Cluster::stopped("sum");
-            cluster.options.snapshot_interval_secs = 1;
-            ALL.iter()
-                .map(|&i| cluster.machine(i))
-                .for_each(|database| database.set_in_memory(is_in_memory));
-            cluster.start(&ALL).await;
-            cluster.make_leader(A).await;
-            cluster.add(A, 1).await;
-            cluster.stop(&[C]).await;
-            cluster.node(A).snapshot().await.unwrap();
-            let backup = cluster.saved(A, "snapshot_").remove(0);
-            cluster.add(A, 4).await;
-            sleep_ms(5000).await;
-            cluster.start(&[C]).await;
-            cluster.assert_sum(5).await;
-            sleep_ms(70_000).await;
-            assert!(backup.join("rows").exists(), "in memory: {is_in_memory}");
-            cluster.node(A).snapshot().await.unwrap();
-            wait_until(|| !backup.exists()).await;
-        });
-    }
+fn requested_snapshot_of_state_in_memory_outlives_later_ones_until_next_request() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::stopped("sum");
+        cluster.options.snapshot_interval_secs = 1;
+        ALL.iter().for_each(|&i| cluster.machine(i).set_in_memory(true));
+        cluster.start(&ALL).await;
+        cluster.make_leader(A).await;
+        cluster.add(A, 1).await;
+        cluster.stop(&[C]).await;
+        cluster.node(A).snapshot().await.unwrap();
+        let backup = cluster.saved(A, "snapshot_").remove(0);
+        cluster.add(A, 4).await;
+        sleep_ms(5000).await;
+        cluster.start(&[C]).await;
+        cluster.assert_sum(5).await;
+        sleep_ms(70_000).await;
+        assert!(backup.join("rows").exists());
+        cluster.node(A).snapshot().await.unwrap();
+        wait_until(|| !backup.exists()).await;
+    });
 }
 
 #[test]
@@ -153,22 +127,7 @@ fn failed_sync_stops_node_before_compaction() {
 }
 
 #[test]
-fn load_without_position_halts() {
-    in_virtual_time(async {
-        let mut cluster = Cluster::with_count(5).await;
-        cluster.checkpoint().await;
-        cluster.stop(&[B]).await;
-        cluster.machine(B).set_rows(Rows::default());
-        cluster.machine(B).lock().ignores_positions = true;
-        cluster.start(&[B]).await;
-        wait_until(|| cluster.node(B).status().halted.is_some()).await;
-        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
-        assert!(reason.contains("did not call `snapshot.position()`"), "{reason}");
-    });
-}
-
-#[test]
-fn failing_snapshots_for_peer_do_not_stop_checkpoints() {
+fn failing_exports_for_peer_do_not_stop_checkpoints() {
     in_virtual_time(async {
         let mut cluster = Cluster::stopped("sum");
         cluster.options.snapshot_interval_secs = 1;
@@ -193,28 +152,7 @@ fn failing_snapshots_for_peer_do_not_stop_checkpoints() {
 }
 
 #[test]
-fn start_deletes_backup_only_if_database_is_intact() {
-    in_virtual_time(async {
-        let mut cluster = Cluster::with_count(5).await;
-        // The last entry is then not a command, so the database is behind the snapshot's end.
-        cluster.checkpoint().await;
-        cluster.node(B).snapshot().await.unwrap();
-        cluster.stop(&[B, C, A]).await;
-        let rows = cluster.machine(B).rows();
-        cluster.machine(B).set_rows(Rows::default());
-        for (rows, backups) in [(rows, 1), (Rows::default(), 0)] {
-            cluster.start(&[B]).await;
-            sleep_ms(1000).await;
-            assert_eq!(cluster.saved(B, "snapshot_").len(), backups);
-            cluster.stop(&[B]).await;
-            cluster.machine(B).set_rows(rows);
-        }
-        assert_eq!(cluster.machine(B).lock().loads, 0);
-    });
-}
-
-#[test]
-fn groups_save_snapshots_only_as_their_transfers_start() {
+fn groups_export_only_as_their_transfers_start() {
     in_virtual_time(async {
         let runtime = runtime();
         let start = async |group: usize, i: usize, conf: &str, database: &Database| {
@@ -223,16 +161,16 @@ fn groups_save_snapshots_only_as_their_transfers_start() {
                 options.snapshot_interval_secs = 1;
                 options.raft.log_retention_bytes = 0;
                 // A transfer then takes a few seconds.
-                options.raft.snapshot_bytes_per_sec = 8;
+                options.raft.snapshot_bytes_per_sec = 100;
             });
-            builder.runtime(&runtime).start(database.machine()).await.unwrap()
+            builder.runtime(&runtime).start_raw(database.machine()).await.unwrap()
         };
         let (databases, copies): ([Database; 8], [Database; 8]) = Default::default();
         let mut services = Vec::new();
         for group in 0..8 {
             let leader = start(group, A, PEERS[A], &databases[group]).await;
             leader.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
-            leader.node().propose::<Bytes>(encode_number(1)).await.unwrap();
+            leader.handle().propose(encode_number(1)).await.unwrap();
             services.push((leader, start(group, B, "", &copies[group]).await));
         }
         sleep_ms(3000).await;

@@ -1,7 +1,6 @@
 //! The repair of a wiped member while the leader's `SaveSnapshot` is blocked.
 
 use jraft_core::{Node, Runtime};
-use tokio::sync::oneshot;
 
 use super::*;
 use crate::support::{blocking_runtime, in_virtual_time, make_leader};
@@ -9,7 +8,6 @@ use crate::support::{blocking_runtime, in_virtual_time, make_leader};
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     InMemory,
-    OnDiskWithFiles,
     Streamed,
 }
 
@@ -46,8 +44,7 @@ async fn check_repair_despite_stalled_save(kind: Kind) {
     make_leader(A, |i| &members[i].node).await;
     sleep_ms(2000).await;
 
-    let (stall, end) = oneshot::channel();
-    members[A].database.lock().stall = Some(("save", end));
+    let stall = members[A].database.stall("save");
     members.pop();
     sleep_ms(2000).await;
     let wiped = start(&runtime, kind, C, "").await;
@@ -68,11 +65,6 @@ async fn check_repair_despite_stalled_save(kind: Kind) {
 #[test]
 fn stalled_save_is_named_and_older_snapshot_is_sent() {
     in_virtual_time(check_repair_despite_stalled_save(Kind::InMemory));
-}
-
-#[test]
-fn stalled_save_of_database_is_named_and_next_leader_repairs() {
-    in_virtual_time(check_repair_despite_stalled_save(Kind::OnDiskWithFiles));
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Calls of a state machine that outlast the shutdown of their node.
 
+use std::time::Duration;
+
 use jraft_core::{RaftError, Runtime};
-use tokio::sync::oneshot;
 
 use super::*;
 use crate::support::{in_virtual_time, poll_once};
@@ -24,20 +25,21 @@ async fn check_stalled_call(call: &'static str) {
         cluster.machine(C).set_rows(Rows::default());
     }
     cluster.start_c_on(&runtime).await.unwrap();
-    let (stall, end) = oneshot::channel();
     let database = cluster.machine(C).clone();
-    database.lock().stall = Some((call, end));
+    let stall = database.stall(call);
     cluster.add(A, 4).await;
+    if call == "save" {
+        cluster.make_leader(C).await;
+        // The download is abandoned, but the export that it has started keeps running.
+        let backup = cluster.back_up("backup");
+        assert!(runtime.env().timeout(Duration::from_secs(1), backup).await.is_none());
+    }
     let service = cluster.take(C);
     let handle = service.handle().clone();
-    match call {
-        "save" => drop(poll_once(Box::pin(handle.node().snapshot()).as_mut())),
-        "read" => {
-            let mut read = Box::pin(handle.read_local(move || database.block_if_stalled(call)));
-            assert!(poll_once(read.as_mut()).is_pending());
-            sleep_ms(10).await;
-        }
-        _ => {}
+    if call == "read" {
+        let mut read = Box::pin(handle.read_local(move || database.block_if_stalled(call)));
+        assert!(poll_once(read.as_mut()).is_pending());
+        sleep_ms(10).await;
     }
     sleep_ms(2000).await;
     assert!(service.shutdown().await.unwrap_err().is(RaftError::ETIMEDOUT));
@@ -66,7 +68,7 @@ fn stalled_snapshot_load_excludes_second_writer() {
 }
 
 #[test]
-fn stalled_snapshot_save_excludes_second_writer() {
+fn stalled_export_excludes_second_writer() {
     in_virtual_time(check_stalled_call("save"));
 }
 
@@ -86,9 +88,30 @@ fn stalled_destructor_excludes_second_writer() {
 }
 
 #[test]
-fn snapshot_for_peer_does_not_delay_checkpoints() {
+fn cancelled_start_excludes_second_instance_while_it_runs() {
     in_virtual_time(async {
-        let mut cluster = FileCluster::stopped("sum");
+        let runtime = crate::support::blocking_runtime();
+        let builder = || {
+            let builder = RaftGroupService::builder("sum", PEERS[A]).initial_conf(PEERS[A]);
+            builder.runtime(&runtime).in_memory()
+        };
+        let database = Database::default();
+        // The call never returns.
+        std::mem::forget(database.stall("open"));
+        let mut start = Box::pin(builder().start_raw(database.machine()));
+        assert!(poll_once(start.as_mut()).is_pending());
+        drop(start);
+        let error = builder().start_raw(database.machine()).await.unwrap_err();
+        assert!(error.to_string().contains("has not stopped"), "{error}");
+        let error = runtime.shutdown().await.unwrap_err();
+        assert!(error.message().contains("is being started"), "{error}");
+    });
+}
+
+#[test]
+fn export_for_peer_does_not_delay_checkpoints() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::stopped("sum");
         cluster.options.snapshot_interval_secs = 1;
         cluster.start(&[A, B]).await;
         cluster
@@ -99,12 +122,9 @@ fn snapshot_for_peer_does_not_delay_checkpoints() {
         cluster.stop(&[B]).await;
         cluster.add(C, 1).await;
         sleep_ms(5000).await;
-        let (stall, end) = oneshot::channel();
-        cluster.machine(C).lock().stall = Some(("save", end));
+        let stall = cluster.machine(C).stall("save");
         cluster.start(&[B]).await;
         wait_until(|| cluster.machine(C).lock().stall.is_none()).await;
-        let mut backup = Box::pin(cluster.node(C).snapshot());
-        assert!(poll_once(backup.as_mut()).is_pending());
 
         for _ in 0..2 {
             cluster.add(C, 1).await;
@@ -113,7 +133,6 @@ fn snapshot_for_peer_does_not_delay_checkpoints() {
         }
         drop(stall);
         cluster.assert_sum(3).await;
-        assert!(backup.await.unwrap() < cluster.node(C).status().snapshot);
         assert_eq!((cluster.machine(C).lock().saves, cluster.machine(B).lock().loads), (1, 1));
     });
 }

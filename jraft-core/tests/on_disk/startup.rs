@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use jraft_core::{ApplyError, Entries, Position, StateMachine};
-
 use super::*;
-use crate::support::in_virtual_time;
+use crate::support::{Sum, in_virtual_time};
 
 #[test]
 fn resumes_at_checkpoint_that_ends_after_last_command() {
@@ -261,9 +259,9 @@ fn leader_repairs_member_whose_database_is_ahead_of_its_remaining_data() {
 }
 
 #[test]
-fn loads_snapshot_from_local_files_after_failed_load() {
+fn member_is_repaired_again_after_failed_load() {
     in_virtual_time(async {
-        let mut cluster = FileCluster::with_count(5).await;
+        let mut cluster = Cluster::with_count(5).await;
         cluster.checkpoint().await;
         cluster.stop(&[B]).await;
         cluster.machine(B).set_rows(Rows::default());
@@ -274,34 +272,27 @@ fn loads_snapshot_from_local_files_after_failed_load() {
         assert_eq!(cluster.node(A).report().failure_tolerance, Some(0));
         assert!(cluster.handle(B).read(|| ()).await.is_err());
         cluster.stop(&[B]).await;
-        let error = cluster.refused_start(B).await;
+        cluster.machine(B).lock().fails_to_load = false;
+        cluster.start(&[B]).await;
+        cluster.assert_sum(5).await;
+    });
+}
+
+#[test]
+fn loads_restored_snapshot_from_local_files_after_failed_load() {
+    in_virtual_time(async {
+        let backup_cluster = Cluster::with_count(5).await;
+        let backup = backup_cluster.back_up("backup").await;
+        let mut cluster = Cluster::stopped("sum");
+        cluster.conf = PEERS[B].to_owned();
+        cluster.machine(B).lock().fails_to_load = true;
+        let error =
+            cluster.try_start(B, cluster.builder(B).recover_from(backup)).await.unwrap_err();
         assert!(error.contains("injected load error"), "{error}");
         cluster.machine(B).lock().fails_to_load = false;
         cluster.start(&[B]).await;
         assert_eq!(cluster.machine(B).rows().sum, 5);
-        cluster.assert_sum(5).await;
-        assert_eq!(cluster.machine(A).lock().saves, 1);
     });
-}
-
-struct WithoutSync;
-
-impl StateMachine for WithoutSync {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        Ok(Some(Position::NONE))
-    }
-
-    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
-        Ok(())
-    }
-}
-
-struct InMemory;
-
-impl StateMachine for InMemory {
-    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
-        Ok(())
-    }
 }
 
 #[test]
@@ -310,17 +301,14 @@ fn refuses_unsafe_setups() {
         let cluster = Cluster::stopped("sum");
         let builder = || cluster.builder_with_conf(B, PEERS[B]);
         let machine = || cluster.machine(B).machine();
-        let service = builder().start(machine()).await.unwrap();
-        service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
-        service.node().propose::<bytes::Bytes>(encode_number(1)).await.unwrap();
+        let service = builder().start_raw(machine()).await.unwrap();
+        service.handle().propose(encode_number(1)).await.unwrap();
         service.shutdown().await.unwrap();
 
-        let error = builder().start(InMemory).await.unwrap_err().to_string();
-        assert!(error.contains("no copy of the state"), "{error}");
-        let error = builder().start(WithoutSync).await.unwrap_err().to_string();
-        assert!(error.contains("`on_sync` must be implemented"), "{error}");
+        let error = builder().start(Sum::default()).await.unwrap_err().to_string();
+        assert!(error.contains("start it with `start_stored`"), "{error}");
         let without_sync = builder().configure(|options| options.raft.sync = false);
-        let error = without_sync.start(machine()).await.unwrap_err().to_string();
+        let error = without_sync.start_raw(machine()).await.unwrap_err().to_string();
         assert!(error.contains("needs the option `sync`"), "{error}");
     });
 }

@@ -1,16 +1,14 @@
 //! The repair of many busy groups, with the state on disk and in memory.
 
 use bytes::Bytes;
-use jraft_core::Runtime;
 use jraft_core::members::ConfigurationChange;
+use jraft_core::storage::LogEntry;
+use jraft_core::{Node, Runtime};
 
 use super::*;
 use crate::support::{in_virtual_time, runtime, runtime_builder};
 
 const GROUPS: usize = 12;
-/// A snapshot has 16 bytes, so a transfer takes 2 s, or 4 s next to another one.
-const FETCH_BYTES_PER_SEC: u64 = 8;
-
 /// Where the groups keep their state.
 #[derive(Clone, Copy, PartialEq)]
 enum State {
@@ -18,8 +16,51 @@ enum State {
     OnDisk,
 }
 
+impl State {
+    /// Returns a rate at which a transfer takes 2 s, or 4 s next to another one.
+    const fn fetch_bytes_per_sec(self) -> u64 {
+        match self {
+            Self::InMemory => 8,
+            // A stream also has frames, a table and the library's state.
+            Self::OnDisk => 100,
+        }
+    }
+
+    /// Returns the size of the entry of one command.
+    fn entry_bytes(self) -> u64 {
+        let entry = LogEntry::data(Default::default(), encode_number(1).into());
+        let overhead = if self == Self::OnDisk { EVALUATED_OVERHEAD_BYTES } else { 0 };
+        entry.estimated_bytes() as u64 + overhead
+    }
+}
+
+/// An upper bound for the envelope, the verdict and the reply in an evaluated entry.
+const EVALUATED_OVERHEAD_BYTES: u64 = 48;
+
+enum Service {
+    InMemory(RaftGroupService),
+    OnDisk(RaftGroupService<RawHandle>),
+}
+
+impl Service {
+    fn node(&self) -> &Node {
+        match self {
+            Self::InMemory(service) => service.node(),
+            Self::OnDisk(service) => service.node(),
+        }
+    }
+
+    async fn add_one(&self) {
+        let command = encode_number(1);
+        let _sum: Bytes = match self {
+            Self::InMemory(service) => service.node().propose(command).await.unwrap(),
+            Self::OnDisk(service) => service.handle().propose(command).await.unwrap(),
+        };
+    }
+}
+
 /// Adds one process to groups that are led by `senders` other processes, while each group gets ten
-/// commands a second. Asserts that each group needs one transfer, and on disk one save.
+/// commands a second. Asserts that each group needs one transfer, and on disk one export.
 async fn assert_one_transfer_per_group(state: State, senders: usize, interval_secs: i64) {
     let start = async |runtime: &Runtime, group: usize, me: &str, conf: &str| {
         let database = Database::default();
@@ -27,15 +68,19 @@ async fn assert_one_transfer_per_group(state: State, senders: usize, interval_se
         let builder = RaftGroupService::builder(format!("g{group}"), me).runtime(runtime);
         let builder = builder.initial_conf(conf).in_memory().configure(move |options| {
             options.snapshot_interval_secs = interval_secs;
-            options.raft.max_byte_count_per_rpc = 4;
+            options.raft.max_byte_count_per_rpc = state.fetch_bytes_per_sec() as u32 / 2;
             options.raft.log_retention_bytes = 0;
-            options.raft.log_retention_for_peer_bytes = 80 * entry_bytes();
+            options.raft.log_retention_for_peer_bytes = 80 * state.entry_bytes();
         });
-        (builder.start(database.machine()).await.unwrap(), database)
+        let service = match state {
+            State::InMemory => Service::InMemory(builder.start(database.machine()).await.unwrap()),
+            State::OnDisk => Service::OnDisk(builder.start_raw(database.machine()).await.unwrap()),
+        };
+        (service, database)
     };
     let senders: Vec<_> = (0..senders).map(|i| (runtime(), format!("s{i}:1"))).collect();
     let receiver = runtime_builder();
-    let receiver = receiver.snapshot_bytes_per_sec(FETCH_BYTES_PER_SEC).build().unwrap();
+    let receiver = receiver.snapshot_bytes_per_sec(state.fetch_bytes_per_sec()).build().unwrap();
     let (mut leaders, mut learners) = (Vec::new(), Vec::new());
     for (group, (runtime, address)) in senders.iter().cycle().take(GROUPS).enumerate() {
         leaders.push(start(runtime, group, address, address).await);
@@ -44,7 +89,7 @@ async fn assert_one_transfer_per_group(state: State, senders: usize, interval_se
     let write_for = async |secs| {
         for _ in 0..secs * 10 {
             for (leader, _) in &leaders {
-                leader.node().propose::<Bytes>(encode_number(1)).await.unwrap();
+                leader.add_one().await;
             }
             sleep_ms(100).await;
         }
@@ -62,11 +107,6 @@ async fn assert_one_transfer_per_group(state: State, senders: usize, interval_se
         assert!(learner.node().report().is_ready());
         assert!(state == State::InMemory || database.lock().saves == 1);
     }
-}
-
-fn entry_bytes() -> u64 {
-    let entry = jraft_core::storage::LogEntry::data(Default::default(), encode_number(1).into());
-    entry.estimated_bytes() as u64
 }
 
 #[test]

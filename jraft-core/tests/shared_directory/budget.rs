@@ -1,12 +1,14 @@
 //! The size limit of a directory.
 
+use jraft_core::Node;
 use jraft_core::members::ConfigurationChange;
 use jraft_core::option::RuntimeOptions;
-use jraft_core::{Position, SyncState};
+use jraft_core::sim::RawHandle;
 use tokio::sync::watch;
 
 use super::opening::Lines;
 use super::*;
+use crate::on_disk::database::Database;
 use crate::support::{block, blocking_runtime, in_virtual_time, runtime_with_log, wait_until};
 
 const MIB: usize = 1 << 20;
@@ -71,9 +73,6 @@ fn group_without_snapshots_does_not_fill_disk_for_others() {
 enum Blocked {
     Apply,
     Save,
-    /// The state is on disk for this case and the next.
-    Sync,
-    Backup,
 }
 
 /// A state machine without state. Once it has applied a command, it blocks until `release` closes.
@@ -84,12 +83,8 @@ struct Blocking {
 }
 
 impl Blocking {
-    const fn is_on_disk(&self) -> bool {
-        matches!(self.blocked, Blocked::Sync | Blocked::Backup)
-    }
-
-    fn blocker(&self, operations: &[Blocked]) -> impl FnOnce() + Send + use<> {
-        let blocks = self.has_applied && operations.contains(&self.blocked);
+    fn blocker(&self, operation: Blocked) -> impl FnOnce() + Send + use<> {
+        let blocks = self.has_applied && operation == self.blocked;
         let mut release = self.release.clone();
         move || {
             if blocks {
@@ -100,58 +95,60 @@ impl Blocking {
 }
 
 impl StateMachine for Blocking {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        Ok(self.is_on_disk().then_some(Position::NONE))
-    }
-
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.blocker(&[Blocked::Apply])();
+        self.blocker(Blocked::Apply)();
         self.has_applied = true;
         entries.by_ref().for_each(|entry| entry.reply(0_usize));
-        if self.is_on_disk() {
-            let _ = entries.position();
-        }
         Ok(())
     }
 
-    fn on_sync(&mut self) -> SyncState {
-        let block = self.blocker(&[Blocked::Sync]);
-        SyncState::new(move || {
-            block();
-            Ok(())
-        })
-    }
-
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let block = self.blocker(&[Blocked::Save, Blocked::Backup]);
+        let block = self.blocker(Blocked::Save);
         Some(SaveSnapshot::new(move |writer| {
             block();
             Ok(writer.write("state", b"0")?)
         }))
     }
 
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        if self.is_on_disk() {
-            let _ = snapshot.position();
-        }
+    fn on_snapshot_load(&mut self, _: &SnapshotReader) -> Result<(), ApplyError> {
         Ok(())
     }
 }
 
+/// A leader that accepts commands of any size.
+trait Leader {
+    /// Queues `command` at once. The future returns whether it was applied.
+    fn submit(&self, command: Vec<u8>) -> impl Future<Output = bool>;
+}
+
+impl Leader for RaftGroupService {
+    fn submit(&self, command: Vec<u8>) -> impl Future<Output = bool> {
+        let proposal = self.node().propose::<usize>(command);
+        async { proposal.await.is_ok() }
+    }
+}
+
+impl Leader for RaftGroupService<RawHandle> {
+    fn submit(&self, command: Vec<u8>) -> impl Future<Output = bool> {
+        let proposal = self.handle().propose(command);
+        async { proposal.await.is_ok() }
+    }
+}
+
 /// Writes 30 MiB to `leader`, and asserts that only the group of `member` gets backpressure on
-/// `host`, until `release` is dropped.
+/// `host`, until `release` is called.
 async fn assert_backpressure(
-    leader: &RaftGroupService,
-    (host, member): (&Host, &RaftGroupService),
-    release: watch::Sender<()>,
+    leader: &impl Leader,
+    (host, member): (&Host, &Node),
+    release: impl FnOnce(),
 ) {
     let other = host.builder("other").initial_conf(host.address);
     let other = other.start(ByteCount::default()).await.unwrap();
     for _ in 0..60 {
-        drop(leader.node().propose::<usize>(vec![7; MIB / 2]));
+        drop(leader.submit(vec![0; MIB / 2]));
         sleep_ms(125).await;
     }
-    let (report, log) = (member.node().report(), member.node().metrics().log);
+    let (report, log) = (member.report(), member.metrics().log);
     assert!(log.disk_bytes as usize / MIB <= MAX_LOG_MIB, "{log:?}");
     let mut problems = report.failed_checks.values();
     assert!(
@@ -161,9 +158,9 @@ async fn assert_backpressure(
     );
     write_steadily(&other, 10).await;
     assert_eq!(add(&other, 1).await, 10 * MIB + 1, "no command must have been rejected");
-    drop(release);
-    wait_until(|| member.node().report().is_ready()).await;
-    add(leader, 1).await;
+    release();
+    wait_until(|| member.report().is_ready()).await;
+    assert!(leader.submit(vec![0; 8]).await);
 }
 
 async fn assert_backpressure_on_leader(blocked: Blocked) {
@@ -173,11 +170,7 @@ async fn assert_backpressure_on_leader(blocked: Blocked) {
     let builder = host.builder("g");
     let leader = builder.start(Blocking { blocked, release, has_applied: false }).await.unwrap();
     add(&leader, 1).await;
-    if blocked == Blocked::Backup {
-        let node = leader.node().clone();
-        host.runtime.env().spawn_on_loop("backup", async move { drop(node.snapshot().await) });
-    }
-    assert_backpressure(&leader, (&host, &leader), sender).await;
+    assert_backpressure(&leader, (&host, leader.node()), || drop(sender)).await;
 }
 
 #[test]
@@ -187,12 +180,15 @@ fn endless_save_causes_backpressure() {
 
 #[test]
 fn endless_database_sync_causes_backpressure() {
-    in_virtual_time(assert_backpressure_on_leader(Blocked::Sync));
-}
-
-#[test]
-fn long_backup_causes_backpressure() {
-    in_virtual_time(assert_backpressure_on_leader(Blocked::Backup));
+    in_virtual_time(async {
+        let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &PipeNet::new(), &blocking_runtime())
+            .with_options(limit_to_8_mib);
+        let database = Database::default();
+        let leader = host.builder("g").start_raw(database.machine()).await.unwrap();
+        assert!(leader.submit(vec![0; 8]).await);
+        let stall = database.stall("sync");
+        assert_backpressure(&leader, (&host, leader.node()), || drop(stall)).await;
+    });
 }
 
 #[test]
@@ -214,36 +210,37 @@ fn follower_that_does_not_compact_rejects_entries() {
         let follower = b.builder("g").start(machine).await.unwrap();
         let change = ConfigurationChange::add_learners([follower.node().id().clone()]);
         leader.node().change_members(change).await.unwrap();
-        assert_backpressure(&leader, (&b, &follower), sender).await;
+        assert_backpressure(&leader, (&b, follower.node()), || drop(sender)).await;
     });
 }
 
-/// The leader's save for the repair does not end.
+/// The leader cannot export its database for the repair.
 #[test]
 fn follower_without_its_database_rejects_entries() {
     in_virtual_time(async {
-        let (net, (sender, release)) = (PipeNet::new(), watch::channel(()));
+        let net = PipeNet::new();
         let [a, b] = [(("a:1", "a:1"), 1), (("b:1", ""), 2)].map(|(addresses, seed)| {
             Host::new(addresses, SimDisk::new(seed), &net, &blocking_runtime())
                 .with_options(limit_to_8_mib)
         });
-        let machine =
-            || Blocking { blocked: Blocked::Backup, release: release.clone(), has_applied: false };
-        let leader = a.builder("g").start(machine()).await.unwrap();
-        add(&leader, 1).await;
+        let database = Database::default();
+        database.lock().fails_to_save = true;
+        let leader = a.builder("g").start_raw(database.machine()).await.unwrap();
+        assert!(leader.submit(vec![0; 8]).await);
         let start_follower = async || {
             let builder = b.builder("g");
             let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-            builder.start(machine()).await.unwrap()
+            builder.start_raw(Database::default().machine()).await.unwrap()
         };
         let follower = start_follower().await;
         let change = ConfigurationChange::add_learners([follower.node().id().clone()]);
         leader.node().change_members(change).await.unwrap();
         wait_until(|| follower.node().report().is_ready()).await;
         follower.shutdown().await.unwrap();
-        // `Blocking` always opens an empty database.
+        // Each start has a new, empty database.
         let follower = start_follower().await;
-        assert_backpressure(&leader, (&b, &follower), sender).await;
+        let release = || database.lock().fails_to_save = false;
+        assert_backpressure(&leader, (&b, follower.node()), release).await;
     });
 }
 
