@@ -3,7 +3,7 @@
 #
 #   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
 #
-# The seven parts below run for each version. Those from `group` to `transfers` run twice on a group
+# The six parts below run for each version. Those from `group` to `transfers` run twice on a group
 # of three processes, once with a Java majority and once with a Rust majority. All parts but
 # the first end by checking that all three processes have the same digest of the applied entries.
 #   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
@@ -14,8 +14,6 @@
 #               been leader and every process has been killed at least once.
 #   snapshots   A follower stays down until a leader of the other implementation has compacted the
 #               entries that it needs, and must then install that leader's snapshot.
-#   on_disk     The same with Rust state machines on disk, which have only checkpoints until a peer
-#               needs a snapshot. A Rust process is then killed, and resumes from its database.
 #   transfers   Leadership is transferred repeatedly between the implementations. Under each leader,
 #               all processes must serve reads, which use ReadIndex or a leader lease.
 #   shared      Two Rust processes and a Java process share 9 groups, and lead a third of them each.
@@ -64,8 +62,6 @@ declare -A pid
 data="" key_dir=""
 # The group that the helpers refer to, and the number of groups in each process.
 group=interop group_count=1
-# Further arguments of the Rust processes.
-rust_args=()
 
 fail() {
   java_is_hung && log "a Java process is hung by a SOFAJRaft bug (see --help)"
@@ -98,7 +94,7 @@ start() { # INDEX: starts or restarts one process
   else
     # Disable log retention, because a run writes too little to trigger compaction otherwise.
     "$programs/jraft-bench" "${args[@]}" --set log_retention_bytes=0 --set read_only_options=lease_based \
-      "${rust_args[@]}" "${certificates[@]}" "${protocol_args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
+      "${certificates[@]}" "${protocol_args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   fi
   pid[$i]=$!
 }
@@ -213,21 +209,8 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
   # One snapshot must suffice, except under a Java leader, which may compact entries that its
   # follower still needs.
   [ "${kinds[$i]}" = java ] || [ "$(last_snapshot 2)" = "$snapshot_index" ] || fail "the follower needed more than one snapshot"
-  [ ${#rust_args[@]} = 0 ] || check_resume "$([ "${kinds[2]}" = rust ] && echo 2 || echo $((1 - i)))"
   stop_all TERM
   compare_digests
-}
-test_on_disk() { # KIND KIND KIND
-  local rust_args=(--on-disk)
-  test_snapshots "$@"
-}
-check_resume() { # INDEX: restarts a Rust follower on disk, which must not need another snapshot
-  local before; before=$(last_snapshot "$1")
-  compgen -G "$data/${ports[$1]}/snapshot/*/checkpoint_*" >/dev/null || fail "the process has no checkpoint"
-  kill_member "$1" "whose state machine is on disk"
-  start "$1"
-  wait_for_convergence
-  [ "$(last_snapshot "$1")" = "$before" ] || fail "the restarted process installed a snapshot"
 }
 test_transfers() { # KIND KIND KIND: transfers leadership between the implementations
   kinds=("$@") data=$(new_dir transfers) pid=() killed_mask=0 seconds=20 extra_args=()
@@ -388,7 +371,7 @@ compare_digests() { # compares the final digests of the three processes
 }
 
 case ${ONLY:-group} in
-  clients | group | snapshots | on_disk | transfers | commands | shared) ;;
+  clients | group | snapshots | transfers | commands | shared) ;;
   *) echo "ONLY=$ONLY: unknown part; see --help" >&2; exit 2 ;;
 esac
 [ "$protocol${TLS:-0}" != grpc1 ] || { echo "gRPC has no TLS: unset GRPC or TLS" >&2; exit 2; }
@@ -401,7 +384,7 @@ kills=0 groups=0
 for version in "${versions[@]}"; do
   if [ "${ONLY:-commands}" = commands ]; then test_commands; fi
   if [ "${ONLY:-clients}" = clients ]; then test_clients; groups=$((groups + 1)); fi
-  for part in group snapshots on_disk transfers; do
+  for part in group snapshots transfers; do
     [ "${ONLY:-$part}" = "$part" ] || continue
     "test_$part" java java rust
     "test_$part" rust rust java

@@ -90,9 +90,6 @@ pub(crate) struct BenchArgs {
     /// Add a file of this size to each snapshot
     #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
     pub(crate) state_mib: u32,
-    /// Run the state machine as one on disk, whose database is a small file
-    #[arg(long)]
-    pub(crate) on_disk: bool,
     /// Group name
     #[arg(long, default_value = "bench")]
     pub(crate) group: GroupId,

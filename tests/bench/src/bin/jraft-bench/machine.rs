@@ -6,16 +6,12 @@
 //! that is missing or wrong.
 
 use std::fmt;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jraft_core::snapshot::{FileMeta, SaveSnapshot, SnapshotReader};
-use jraft_core::{
-    ApplyError, Entries, Node, PeerId, Position, StateMachine, Status, SyncState, Term,
-};
+use jraft_core::{ApplyError, Entries, Node, PeerId, StateMachine, Status, Term};
 use jraft_example::real_time;
 use serde::Serialize;
 use tokio::sync::Notify;
@@ -30,9 +26,6 @@ pub(crate) const IMPLEMENTATION: &str = "jraft-rs";
 pub(crate) struct BenchMachine {
     shared: Arc<SharedState>,
     padding_mib: u32,
-    /// For a state machine on disk, the file to which `on_sync` writes the position and the digest.
-    database: Option<PathBuf>,
-    position: Position,
 }
 
 /// State shared between the state machine and the rest of the process.
@@ -62,41 +55,16 @@ pub(crate) struct ExitReport {
 
 impl BenchMachine {
     /// Creates a state machine whose snapshots are padded by `padding_mib` MiB.
-    pub(crate) fn new(
-        shared: &Arc<SharedState>,
-        padding_mib: u32,
-        database: Option<PathBuf>,
-    ) -> Self {
-        Self { shared: Arc::clone(shared), padding_mib, database, position: Position::NONE }
+    pub(crate) fn new(shared: &Arc<SharedState>, padding_mib: u32) -> Self {
+        Self { shared: Arc::clone(shared), padding_mib }
     }
 }
 
 impl StateMachine for BenchMachine {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        let Some(path) = &self.database else { return Ok(None) };
-        if path.try_exists()? {
-            let bytes = fs_err::read(path)?;
-            let (position, digest) = bytes.split_at(bytes.len().min(32));
-            self.position = Position::from_bytes(position)?;
-            *self.shared.lock() = Applied::decode(digest)?;
-        }
-        Ok(Some(self.position))
-    }
-
-    fn on_sync(&mut self) -> SyncState {
-        let path = self.database.clone().expect("only a state machine on disk is synced");
-        let digest = self.shared.applied().to_string();
-        let bytes = [&self.position.to_bytes(), digest.as_bytes()].concat();
-        SyncState::new(move || Ok(replace_file(&path, &bytes)?))
-    }
-
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut applied = self.shared.lock();
-        for entry in &mut *entries {
+        for entry in entries {
             applied.add(entry.data());
-        }
-        if self.database.is_some() {
-            self.position = entries.position();
         }
         Ok(())
     }
@@ -125,7 +93,6 @@ impl StateMachine for BenchMachine {
             applied.check_file_meta(PADDING_FILE, snapshot)?;
         }
         *self.shared.lock() = applied;
-        self.position = snapshot.position();
         Ok(())
     }
 
@@ -136,16 +103,6 @@ impl StateMachine for BenchMachine {
     fn on_leader_stop(&mut self, _reason: &Status) {
         self.shared.is_leader.store(false, Ordering::SeqCst);
     }
-}
-
-/// Replaces a file atomically and durably.
-fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp = path.with_extension("tmp");
-    let mut file = fs_err::File::create(&temp)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs_err::rename(temp, path)?;
-    fs_err::File::open(path.with_file_name("."))?.sync_all()
 }
 
 impl Applied {

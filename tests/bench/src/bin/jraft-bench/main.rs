@@ -104,7 +104,6 @@ async fn start(
     runtime: &Runtime,
 ) -> Result<(RaftGroupService, Arc<SharedState>), Box<dyn Error>> {
     let options = args.options()?;
-    let database = args.on_disk.then(|| args.data.join(format!("{group}.database")));
     let builder = RaftGroupService::builder(group, args.me.clone())
         .runtime(runtime)
         .initial_conf(args.peers.clone())
@@ -119,7 +118,7 @@ async fn start(
     let builder =
         if args.check_requests { builder.user_processor(|_| requests::Uppercase) } else { builder };
     let shared_state = Arc::new(SharedState::default());
-    let service = builder.start(BenchMachine::new(&shared_state, args.state_mib, database)).await?;
+    let service = builder.start(BenchMachine::new(&shared_state, args.state_mib)).await?;
     Ok((service, shared_state))
 }
 
