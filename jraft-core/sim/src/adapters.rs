@@ -239,18 +239,18 @@ impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
     }
 }
 
-/// Builds the simulator's description of a `StateMachine`. The argument of `init` opens its file.
+/// Builds the simulator's description of a `StateMachine`.
 pub(crate) fn machine_spec<M: StateMachine>(
-    init: impl Fn(&dyn Fn() -> SimFile) -> M + Send + Sync + 'static,
+    init: impl Fn() -> M + Send + Sync + 'static,
     generate_command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     invariants: Vec<Invariant<M>>,
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     AppSpec {
         kind: AppKind::InMemory,
-        init: Box::new(move |open_file| {
+        init: Box::new(move |_| {
             Box::new(MachineAdapter {
-                machine: Box::new(init(open_file)),
+                machine: Box::new(init()),
                 invariants: Arc::clone(&invariants),
             })
         }),

@@ -1,4 +1,4 @@
-//! [`SimFile`], in which the application under test keeps its database.
+//! [`SimFile`], which holds what a crash leaves of the database of a `StoredApp`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,8 +7,7 @@ use std::{fmt, io};
 use jraft_storage::sim_disk::SimDisk;
 use jraft_storage::{Disk, DiskFile};
 
-/// A simulated file that outlives the crashes of its member. See
-/// [`Sim::on_disk`](crate::Sim::on_disk).
+/// A simulated file that outlives the crashes of its member.
 ///
 /// A power failure loses any subset of the changes since the last [`sync_data`](Self::sync_data).
 /// Only a write within one aligned sector of 512 bytes is atomic. Clones refer to the same file.

@@ -47,8 +47,8 @@ pub struct SimGroup {
     pub timeline: Timeline,
     /// Tracks the client requests. Present only if the nodes forward proposals to their leader.
     pub request_tracker: Option<RequestTracker>,
-    /// Whether the leader evaluates commands. See [`Plan::is_evaluated`].
-    pub(crate) is_evaluated: bool,
+    /// Whether the leader evaluates commands. See [`Plan::has_database`].
+    pub(crate) has_database: bool,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
     /// The last member whose data was erased.
@@ -148,7 +148,7 @@ impl SimGroup {
             history: History::default(),
             timeline: if plan.groups > 1 { timeline.of_group(number) } else { timeline.clone() },
             request_tracker: plan.forwarding.then(|| RequestTracker::new(plan.limits_memory())),
-            is_evaluated: plan.is_evaluated(),
+            has_database: plan.on_disk,
             app_checker: OnceLock::new(),
             last_wiped: Mutex::new(None),
             last_returned: Mutex::new(None),
@@ -173,7 +173,7 @@ impl SimGroup {
     /// Passes an event to the checks. A violation ends the run.
     pub fn observe(&self, observation: &Observation<'_>) {
         // An entry without writes advances the group time, but does not reach the state machine.
-        if self.is_evaluated
+        if self.has_database
             && let Observation::Appends { entries, .. } = observation
             && let Some(requests) = &self.request_tracker
             && let Some(time) = entries.iter().filter_map(|entry| time_in(&entry.data)).max()

@@ -67,7 +67,7 @@
 //!
 //! [`ClusterSim`] runs a sharded application on a whole cluster.
 //!
-//! [`Sim::machine`] runs a `StateMachine`, and [`Sim::on_disk`] one that keeps its state in a file.
+//! [`Sim::machine`] runs a `StateMachine`.
 //!
 //! [`Sim::upgrade`] runs a rolling upgrade between two versions of your application.
 //! [`check_old_commands`] needs only the new version: it tests that recorded commands still have
@@ -84,7 +84,6 @@
 //! | An invariant given to [`Sim::always`] is violated. | a negative balance |
 //! | Two versions disagree ([`Sim::upgrade`]). | a new field without a new `App::VERSION` |
 //! | Members replay the same writes differently ([`Sim::stored`]). | a SQL function with state |
-//! | A database is inconsistent after a crash ([`Sim::on_disk`]). | a position stored separately |
 //! | Client code panics ([`Sim::client`]). | a payment retried without an ID is applied twice |
 //! | A command is lost or duplicated, or a read is stale. | a bug in jraft |
 //!
@@ -108,7 +107,7 @@
 //! # Limitations
 //!
 //! The simulation covers the state machine, and client code that depends only on an `AppHandle`. It
-//! does not cover your server, or any file other than a [`SimFile`]. Access to the clock, entropy
+//! does not cover your server, or files that your code opens itself. Access to the clock, entropy
 //! and environment variables is detected on Linux only. If `apply` depends on other properties of
 //! the host, such as its name, files or CPU count, this goes undetected, because all simulated
 //! members share one host.
@@ -167,7 +166,6 @@ pub mod workload;
 pub mod world;
 
 pub use cluster::ClusterSim;
-pub use file::SimFile;
 pub use old_commands::check_old_commands;
 pub use rng::SimRng;
 #[doc(hidden)]

@@ -32,8 +32,7 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let plan: plan::Plan = text.parse()?;
-        // Only a `StateMachine` on disk runs in a plain group.
-        if !plan.forwarding && !plan.on_disk {
+        if !plan.forwarding {
             return Err("missing line \"forwarding\"".to_owned());
         }
         Ok(Self(plan))

@@ -13,7 +13,6 @@ use crate::adapters::{Clients, Invariant, app_spec, machine_spec, previous_app_s
 use crate::app::checker::{AppKind, AppSpec};
 use crate::app::stats::AppStats;
 use crate::failure::{Failure, test_name};
-use crate::file::SimFile;
 use crate::plan;
 use crate::plan::app::{app_plan, custom_client_plan, on_disk_plan, upgrade_plan};
 use crate::plan::shrink::{Violation, shrink};
@@ -292,41 +291,7 @@ impl<M: StateMachine> Sim<M> {
         init: impl Fn() -> M + Send + Sync + 'static,
         generate: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
-        Self::with_spec_builder(|invariants| machine_spec(move |_| init(), generate, invariants))
-    }
-
-    /// Creates a simulation of a state machine that keeps its state
-    /// [on disk](jraft_core::StateMachine::on_open), in one [`SimFile`].
-    ///
-    /// `open` is called at each start of a member, with the file as the last crash has left it. An
-    /// embedded database can run on that file if it has a pluggable storage backend, such as redb's
-    /// `StorageBackend`. It must not use threads or the clock. Each batch has one command. Clients
-    /// propose to the leader, as in a group that `RaftGroupBuilder::start` has started.
-    ///
-    /// In addition to the checks of [`Sim::machine`], the test fails if, after a crash:
-    ///
-    /// - the state is not the one at the position that `on_open` returns;
-    /// - that position is older than what `on_sync` had to persist.
-    ///
-    /// ```
-    #[doc = include_str!("simulation/on_disk_example.rs")]
-    ///
-    /// // #[test]
-    /// fn total_survives_power_failures() {
-    ///     jraft_sim::Sim::on_disk(Total::new, |rng| vec![rng.below(10) as u8])
-    /// #       .seeds(1..2)
-    ///         .run();
-    /// }
-    /// # total_survives_power_failures();
-    /// ```
-    pub fn on_disk(
-        open: impl Fn(SimFile) -> M + Send + Sync + 'static,
-        generate: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
-    ) -> Self {
-        Self::with_spec_builder(|invariants| AppSpec {
-            kind: AppKind::OnDisk,
-            ..machine_spec(move |open_file| open(open_file()), generate, invariants)
-        })
+        Self::with_spec_builder(|invariants| machine_spec(init, generate, invariants))
     }
 }
 
@@ -438,7 +403,6 @@ fn generate_plan(spec: &AppSpec, seed: u64) -> plan::Plan {
     };
     match spec.kind {
         AppKind::InMemory => plan,
-        AppKind::OnDisk => plan::Plan { forwarding: false, ..on_disk_plan(plan) },
         AppKind::Stored => on_disk_plan(plan),
     }
 }

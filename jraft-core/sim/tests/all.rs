@@ -6,4 +6,3 @@ mod bugs;
 mod clients;
 mod groups;
 mod machines;
-mod on_disk;

@@ -103,16 +103,14 @@ pub type CommandGenerator = Box<dyn Fn(&mut SimRng) -> Bytes + Send + Sync>;
 /// payload cannot be decoded.
 pub type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
 
-/// Creates an instance of an application. Only one that is on disk opens its file.
+/// Creates an instance of an application. Only a `StoredApp` opens its file.
 pub type InitFn = Box<dyn Fn(&dyn Fn() -> SimFile) -> Box<dyn AppUnderTest> + Send + Sync>;
 
-/// Where an application keeps its state, which determines the kind of its group.
+/// Where an application keeps its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppKind {
     /// In memory. Members forward commands to the leader.
     InMemory,
-    /// A `StateMachine` with its own file, in a plain group.
-    OnDisk,
     /// A `StoredApp`. Members forward commands to the leader, which evaluates them.
     Stored,
 }
@@ -136,14 +134,9 @@ pub struct AppSpec {
 }
 
 impl AppSpec {
-    /// Creates an instance in its initial state, which belongs to no node.
-    fn new_instance(&self) -> Result<Box<dyn AppUnderTest>, String> {
-        let mut app = (self.init)(&|| SimFile::open(&SimDisk::new(/* seed */ 0)));
-        match (open(&mut *app)?, self.kind == AppKind::OnDisk) {
-            (Some(Position::NONE), true) | (None, false) => Ok(app),
-            (Some(_), false) => Err("a state machine on disk needs `Sim::on_disk`".to_owned()),
-            (_, true) => Err("`on_open` must return `Position::NONE` for an empty file".to_owned()),
-        }
+    /// Creates an instance of an application in memory, which belongs to no node.
+    fn new_instance(&self) -> Box<dyn AppUnderTest> {
+        (self.init)(&|| SimFile::open(&SimDisk::new(/* seed */ 0)))
     }
 }
 
@@ -234,19 +227,16 @@ pub struct AppState {
 
 impl AppChecker {
     /// Creates the checker for one run.
-    ///
-    /// # Errors
-    /// Returns a message if the application cannot be opened.
-    pub fn new(spec: &Arc<AppSpec>) -> Result<Self, String> {
-        let app = if spec.kind == AppKind::Stored { None } else { Some(spec.new_instance()?) };
+    pub fn new(spec: &Arc<AppSpec>) -> Self {
+        let app = (spec.kind == AppKind::InMemory).then(|| spec.new_instance());
         let wake_at = app.as_ref().and_then(|app| app.wake_at());
         let reference = ReferenceInstance { app, wake_at, ..ReferenceInstance::default() };
-        Ok(Self {
+        Self {
             spec: Arc::clone(spec),
             reference: Mutex::new(reference),
             sessions: AtomicU64::new(0),
             upgrades: Mutex::default(),
-        })
+        }
     }
 
     /// Returns the description of the application.
@@ -485,7 +475,7 @@ impl AppChecker {
     /// Returns a new instance that has executed all steps up to `last`.
     fn replay(&self, last: StepKey) -> Option<Box<dyn AppUnderTest>> {
         let steps = self.reference.lock().steps.clone();
-        let mut app = self.spec.new_instance().ok()?;
+        let mut app = self.spec.new_instance();
         for step in steps.iter().take_while(|step| step.key() <= last) {
             execute(&mut *app, step).ok()?;
         }

@@ -54,7 +54,7 @@ impl CommitRule {
     ) -> Verdict {
         // If the state is on disk, the commit index also waits for the leader's own disk. It can
         // then stop short of the entry that the quorum has persisted.
-        let first_own = if facts.is_on_disk {
+        let first_own = if facts.has_database {
             let mut indexes = (id.index.0..=view.last_log().index.0).map(LogIndex);
             indexes.find(|index| view.term_at(*index) == Some(term))
         } else {

@@ -35,12 +35,12 @@ impl Replays {
 impl Check for Replays {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Appends { entries, .. } if facts.is_evaluated => {
+            Observation::Appends { entries, .. } if facts.has_database => {
                 let with_writes = entries.iter().filter(|entry| writes_in(&entry.data).is_some());
                 self.with_writes.extend(with_writes.map(|entry| entry.id));
                 Ok(())
             }
-            Observation::Applies { node, fingerprint, .. } if facts.is_evaluated => {
+            Observation::Applies { node, fingerprint, .. } if facts.has_database => {
                 self.check_no_gap(*node, fingerprint.id, facts)
             }
             _ => Ok(()),
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn only_entries_without_writes_may_be_skipped() {
         let mut world = World::new(Replays { with_writes: [id(2, 1), id(3, 1)].into() });
-        world.facts.is_evaluated = true;
+        world.facts.has_database = true;
         world.inspect(0, &FakeNode::new(Role::Leader, 1, &[1, 1, 1]).committed(3)).unwrap();
         let replays = |node, index| Observation::Applies {
             node,

@@ -81,10 +81,8 @@ pub struct Facts {
     pub options: NodeOptions,
     /// Whether crashes only kill processes, without power loss.
     pub assumes_no_power_loss: bool,
-    /// Whether the state machines are on disk.
-    pub is_on_disk: bool,
-    /// Whether the leader evaluates commands, so that the log carries their writes.
-    pub is_evaluated: bool,
+    /// Whether the state is in a database, so that the log carries the writes of commands.
+    pub has_database: bool,
     /// Whether the clients of the group rarely submit a command.
     pub is_quiet: bool,
     /// The peer ID of each node.
@@ -139,8 +137,7 @@ impl Facts {
             now: 0,
             options,
             assumes_no_power_loss: false,
-            is_on_disk: false,
-            is_evaluated: false,
+            has_database: false,
             is_quiet: false,
             peers,
             confs,

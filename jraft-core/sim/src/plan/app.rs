@@ -70,7 +70,7 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Adapts `plan` to a state machine on disk. Most crashes become power failures with torn
+/// Adapts `plan` to a `StoredApp`. Most crashes become power failures with torn
 /// writes, because only those can split a transaction.
 pub fn on_disk_plan(mut plan: Plan) -> Plan {
     plan.on_disk = true;

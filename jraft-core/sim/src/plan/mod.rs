@@ -389,8 +389,8 @@ pub struct Plan {
     pub disk: DiskLatency,
     /// Whether nodes save snapshots and compact their logs.
     pub snapshots: bool,
-    /// Whether the state machines keep their state in a database. With `forwarding`, the leader
-    /// then evaluates commands, as for a `StoredApp`.
+    /// Whether the state is in a database, and the leader evaluates commands, as for a `StoredApp`.
+    /// Requires [`Plan::forwarding`].
     pub on_disk: bool,
     /// The log segment size in bytes.
     pub segment_bytes: u64,
@@ -494,11 +494,6 @@ impl Plan {
             _ => true,
         };
         self.events.iter().all(keeps_unsynced_data)
-    }
-
-    /// Returns whether only the leader runs commands, and the log carries their writes.
-    pub(crate) const fn is_evaluated(&self) -> bool {
-        self.forwarding && self.on_disk
     }
 
     /// Returns whether the group with this number is one of the [quiet ones](Self::quiet_groups).

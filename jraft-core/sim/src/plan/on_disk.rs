@@ -1,4 +1,4 @@
-//! Turns a plan into one whose state machines are on disk, and adds the faults of their databases.
+//! Turns a plan into one whose groups have a database, and adds the faults of databases.
 //!
 //! The argument of `chance` is a probability per mille, and event times are in microseconds.
 
@@ -17,11 +17,12 @@ pub(super) fn enable_on_disk(plan: &mut Plan) {
     }
 }
 
-/// Moves the state machines of `plan` to disk, unless they already are.
+/// Gives the groups of `plan` a database, unless they have one or a member runs SOFAJRaft.
 pub fn move_state_to_disk(plan: &mut Plan) {
-    if plan.on_disk {
+    if plan.on_disk || !plan.sofajraft.is_empty() {
         return;
     }
+    plan.forwarding = true;
     plan.on_disk = true;
     let rng = &mut SimRng::new(plan.seed, "database faults");
     plan.options.retain(|(name, _)| name != "raft.sync");
@@ -49,11 +50,9 @@ pub fn move_state_to_disk(plan: &mut Plan) {
             plan.events.push(Event { at, action });
         }
     }
-    if plan.is_evaluated() {
-        let rng = &mut SimRng::new(plan.seed, "rounds");
-        limit_rounds(plan, rng);
-        add_round_faults(plan, rng);
-    }
+    let rng = &mut SimRng::new(plan.seed, "rounds");
+    limit_rounds(plan, rng);
+    add_round_faults(plan, rng);
     plan.events.sort_by_key(|event| event.at);
 }
 
@@ -96,7 +95,6 @@ fn tolerates_database_loss(plan: &Plan) -> bool {
     (plan.sustained_load || !plan.corrupts_disk())
         && plan.nodes - plan.learners >= 3
         && plan.non_members == 0
-        && plan.sofajraft.is_empty()
         && (plan.changes_members() || !plan.events.iter().any(skews_clock))
 }
 

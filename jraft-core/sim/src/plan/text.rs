@@ -558,6 +558,9 @@ impl Plan {
         if self.forwarding && !self.sofajraft.is_empty() {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
         }
+        if self.on_disk && !self.forwarding {
+            return Err("`on-disk` needs `forwarding`".to_owned());
+        }
         if self.remote_clients > 0 && !self.forwarding {
             return Err("remote clients need `forwarding`".to_owned());
         }

@@ -46,7 +46,7 @@ pub fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
 pub(crate) fn catch_up_nanos(world: &World) -> u64 {
     let plan = world.plan();
     let options = &world.options().raft;
-    let evaluation_bytes = if plan.is_evaluated() { EVALUATION_OVERHEAD_BYTES } else { 0 };
+    let evaluation_bytes = if plan.on_disk { EVALUATION_OVERHEAD_BYTES } else { 0 };
     let entry_bytes = ENTRY_OVERHEAD_BYTES + evaluation_bytes + plan.load.payload;
     let entries_per_body = u64::from(options.max_body_size) / entry_bytes;
     let entries_per_request = entries_per_body.clamp(1, options.max_entries_size.into());

@@ -84,13 +84,13 @@ pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<
     if plan.on_disk == (spec.kind == AppKind::InMemory) {
         return Err("a plan must have the line `on-disk` exactly if the state is on disk".into());
     }
-    if plan.forwarding == (spec.kind == AppKind::OnDisk) {
-        return Err("a plan must have the line `forwarding`, except for `Sim::on_disk`".into());
+    if !plan.forwarding {
+        return Err("the plan of an application must have the line `forwarding`".into());
     }
     if plan.groups > 1 {
         return Err("an application is tested with one group".to_owned());
     }
-    let app_checker = AppChecker::new(spec)?;
+    let app_checker = AppChecker::new(spec);
     let world = World::new(plan, with_timeline)?;
     world.groups[0].app_checker.get_or_init(|| app_checker);
     Ok(run_phases(&world, plan))

@@ -349,7 +349,6 @@ async fn read_index(group: &Arc<SimGroup>, node: usize, timeout_ms: u64) -> Opti
     let pid = group.executor.pid(node)?;
     let handle = group.node(node)?;
     let deadline = group.executor.sleep(None, Duration::from_millis(timeout_ms));
-    let is_on_disk = group.checker.lock().facts.is_on_disk;
     let weak_group = Arc::downgrade(group);
     let copy_state = move || {
         let group = weak_group.upgrade()?;
@@ -358,7 +357,7 @@ async fn read_index(group: &Arc<SimGroup>, node: usize, timeout_ms: u64) -> Opti
     };
     let read = async {
         match group.forwarder(node) {
-            _ if !is_on_disk => handle.read_index().await.map(|_| copy_state()),
+            _ if !group.has_database => handle.read_index().await.map(|_| copy_state()),
             Some((_, member)) => member.read(copy_state).await,
             None => handle.read(copy_state).await,
         }

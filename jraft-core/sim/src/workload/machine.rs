@@ -77,7 +77,7 @@ impl SimStateMachine {
     pub fn versions(&self) -> (u32, RequiredVersionFn) {
         match self.group.app_checker.get().map(|checker| checker.spec_of(self.pid.node)) {
             Some(spec) => (spec.version, spec.required_version),
-            None if self.group.is_evaluated => (evaluation::VERSION, |_| Ok(1)),
+            None if self.group.has_database => (evaluation::VERSION, |_| Ok(1)),
             None => (1, |_| Ok(1)),
         }
     }
@@ -161,7 +161,7 @@ impl SimStateMachine {
 
     /// Returns the application under test if it is a `StoredApp`.
     fn stored_app(&mut self) -> Option<&mut Box<dyn AppUnderTest>> {
-        self.app.as_mut().filter(|_| self.group.is_evaluated)
+        self.app.as_mut().filter(|_| self.group.has_database)
     }
 
     /// Fails or panics if the plan has scheduled that.
@@ -317,11 +317,11 @@ impl StateMachine for SimStateMachine {
             Some(app) => Some(app.machine().on_snapshot_save()?),
             None => None,
         };
-        if self.group.is_evaluated {
+        if self.group.has_database {
             let state_hash = machine_state.hash();
             self.group.observe(&Observation::Captures { node: self.pid.node, state_hash });
         }
-        let needs_database_file = self.group.is_evaluated && app_snapshot.is_none();
+        let needs_database_file = self.group.has_database && app_snapshot.is_none();
         Some(SaveSnapshot::new(move |files| {
             stall();
             if needs_database_file {
@@ -389,7 +389,7 @@ impl ForwardingStateMachine for SimStateMachine {
     }
 
     fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
-        if self.group.is_evaluated { Some(self) } else { None }
+        if self.group.has_database { Some(self) } else { None }
     }
 
     fn wake_at(&self) -> Option<GroupTime> {

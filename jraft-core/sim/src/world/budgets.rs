@@ -54,7 +54,7 @@ impl Budgets {
         let batch_bytes = u64::from(raft.max_body_size) * 2 + uncharged_bytes;
         let memory_bytes = plan.threshold("log_memory_bytes", 512 << 20);
         // A leader that evaluates commands appends its whole queue, which has the same limit.
-        let buffers = if plan.is_evaluated() { 2 } else { 1 };
+        let buffers = if plan.on_disk { 2 } else { 1 };
         Self {
             next_measurement: 0,
             max_live_bytes: dir_bytes + allowance + groups * group_bytes,

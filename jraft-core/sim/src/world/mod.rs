@@ -172,8 +172,7 @@ fn initial_facts(
         nodes.iter().map(|node| Arc::new(Mutex::new(DurabilityTracker::new(node.disk.clone()))));
     let mut facts = Facts::new(options.clone(), peers.to_vec(), trackers.collect());
     facts.has_inaccurate_clock = plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
-    facts.is_on_disk = plan.on_disk;
-    facts.is_evaluated = plan.is_evaluated();
+    facts.has_database = plan.on_disk;
     facts.is_quiet = plan.is_quiet(number);
     facts.confs = Confs::new(initial_conf(plan, peers));
     facts
