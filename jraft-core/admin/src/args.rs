@@ -183,6 +183,9 @@ pub(crate) enum Command {
     ///
     /// A node keeps the snapshot for an hour, unless it stops or gets this command again. Its disk
     /// needs room for a copy of the state. For a backup, prefer the command `backup`.
+    ///
+    /// A group whose state is in a database (a StoredApp) saves only a checkpoint, which lets it
+    /// compact its log but holds no data. The command then exits with 1.
     Snapshot {
         /// The processes that may save snapshots: host:port,host:port [default: all]
         #[arg(value_name = "PROCESSES", value_parser = parse_peers)]

@@ -72,7 +72,7 @@ impl Admin {
         let NodeStatus { group: name, id: peer, .. } = &member.status;
         let leader = group.leader_with_quorum(member);
         let leader = leader.filter(|leader| member.status.leader == leader.status.leader);
-        let is_comparable = !member.is_sofajraft() && !leader.is_some_and(NodeReport::is_sofajraft);
+        let is_led_by_sofajraft = leader.is_some_and(NodeReport::is_sofajraft);
         // The commit index of a new leader may not cover all acknowledged writes, but its log does.
         let required = leader.map(|leader| leader.status.last_log.index);
         if let Some(index) = required {
@@ -81,23 +81,39 @@ impl Admin {
         self.cli.snapshot(name, peer).await?;
 
         group.check_same_group().map_err(Rejection::Invalid)?;
-        let problem = match required {
-            None => "may lack acknowledged writes: no leader with a quorum was found".to_owned(),
-            Some(_) if !is_comparable => {
-                "may lack acknowledged writes: SOFAJRaft does not report what its log contains"
-                    .to_owned()
+        let saved =
+            if member.is_sofajraft() { None } else { Some(self.saved_index(member).await?) };
+        let problem = match (required, saved) {
+            (None, _) => {
+                "may lack acknowledged writes: no leader with a quorum was found".to_owned()
             }
-            Some(required) => {
-                let report = self.cli.node_report(name, peer).await;
-                let saved = report.map_err(|error| Error::Unknown(error.into()))?.full_snapshot;
+            (Some(required), Some(saved)) if !is_led_by_sofajraft => {
                 if saved >= required {
                     return Ok(());
                 }
                 let missing_entries = required.0 - saved.0;
                 format!("lacks {missing_entries} entries: try another member")
             }
+            _ => "may lack acknowledged writes: SOFAJRaft does not report what its log contains"
+                .to_owned(),
         };
         Err(rejection(RaftError::ESTALE, format!("{peer} saved a snapshot that {problem}")))
+    }
+
+    /// Returns the last index of the snapshot that `member` has saved. Fails if that is a
+    /// checkpoint, which an operator must not mistake for a copy of the state.
+    async fn saved_index(&self, member: &NodeReport) -> Result<LogIndex, Error> {
+        let NodeStatus { group, id, .. } = &member.status;
+        let report = self.cli.node_report(group, id).await;
+        let report = report.map_err(|error| Error::Unknown(error.into()))?;
+        if report.full_snapshot == LogIndex::ZERO && report.status.snapshot.index > LogIndex::ZERO {
+            let message = format!(
+                "{id} keeps its state in a database, so it saved only a checkpoint, which holds no \
+                 data: use `jraft-admin backup DIR` for a copy"
+            );
+            return Err(rejection(RaftError::EINVAL, message));
+        }
+        Ok(report.full_snapshot)
     }
 
     /// Waits until `node` has applied `index`. Returns silently on an error or timeout, because the
