@@ -271,7 +271,7 @@ pub mod sim {
         ClientInterceptor, ProposalCallback, RawHandle, RawProposal, apply_standalone, state_hash,
         time_in, writes_in,
     };
-    pub use crate::node::{Inspector, NodeView, PeerProgress};
+    pub use crate::node::{Inspector, NodeView, PeerProgress, copy_state};
     pub use crate::state_machine::{
         EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine,
         RoundEvaluator,

@@ -109,10 +109,6 @@ impl SnapshotStorage for OutOfSpace {
         Err(StorageError::Other("no space left".to_owned()))
     }
 
-    fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        self.create()
-    }
-
     fn publish(
         &mut self,
         _: Box<dyn SnapshotDraft>,

@@ -83,6 +83,9 @@ impl NodeState {
             }
             Event::Snapshot(job_id, event) => self.on_snapshot_event(job_id, event, step),
             Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
+            Event::TransferReady(sent, last, responder) => {
+                self.on_transfer_ready(&sent, last, responder, step);
+            }
             Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
             Event::SaveActivity(activity) => self.on_save_activity(activity, step),
             Event::ExportFailed(status) => self.on_export_failed(status, step),
@@ -216,7 +219,7 @@ impl NodeState {
     /// requests in flight allows, or a snapshot.
     fn replicate(&mut self, applied: LogIndex, step: &mut Step) {
         let state_diverged_at = self.repairable_divergence_index();
-        let can_save_snapshot = self.can_save_full_snapshot(step.now);
+        let can_save_snapshot = self.can_provide_snapshot(step.now);
         let snapshot_index = self.snapshot_to_send(applied, step);
         let Some(leadership) = &mut self.leadership else { return };
         leadership.outbound.state_diverged_at = state_diverged_at;

@@ -25,7 +25,6 @@ use super::log_event::LogEvent;
 use super::reason::Reason;
 use super::replication::batch::{AppendedBatch, BatchResponder};
 use super::replication::rounds::Round;
-use super::snapshot::checkpoint::SnapshotKind;
 use crate::completion::{AcceptedTask, ProposedTask, Reader};
 use crate::setup::Timing;
 
@@ -149,10 +148,7 @@ pub enum Effect {
     /// Makes the state machine save a snapshot, once the runtime has a slot for it. Slots limit how
     /// many snapshots a process saves, sends and downloads at a time. Completes with
     /// `Event::Snapshot`.
-    SaveSnapshot(JobId, SnapshotKind),
-    /// Like `SaveSnapshot`, but uses the slot that a transfer already holds. Saves either the full
-    /// snapshot for that transfer, or a checkpoint that has become due meanwhile.
-    SaveSnapshotForTransfer(JobId, SnapshotKind),
+    SaveSnapshot(JobId),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
     /// Lets the state machine replace its database with the one that this job is downloading.
@@ -162,8 +158,8 @@ pub enum Effect {
     CancelSnapshot(JobId),
     /// Runs work on the snapshot worker, which reports progress with `Event::Snapshot`.
     Snapshot(JobId, SnapshotWork),
-    /// Queues a snapshot transfer to a peer. Once the transfer has its slots, it requests the
-    /// snapshot with `Event::SaveSnapshot`. Completes with `Event::Response`.
+    /// Queues a snapshot transfer to a peer. Once the transfer has its slots, it proposes a
+    /// snapshot with `Event::TransferReady`. Completes with `Event::Response`.
     SendSnapshot {
         /// Names the peer and identifies the transfer. Is returned with the response.
         sent: SentRequest,
@@ -232,7 +228,7 @@ pub enum Effect {
     },
     /// Completes a snapshot request.
     RespondSnapshot {
-        /// The sender of `Event::SaveSnapshot`.
+        /// The sender of `Event::SaveSnapshot` or `Event::TransferReady`.
         responder: SnapshotResponder,
         /// The ID of the last entry that the snapshot covers.
         result: Result<LogId, Reason>,
@@ -280,7 +276,6 @@ impl Effect {
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
             Self::SaveSnapshot(..)
-            | Self::SaveSnapshotForTransfer(..)
             | Self::ReserveFetchSlot { .. }
             | Self::LoadSnapshot(_)
             | Self::ImportDatabase(_)
@@ -421,9 +416,7 @@ pub enum SnapshotWork {
     Discard,
     /// Removes the install marker, because the log on disk now continues from the snapshot.
     ClearInstallMarker,
-    /// Stops keeping the full snapshot that ends at this index beside the checkpoints.
-    Release(LogIndex),
-    /// Keeps the latest full snapshot as the backup, in place of the previous one.
+    /// Keeps the latest snapshot as the backup, in place of the previous one.
     KeepBackup,
     /// Stops keeping the backup.
     ReleaseBackup,

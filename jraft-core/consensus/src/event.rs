@@ -107,6 +107,9 @@ pub enum Event {
     // Snapshots.
     /// A request for a snapshot, with the applied index at that time.
     SaveSnapshot(SnapshotPurpose, SnapshotResponder, LogIndex),
+    /// A queued transfer has its slots, and can send the snapshot that ends at this entry. It does
+    /// so if the response is `Ok`.
+    TransferReady(Box<SentRequest>, LogId, SnapshotResponder),
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
     /// A peer could not download the snapshot that ends at this index, because a local file is

@@ -57,7 +57,7 @@
 //!    `ballot_box.rs`.
 //! 6. [`membership`] changes the set of voters, by joint consensus (4.3).
 //! 7. [`snapshot`] compacts the log, and sends snapshots to followers that lag (5.1). It also
-//!    supports state machines on disk (5.2).
+//!    supports state in a database (5.2).
 //! 8. [`read`] serves linearizable reads without a log entry (6.4), optionally with leases (6.4.1).
 //!
 //! ## 3. Extensions

@@ -79,6 +79,8 @@ impl NodeState {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
+        let is_opened = snapshot.database.is_some();
+        assert_eq!(is_opened, setup.has_database(), "exactly a `StoredApp` must have a database");
         let lost_database = snapshot.lost_database();
 
         let mut interrupted_install =
@@ -267,10 +269,10 @@ impl NodeState {
         self.snapshots.last
     }
 
-    /// Returns whether the state machine keeps its state in a database.
+    /// Returns whether the state is in a database.
     #[inline]
-    pub const fn is_state_on_disk(&self) -> bool {
-        self.snapshots.checkpoints.is_some()
+    pub fn has_database(&self) -> bool {
+        self.setup.has_database()
     }
 
     /// Returns how far this node may commit if the group has committed up to `index`.
@@ -282,7 +284,7 @@ impl NodeState {
         if self.membership.lost_database.is_some() {
             return index.min(self.committed());
         }
-        if self.is_state_on_disk() { index.min(self.log.durable()) } else { index }
+        if self.has_database() { index.min(self.log.durable()) } else { index }
     }
 
     /// Returns the fatal error that stopped this node, if there was one.

@@ -50,8 +50,8 @@ pub struct NodeReport {
     pub group_time_ms: Option<u64>,
     /// Time since the known leader last changed, including a change to no leader.
     pub leader_age_ms: u64,
-    /// The last index included in the backup that the node keeps, or else in its newest snapshot
-    /// that is not a checkpoint. 0 if it has neither.
+    /// The last index included in the backup that the node keeps, or else in its newest snapshot.
+    /// 0 if it has neither, and for a `StoredApp`, which saves only checkpoints.
     pub full_snapshot: LogIndex,
     /// The number of snapshots that the node has captured for a peer or a backup, and is still to
     /// stream. Each holds a view of the database, or a copy of the state.

@@ -56,14 +56,11 @@ impl Setup {
         !matches!(self.start_method, StartMethod::Start)
     }
 
-    /// Returns whether peers get their snapshots as a [stream](crate::snapshot::stream).
-    pub(crate) const fn streams_snapshots(&self) -> bool {
-        matches!(self.start_method, StartMethod::Stored)
-    }
-
-    /// Returns whether the leader evaluates commands in [rounds](crate::replication::rounds), and
-    /// appends their writes.
-    pub(crate) const fn evaluates_on_leader(&self) -> bool {
+    /// Returns whether the state is in a database, as that of a `StoredApp` is.
+    ///
+    /// The leader then evaluates commands and appends their writes. The log is compacted after a
+    /// checkpoint, and a peer gets the database as a [stream](crate::snapshot::stream).
+    pub(crate) const fn has_database(&self) -> bool {
         matches!(self.start_method, StartMethod::Stored)
     }
 

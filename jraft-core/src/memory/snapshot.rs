@@ -19,7 +19,6 @@ use crate::sync::Mutex;
 pub struct MemorySnapshotStorage {
     published: Arc<Mutex<Published>>,
     draft: Arc<Mutex<Content>>,
-    concurrent_draft: std::sync::Weak<Mutex<Content>>,
 }
 
 #[derive(Debug, Default)]
@@ -56,19 +55,12 @@ impl SnapshotStorage for MemorySnapshotStorage {
         Ok(Box::new(Draft(Arc::clone(&self.draft))))
     }
 
-    fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let draft = Arc::default();
-        self.concurrent_draft = Arc::downgrade(&draft);
-        Ok(Box::new(Draft(draft)))
-    }
-
     fn publish(
         &mut self,
         _draft: Box<dyn SnapshotDraft>,
         is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        let draft = self.concurrent_draft.upgrade().unwrap_or_else(|| Arc::clone(&self.draft));
-        let Content { files, table } = std::mem::take(&mut *draft.lock());
+        let Content { files, table } = std::mem::take(&mut *self.draft.lock());
         let table = table.ok_or_else(|| StorageError::Other("the draft is not sealed".into()))?;
         let index = table.last.id.index;
         let mut published = self.published.lock();
@@ -77,9 +69,6 @@ impl SnapshotStorage for MemorySnapshotStorage {
             && !snapshot.table.supersedes(&newest.table)
         {
             let latest_index = newest.table.last.id.index;
-            if newest.table.is_checkpoint() && !snapshot.table.is_checkpoint() {
-                return Ok(snapshot);
-            }
             return Err(StorageError::Other(format!(
                 "the new snapshot ends at entry {index}, but the current one ends at entry {latest_index}"
             )));

@@ -34,7 +34,6 @@ use jraft_consensus::log_event::{Field, Level, LogEvent};
 use jraft_consensus::node_state::NodeState;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::replication::batch::{AppendedBatch, BatchOutcome};
-use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
 use jraft_spi::{Endpoint, LogId, LogIndex, PeerId, RaftError, Status, sim_point};
@@ -260,9 +259,8 @@ impl NodeDriver {
             Effect::ReserveFetchSlot { leader, reply, response } => {
                 self.reserve_fetch_slot(leader, ReservationRequest { reply, response });
             }
-            Effect::SaveSnapshotForTransfer(job_id, kind) => self.save_without_slot(job_id, kind),
-            Effect::SaveSnapshot(job_id, kind) => {
-                self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id, kind));
+            Effect::SaveSnapshot(job_id) => {
+                self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id));
             }
             Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
             Effect::ImportDatabase(job_id) => self.send_to_fsm(FsmCommand::Import(job_id)),
@@ -334,12 +332,6 @@ impl NodeDriver {
             self.log_event(&LogEvent::Election(Box::new(event)));
         }
         self.node.timers.apply(kind, action);
-    }
-
-    fn save_without_slot(&mut self, job_id: JobId, kind: SnapshotKind) {
-        // The previous job may have ended in the same step.
-        self.snapshot_job = None;
-        self.send_to_fsm(FsmCommand::SaveSnapshot(job_id, kind));
     }
 
     fn reserve_fetch_slot(&mut self, leader: Endpoint, request: ReservationRequest) {

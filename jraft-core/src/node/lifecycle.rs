@@ -147,7 +147,7 @@ impl NodeImpl {
         if let Some(snapshots) = &self.storage.snapshots {
             let fetcher = Fetcher {
                 group: self.id.group.clone(),
-                is_streamed: self.with_state(|state| state.streams_snapshots()),
+                is_streamed: self.with_state(|state| state.has_database()),
                 env: self.env.clone(),
                 log: Arc::clone(&self.storage.log),
                 client: Arc::clone(&self.client),

@@ -40,6 +40,8 @@ pub(crate) use self::event_loop::EventLoop;
 pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
+#[cfg(feature = "sim")]
+pub use self::snapshot::export::copy_state;
 pub use self::view::StatusWatch;
 pub(crate) use driver::CAUSED_BY_PEER;
 #[cfg(feature = "sim")]

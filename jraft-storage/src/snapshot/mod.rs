@@ -2,9 +2,8 @@
 //!
 //! ```text
 //! snapshot_<index>/    a published snapshot: its files, listed in __raft_snapshot_meta
-//! checkpoint_<index>/  the same without the application's files, for a state machine on disk
+//! checkpoint_<index>/  the same without the application's files, for a `StoredApp`
 //! temp/                the draft that is being written
-//! temp_checkpoint/     a checkpoint that is being written meanwhile
 //! fetched/             a resumable download from the leader
 //! installing           marks a snapshot from the leader until the log is truncated to match it
 //! damaged_<index>/     a quarantined corrupt snapshot
@@ -71,8 +70,6 @@ pub struct FileSnapshotStorage {
     /// The metadata and file list of the current draft. The draft stores them here when it is
     /// sealed.
     sealed_table: Arc<OnceLock<SnapshotTable>>,
-    /// The same for a concurrent draft, which holds a clone for as long as it exists.
-    concurrent_table: Arc<OnceLock<SnapshotTable>>,
 }
 
 impl std::fmt::Debug for FileSnapshotStorage {
@@ -96,7 +93,6 @@ impl FileSnapshotStorage {
             readers: BTreeMap::new(),
             draft_dir: root.draft_dir(),
             sealed_table: Arc::default(),
-            concurrent_table: Arc::default(),
             root,
         }
     }
@@ -157,7 +153,7 @@ impl FileSnapshotStorage {
     /// Records a published snapshot.
     fn add(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
         let snapshot = Arc::new(snapshot);
-        self.newest = self.newest.max(snapshot.key());
+        self.newest = snapshot.key();
         self.readers.insert(snapshot.key(), Arc::downgrade(&snapshot));
         snapshot
     }
@@ -197,9 +193,6 @@ impl SnapshotStorage for FileSnapshotStorage {
         self.root.sync()?;
         let newest = find_newest_intact(&self.root, &self.log)?;
         self.root.remove(&self.root.draft_dir())?;
-        if newest.as_ref().is_some_and(|newest| newest.key().is_checkpoint) {
-            self.root.remove(&self.root.concurrent_draft_dir())?;
-        }
         // An installation is pending if the newest snapshot came from the leader and
         // `finish_install` has not been called for it.
         let is_install_pending = match (&newest, self.root.read_install_marker()?) {
@@ -212,10 +205,7 @@ impl SnapshotStorage for FileSnapshotStorage {
 
         let Some(newest) = newest else { return Ok(OpenedSnapshot::new(None, is_install_pending)) };
         let newest = self.add(newest);
-        // If the database is lost, an older full snapshot may be the last copy of the state.
-        if !self.newest.is_checkpoint {
-            self.prune_or_warn();
-        }
+        self.prune_or_warn();
         Ok(OpenedSnapshot::new(Some(newest), is_install_pending))
     }
 
@@ -228,14 +218,6 @@ impl SnapshotStorage for FileSnapshotStorage {
             self.root.draft_dir(),
             Arc::clone(&self.sealed_table),
         )?;
-        Ok(Box::new(draft.of_group(self.group.clone())))
-    }
-
-    fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        self.prepare_root(/* create */ true)?;
-        self.concurrent_table = Arc::default();
-        let dir = self.root.concurrent_draft_dir();
-        let draft = FileDraft::new(self.root.clone(), dir, Arc::clone(&self.concurrent_table))?;
         Ok(Box::new(draft.of_group(self.group.clone())))
     }
 
@@ -252,20 +234,13 @@ impl SnapshotStorage for FileSnapshotStorage {
         draft: Box<dyn SnapshotDraft>,
         is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        let has_concurrent_draft = Arc::strong_count(&self.concurrent_table) > 1;
-        let (from, table) = if has_concurrent_draft {
-            (self.root.concurrent_draft_dir(), &self.concurrent_table)
-        } else {
-            (self.draft_dir.clone(), &self.sealed_table)
-        };
-        let Some(table) = table.get().cloned() else {
+        let Some(table) = self.sealed_table.get().cloned() else {
             return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
         };
         let key = SnapshotKey::of(&table);
         let index = key.index;
         let newest = self.newest.index;
-        let follows_checkpoint = self.newest.is_checkpoint && !key.is_checkpoint;
-        if index < newest && !follows_checkpoint || key == self.newest {
+        if key <= self.newest {
             return Err(StorageError::Other(format!(
                 "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));
@@ -275,11 +250,11 @@ impl SnapshotStorage for FileSnapshotStorage {
         if index > newest {
             self.update_install_marker(index, is_from_leader)?;
         }
+        let from = &self.draft_dir;
         let to = self.root.published_dir(key);
-        // The target exists if an earlier call failed after its rename, or if it is a released full
-        // snapshot that a peer still reads.
+        // The target exists if an earlier call failed after its rename.
         self.root.remove(&to)?;
-        self.root.disk.rename(&from, &to).context_or_disk_full("rename", &from)?;
+        self.root.disk.rename(from, &to).context_or_disk_full("rename", from)?;
         self.root.sync()?;
         drop(draft);
         let snapshot = self.add(FileSnapshot::new(Arc::clone(&self.root.disk), to, table));

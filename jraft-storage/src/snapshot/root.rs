@@ -72,10 +72,6 @@ impl SnapshotRoot {
         self.path.join(DRAFT_DIR)
     }
 
-    pub(super) fn concurrent_draft_dir(&self) -> PathBuf {
-        self.path.join("temp_checkpoint")
-    }
-
     /// Returns the directory of a downloaded draft, which is kept so that an interrupted download
     /// can resume.
     pub(super) fn download_dir(&self) -> PathBuf {

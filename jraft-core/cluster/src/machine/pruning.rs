@@ -49,10 +49,8 @@ async fn prune<S: Sharded>(host: &Host, shard: usize, replica: &Replica<S>) -> R
 
     // New members would otherwise receive the snapshot of the backup. They need not have room for
     // it, and a recovery could continue from one that lacks the deletions.
-    if !replica.node().streams_snapshots() {
-        replica.node().snapshot().await?;
-        replica.node().keep_backup_for(Duration::ZERO);
-    }
+    replica.node().snapshot().await?;
+    replica.node().keep_backup_for(Duration::ZERO);
     Ok(())
 }
 

@@ -182,7 +182,7 @@ impl NodeState {
     ///   its disk is full.
     /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`] election timeouts, and a follower has the
     ///   whole log or waits for this disk. The followers can then catch up from a new leader.
-    /// - The state machine is on disk, and only this disk keeps an entry from being committed.
+    /// - The state is in a database, and only this disk keeps an entry from being committed.
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
         let stalled_for = self.health.disk.stall_duration(now);

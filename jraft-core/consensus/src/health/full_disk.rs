@@ -101,7 +101,7 @@ impl NodeState {
         if !self.snapshots.can_capture(self.committed()) {
             return 0;
         }
-        let covered = self.snapshots.covered().min(applied).max(self.log.first().prev());
+        let covered = self.snapshots.last.index.min(applied).max(self.log.first().prev());
         let retention = &self.snapshots.retention;
         let committed = match self.health.leader_commit {
             // A node without its database commits nothing, and gets its snapshot from the leader.

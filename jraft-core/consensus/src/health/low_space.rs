@@ -77,10 +77,8 @@ impl NodeState {
 
     /// Transfers leadership if the group continues to fill this leader's disk.
     pub(crate) fn transfer_if_low_on_space(&mut self, step: &mut Step) {
-        // A snapshot takes space only until it is sent, and the next leader would save one too.
-        // The same holds for the writes of a round, which a transfer would discard.
+        // The writes of a round take space only until it ends, and a transfer would discard them.
         if self.health.disk.is_low_on_space
-            && !self.snapshots.has_copy_for_peers()
             && !self.is_evaluating()
             && self.space_shortage(step.now).is_none()
             && let Some(successor) = self.best_successor(step.now)

@@ -94,7 +94,7 @@ impl NodeState {
         report.recorded_incarnations = recorded.collect();
         report.lost_data = self.has_lost_data();
         report.lost_database = self.membership.lost_database.is_some();
-        let database = self.snapshots.checkpoints.as_ref().map(|on_disk| on_disk.replay_until);
+        let database = self.snapshots.checkpoints.as_ref().map(|state| state.replay_until);
         report.database_ahead_of_log = database.filter(|last| *last > self.last_log());
         report.warnings.extend(report.database_ahead_of_log.map(|last| {
             format!(

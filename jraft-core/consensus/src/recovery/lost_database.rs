@@ -1,4 +1,4 @@
-//! The repair of a node whose state machine is on disk, and whose database is lost or stale.
+//! The repair of a node whose database is lost or stale.
 //!
 //! A node that has discarded its database for a [stream](crate::snapshot::stream) is in this state
 //! too. It reports its commit index in place of that of its checkpoint.
@@ -9,7 +9,7 @@
 //! 1. The node votes and persists entries like any follower, and deletes nothing. It does not
 //!    campaign or advance its commit index. If the database returns, a restart resumes from it.
 //! 2. Its heartbeat responses report the index of its checkpoint.
-//! 3. The leader sends a full snapshot that ends after that index, which the node installs like any
+//! 3. The leader streams a snapshot that ends after that index, which the node installs like any
 //!    other. The node receives entries until the download starts.
 //!
 //! Its votes are safe, because they elect only a candidate with all committed entries, and every

@@ -16,7 +16,7 @@
 //! | `readmission.rs` | how the leader excludes such a voter, and readmits it | `data_loss.rs` |
 //! | `history_id.rs` | distinguishing groups with the same name | `histories.rs`, `forced_configuration.rs` |
 //! | `divergence.rs` | a leader whose log conflicts with a committed entry | `follower.rs` |
-//! | `lost_database.rs` | a node whose state machine is on disk, and has lost its database | |
+//! | `lost_database.rs` | a node that has lost its database | |
 //!
 //! `docs/concepts/data-loss.md` lists the cases from the operator's side.
 

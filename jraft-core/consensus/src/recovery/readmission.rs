@@ -221,8 +221,7 @@ impl NodeState {
     fn lacks_database(&self, replicator: &Replicator) -> bool {
         let progress = &replicator.state_machine;
         let has_applied_nothing = *progress == ApplyProgress::Applied(LogIndex::ZERO);
-        self.is_state_on_disk()
-            && (has_applied_nothing || matches!(progress, ApplyProgress::Halted(_)))
+        self.has_database() && (has_applied_nothing || matches!(progress, ApplyProgress::Halted(_)))
     }
 
     /// Returns whether a majority of the other voters has confirmed this leader since it excluded

@@ -93,7 +93,7 @@ impl NodeState {
         if let Some(hold) = self.leadership.required_mut().hold.take() {
             hold.end(Reason::HoldExpired, step);
         }
-        if !self.setup.evaluates_on_leader() {
+        if !self.setup.has_database() {
             self.append_queue_unchanged(step);
         }
     }

@@ -221,7 +221,7 @@ impl NodeState {
 
     /// Returns whether new proposals wait in the queue, instead of being appended at once.
     pub(super) fn queues_proposals(&self) -> bool {
-        self.setup.evaluates_on_leader() || self.is_holding_commands()
+        self.setup.has_database() || self.is_holding_commands()
     }
 
     /// Fails if this leader's queue has no room. Senders give up on a slow round and send new

@@ -28,13 +28,13 @@ impl NodeState {
     pub(crate) fn on_save_activity(&mut self, activity: SaveActivity, step: &mut Step) {
         let previous = std::mem::replace(&mut self.snapshots.activity, activity);
         if let Some(checkpoints) = &mut self.snapshots.checkpoints {
-            checkpoints.full_bytes = checkpoints.full_bytes.max(activity.exported_bytes);
+            checkpoints.max_export_bytes =
+                checkpoints.max_export_bytes.max(activity.exported_bytes);
         }
 
         let Some(reason) = self.stalled_save_reason() else { return };
         if previous.stalled_for.is_none() {
             step.record(LogEvent::SnapshotFailed(reason.status()));
-            self.reject_transfer_requests(&reason, step);
         } else if self.is_repair_blocked(step) {
             // Not at the first report, so that the alternatives have been tried.
             self.transfer_to_best_successor(Cause::StateMachineFailed, step);
@@ -50,7 +50,7 @@ impl NodeState {
     fn is_repair_blocked(&self, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         leadership.responsive_peers(step.now).any(|replicator| {
-            let is_downloading_files = replicator.is_installing() && !self.streams_snapshots();
+            let is_downloading_files = replicator.is_installing() && !self.has_database();
             let has_lost_database = leadership.reports.has_lost_database(&replicator.peer);
             (replicator.needs_snapshot() || has_lost_database) && !is_downloading_files
         })

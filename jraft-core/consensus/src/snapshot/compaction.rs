@@ -5,7 +5,6 @@ use std::time::Duration;
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
-use super::checkpoint::SnapshotKind;
 use crate::effect::{Effect, Step};
 use crate::log::{LogShare, RetentionLimit};
 use crate::log_event::LogEvent;
@@ -24,23 +23,20 @@ impl NodeState {
         let total_bytes = self.log.appended_bytes();
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
         if self.should_save(applied, step) {
-            let is_on_disk = self.is_state_on_disk();
-            let kind = if is_on_disk { SnapshotKind::Checkpoint } else { SnapshotKind::Full };
-            self.save_snapshot(kind, step);
+            self.save_snapshot(step);
         }
 
         self.release_expired_backup(step);
-        self.release_unused_snapshot(step);
         if self.snapshots.supported {
             self.compact(applied, step);
         }
         self.enforce_log_share(applied, step);
     }
 
-    /// Returns whether to save a snapshot now, which is a checkpoint if the state is on disk.
+    /// Returns whether to save a snapshot now.
     fn should_save(&self, applied: LogIndex, step: &Step) -> bool {
         let snapshots = &self.snapshots;
-        if !(snapshots.is_idle() || snapshots.can_suspend())
+        if !snapshots.is_idle()
             || !snapshots.can_capture(applied)
             || !self.can_save_snapshot(step.now)
         {
@@ -55,7 +51,7 @@ impl NodeState {
 
         let uncovered = snapshots.last.index.next()..=applied;
         snapshots.is_corrupt
-            || (!self.is_state_on_disk() && self.peer_awaits_snapshot(applied, step))
+            || (!self.has_database() && self.peer_awaits_snapshot(applied, step))
             || snapshots.corrupt_entry.is_some_and(|index| uncovered.contains(&index))
             // The node rejects entries, so it cannot wait for `snapshot_log_index_margin`.
             || self.health.disk.over_share.is_some()
@@ -89,13 +85,12 @@ impl NodeState {
     /// In some cases, such as after data loss, a peer must receive the entries up to a certain
     /// index as a snapshot instead of replaying them (see `Sender::min_snapshot_index_for`). The
     /// peer waits if the leader has applied that index but has no snapshot that covers it.
-    pub(super) fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
+    fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting_peers = leadership.peers_needing_snapshot(step.now);
         let mut required_snapshot_indexes =
             waiting_peers.map(|replicator| leadership.outbound.min_snapshot_index_for(replicator));
-        required_snapshot_indexes
-            .any(|upto| self.snapshots.last_full().index < upto && upto <= applied)
+        required_snapshot_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
     /// Returns the index at which the members' states diverged, if this node can repair that by
@@ -146,7 +141,7 @@ impl NodeState {
     /// the option, 0 means that the size of the log never makes a snapshot due.
     fn snapshot_log_bytes(&self) -> u64 {
         let mut bytes = self.setup.options.raft.snapshot_log_bytes;
-        if self.is_state_on_disk() {
+        if self.has_database() {
             bytes = bytes.min(CHECKPOINT_LOG_BYTES);
         }
         bytes = bytes.min(self.max_log_bytes_for_space());
@@ -182,7 +177,7 @@ impl NodeState {
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let covered = self.snapshots.covered().min(applied).min(self.log.durable());
+        let covered = self.snapshots.last.index.min(applied).min(self.log.durable());
         let mut upto = self.retain_for_peers(compactable.min(covered), step);
         if let Some(corrupt_entry) = self.snapshots.corrupt_entry
             && corrupt_entry <= covered
@@ -232,7 +227,7 @@ impl NodeState {
     /// cheaper to send than that snapshot.
     fn max_bytes_for_peer(&self) -> u64 {
         let configured = self.setup.options.raft.log_retention_for_peer_bytes;
-        let max_bytes = configured.max(self.snapshots.full_bytes());
+        let max_bytes = configured.max(self.snapshots.transfer_bytes());
         let share = self.snapshots.log_share.filter(|share| share.limits_peers);
         share.map_or(max_bytes, |share| max_bytes.min(share.bytes))
     }

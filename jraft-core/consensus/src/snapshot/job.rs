@@ -9,8 +9,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{ConfigurationEntry, Endpoint, LogId, LogIndex, RaftError, Status, Term};
 
-use super::checkpoint::SnapshotKind;
-use super::{Install, Job, Stage, SuspendedSave};
+use super::{Install, Job, Stage};
 use crate::effect::{Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotWork, Step, Write};
 use crate::ids::{JobId, WriteId};
 use crate::log_event::LogEvent;
@@ -38,47 +37,20 @@ pub fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Result<(),
 }
 
 impl NodeState {
-    /// Starts a save. If a save for a peer is running, suspends that one.
-    pub(crate) fn save_snapshot(&mut self, kind: SnapshotKind, step: &mut Step) {
-        self.snapshots.suspended =
-            self.snapshots.job.take().map(|job| SuspendedSave { job, event: None });
-        let job_id = self.snapshots.start_job(kind, /* install */ None, step.now);
-        step.push(match self.snapshots.suspended {
-            Some(_) => Effect::SaveSnapshotForTransfer(job_id, kind),
-            None => Effect::SaveSnapshot(job_id, kind),
-        });
+    /// Starts to save a snapshot, which is a checkpoint if the state is in a database.
+    pub(crate) fn save_snapshot(&mut self, step: &mut Step) {
+        let job_id = self.snapshots.start_job(/* install */ None, step.now);
+        step.push(Effect::SaveSnapshot(job_id));
     }
 
-    pub(crate) fn save_snapshot_for_transfer(&mut self, step: &mut Step) {
-        let job_id =
-            self.snapshots.start_job(SnapshotKind::Full, /* install */ None, step.now);
-        if let Some(job) = &mut self.snapshots.job {
-            job.retains_after = Some(self.snapshots.last.index);
-        }
-        step.push(Effect::SaveSnapshotForTransfer(job_id, SnapshotKind::Full));
-    }
-
-    fn complete_save(&mut self, kind: SnapshotKind, last: LogId, step: &mut Step) {
+    fn complete_save(&mut self, last: LogId, step: &mut Step) {
         self.snapshots.finish_job(step.now);
-        step.record(match kind {
-            SnapshotKind::Full => LogEvent::SnapshotSaved(last),
-            SnapshotKind::Checkpoint => LogEvent::CheckpointSaved(last),
+        step.record(if self.has_database() {
+            LogEvent::CheckpointSaved(last)
+        } else {
+            LogEvent::SnapshotSaved(last)
         });
-        if !self.resume_suspended_save(step) {
-            self.retry_snapshot_requests(kind, step);
-        }
-    }
-
-    /// Continues the save that the finished job had suspended. Returns `false` if there is none.
-    fn resume_suspended_save(&mut self, step: &mut Step) -> bool {
-        let Some(SuspendedSave { job, event }) = self.snapshots.suspended.take() else {
-            return false;
-        };
-        let job_id = self.snapshots.job.insert(job).job_id;
-        if let Some(event) = event {
-            self.on_snapshot_event(job_id, event, step);
-        }
-        true
+        self.retry_snapshot_requests(step);
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
@@ -91,13 +63,6 @@ impl NodeState {
         if !self.role.is_active() {
             return;
         }
-        if let Some(suspended) = &mut self.snapshots.suspended
-            && suspended.job.job_id == job_id
-        {
-            suspended.event = Some(event);
-            return;
-        }
-
         let Some(job) = self.snapshots.current_job(job_id) else { return };
         match event {
             SnapshotEvent::ReadyToImport => self.on_ready_to_import(job_id, step),
@@ -150,8 +115,7 @@ impl NodeState {
         self.snapshots.no_save_before = step.now;
         let Some(job) = &mut self.snapshots.job else { return };
         if !job.is_install() {
-            let kind = job.kind;
-            self.complete_save(kind, id, step);
+            self.complete_save(id, step);
             return;
         }
 
@@ -200,7 +164,6 @@ impl NodeState {
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
         step.record(LogEvent::SnapshotFailed(reason.status()));
         let job = self.snapshots.job.take();
-        let is_full = job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
         // The leader decides when to repeat an install. It must not delay this node's saves, which
         // a peer needs at once if this node becomes the leader.
         if let Some(install) = job.and_then(|job| job.install) {
@@ -209,14 +172,8 @@ impl NodeState {
             return;
         }
 
-        let retry_at = step.now + SNAPSHOT_RETRY_DELAY;
-        match &mut self.snapshots.checkpoints {
-            Some(checkpoints) if is_full => checkpoints.no_full_before = retry_at,
-            _ => self.snapshots.no_save_before = retry_at,
-        }
-        if !self.resume_suspended_save(step) {
-            self.reject_snapshot_requests(&reason, step);
-        }
+        self.snapshots.no_save_before = step.now + SNAPSHOT_RETRY_DELAY;
+        self.reject_snapshot_requests(&reason, step);
     }
 
     /// Handles InstallSnapshot. The checks and their order follow SOFAJRaft.
@@ -254,7 +211,7 @@ impl NodeState {
             return;
         }
         // A retry must not be acknowledged before the database has persisted the snapshot.
-        let is_importing = self.streams_snapshots() && self.snapshots.is_installing();
+        let is_importing = self.has_database() && self.snapshots.is_installing();
         if !self.needs_snapshot_at(last) && !is_importing {
             let deferred = Deferred::AcknowledgeInstall { term: self.term, reply };
             self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
@@ -268,12 +225,7 @@ impl NodeState {
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
             let install = Some(Install { last, term: self.term, reply });
-            let kind = if self.streams_snapshots() {
-                SnapshotKind::Checkpoint
-            } else {
-                SnapshotKind::Full
-            };
-            let job_id = self.snapshots.start_job(kind, install, step.now);
+            let job_id = self.snapshots.start_job(install, step.now);
             let work = SnapshotWork::Fetch { last: request.last, uri: request.uri };
             step.push(Effect::Snapshot(job_id, work));
         }
@@ -373,7 +325,6 @@ impl NodeState {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
             step.reject(install.reply, Reason::Stopped);
         }
-        self.snapshots.suspended = None;
         self.reject_snapshot_requests(&Reason::Stopped, step);
     }
 }

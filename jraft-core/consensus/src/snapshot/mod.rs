@@ -10,7 +10,7 @@
 //! | `job.rs` | saving a snapshot, or installing one |
 //! | `send.rs` | the leader's side of an install |
 //! | `request.rs` | the callers that wait for a snapshot |
-//! | `checkpoint.rs` | state machines on disk |
+//! | `checkpoint.rs` | compaction and exports for a state that is in a database |
 //! | `stream.rs` | the install of a `StoredApp`, which needs no copy of the database |
 //! | `activity.rs` | stalled saves |
 //!
@@ -53,21 +53,14 @@
 //! On a full disk, compaction runs ahead of earlier log writes, because those writes need the space
 //! that it frees.
 //!
-//! # State machines on disk
+//! # State in a database
 //!
 //! A database needs no copy to survive a restart, so its log is compacted after a *checkpoint*: a
 //! snapshot without the application's files, which is written after the database has been fsynced.
 //! It takes the same path as any other saved snapshot, but is never sent.
 //!
-//! A `StoredApp` sends its database as a [`stream`]. For any other state machine on disk:
-//!
-//! A full snapshot is saved only for a peer or on request. Whether it was saved or installed, a
-//! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed.
-//! After a crash before that checkpoint, the node loads the snapshot again.
-//!
-//! Saving a large database for a peer takes long, and must not lengthen what a restart replays. A
-//! checkpoint that becomes due meanwhile therefore *suspends* that job: its files continue to be
-//! written, but it is published only after the checkpoint.
+//! A peer gets the database itself, as a [`stream`]. The only full snapshot that such a node stores
+//! is the backup from which it was restored, and its first checkpoint replaces that.
 
 pub mod activity;
 pub mod checkpoint;
@@ -77,6 +70,7 @@ pub(crate) mod request;
 pub(crate) mod send;
 pub mod stream;
 
+use std::mem;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
@@ -84,8 +78,8 @@ use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 use self::activity::SaveActivity;
-use self::checkpoint::{Checkpoints, Database, DatabaseState, KeptSnapshot, SnapshotKind};
-use super::effect::{ReplyTo, SentRequest, SnapshotEvent, SnapshotResponder};
+use self::checkpoint::{Checkpoints, DatabaseState, OpenedDatabase};
+use super::effect::{ReplyTo, SnapshotResponder};
 use super::ids::JobId;
 use super::log::{LogShare, Retention};
 use crate::node_status::SnapshotProgress;
@@ -103,8 +97,8 @@ pub struct OpenedSnapshot {
     /// Whether the latest snapshot is still marked as being installed, which means that a crash
     /// interrupted the install, possibly before the log was adjusted to the snapshot.
     pub is_install_interrupted: bool,
-    /// `Some` if the state machine is on disk.
-    pub database: Option<Database>,
+    /// `Some` if the state is in a database.
+    pub database: Option<OpenedDatabase>,
 }
 
 impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
@@ -141,14 +135,12 @@ pub(crate) struct Snapshots {
     pub(crate) is_corrupt: bool,
     /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
     pub(crate) supported: bool,
-    /// `Some` if the state machine is on disk.
+    /// `Some` if the state is in a database.
     pub(crate) checkpoints: Option<Checkpoints>,
     /// The snapshot that was last requested by the application or an operator, while it is kept.
     pub(crate) backup: Option<KeptSnapshot>,
     /// The running job.
     pub(crate) job: Option<Job>,
-    /// The save for a peer that `job` has suspended.
-    pub(crate) suspended: Option<SuspendedSave>,
     job_count: u64,
     /// Callers that requested a snapshot and are waiting for the result.
     pub(crate) requests: Vec<SnapshotRequest>,
@@ -191,12 +183,15 @@ pub(crate) enum InterruptedInstall {
 pub enum SnapshotPurpose {
     /// The application or an operator has requested it.
     Backup,
-    /// This queued transfer has acquired its slots.
-    Transfer(Box<SentRequest>),
-    /// Likewise, and it has captured the state at this entry for a [`stream`].
-    Stream(Box<SentRequest>, LogId),
-    /// The node is shutting down, and the state is on disk.
+    /// The node is shutting down, and its state is in a database.
     Shutdown,
+}
+
+/// A snapshot that is kept although a later one may exist.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeptSnapshot {
+    pub(crate) last: LogId,
+    pub(crate) keep_until: MonoTime,
 }
 
 /// A caller that waits for a snapshot.
@@ -214,25 +209,14 @@ pub(crate) struct Job {
     pub(crate) job_id: JobId,
     pub(crate) started_at: MonoTime,
     pub(crate) stage: Stage,
-    pub(crate) kind: SnapshotKind,
     /// `None` for a save.
     pub(crate) install: Option<Install>,
-    /// Set in a save for a peer, which may need the entries after this index.
-    pub(crate) retains_after: Option<LogIndex>,
 }
 
 impl Job {
     pub(crate) const fn is_install(&self) -> bool {
         self.install.is_some()
     }
-}
-
-/// A save for a peer that continues after the running checkpoint.
-#[derive(Debug)]
-pub(crate) struct SuspendedSave {
-    pub(crate) job: Job,
-    /// The event of that job, if one has arrived since it was suspended.
-    pub(crate) event: Option<SnapshotEvent>,
 }
 
 /// The stage of a [`Job`].
@@ -262,7 +246,7 @@ impl Snapshots {
         interrupted_install: Option<InterruptedInstall>,
         now: MonoTime,
     ) -> Self {
-        let checkpoints = |database| Checkpoints::new(database, opened.last.id, opened.bytes, now);
+        let checkpoints = |database| Checkpoints::new(database, opened.last.id, now);
         Self {
             checkpoints: opened.database.as_ref().map(checkpoints),
             last: opened.last.id,
@@ -271,7 +255,6 @@ impl Snapshots {
             supported: opened.supported,
             backup: None,
             job: None,
-            suspended: None,
             job_count: 0,
             requests: Vec::new(),
             no_save_before: now,
@@ -290,23 +273,12 @@ impl Snapshots {
 
     /// Records the snapshot that the running job has published.
     pub(crate) fn push(&mut self, last: LogId, bytes: u64) {
-        if let Some(checkpoints) = &mut self.checkpoints {
-            let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
-            assert!(is_full || last.index >= self.last.index, "checkpoints must be in order");
-            if is_full {
-                checkpoints.full = Some(KeptSnapshot { last, keep_until: MonoTime::ZERO });
-                checkpoints.full_bytes = bytes;
-            }
-            // At the same index, the checkpoint counts as the latest.
-            if !is_full || last.index > self.last.index {
-                self.last = last;
-                self.bytes = bytes;
-                checkpoints.is_due = is_full;
-            }
-            return;
-        }
-
-        assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
+        let replaces_restored =
+            self.checkpoints.as_mut().is_some_and(|checkpoints| mem::take(&mut checkpoints.is_due));
+        assert!(
+            last.index > self.last.index || (replaces_restored && last == self.last),
+            "a snapshot must be newer than the previous one"
+        );
         self.last = last;
         self.bytes = bytes;
         self.is_corrupt = false;
@@ -314,33 +286,6 @@ impl Snapshots {
 
     pub(crate) const fn is_idle(&self) -> bool {
         self.job.is_none()
-    }
-
-    /// Returns whether the running job is one that a checkpoint may suspend.
-    fn can_suspend(&self) -> bool {
-        self.job
-            .as_ref()
-            .is_some_and(|job| job.retains_after.is_some() && job.stage == Stage::WritingFiles)
-    }
-
-    /// Returns the index up to which snapshots allow the log to be compacted.
-    pub(crate) fn covered(&self) -> LogIndex {
-        self.retained_by_save().unwrap_or(self.last.index)
-    }
-
-    /// If a snapshot is being saved for a peer, returns the index after which the log is retained.
-    fn retained_by_save(&self) -> Option<LogIndex> {
-        match &self.suspended {
-            Some(suspended) => suspended.job.retains_after,
-            None => self.job.as_ref()?.retains_after,
-        }
-    }
-
-    /// Returns whether a copy of the database other than the backup exists or is being saved.
-    pub(crate) fn has_copy_for_peers(&self) -> bool {
-        let full = self.checkpoints.as_ref().and_then(|checkpoints| checkpoints.full);
-        self.retained_by_save().is_some()
-            || full.is_some_and(|full| self.backup.is_none_or(|backup| backup.last != full.last))
     }
 
     pub(crate) fn is_installing(&self) -> bool {
@@ -353,15 +298,14 @@ impl Snapshots {
         self.job.as_ref().map(|job| SnapshotProgress::new(job.is_install()))
     }
 
-    /// Returns the last entry of the latest full snapshot that the node still has.
-    pub(crate) fn last_full(&self) -> LogId {
-        let Some(checkpoints) = &self.checkpoints else { return self.last };
-        checkpoints.full.map_or(LogId::NONE, |full| full.last)
+    /// Returns the last entry of the latest snapshot, unless the node stores only checkpoints.
+    pub(crate) const fn last_full(&self) -> LogId {
+        if self.checkpoints.is_some() { LogId::NONE } else { self.last }
     }
 
-    /// Returns the size of the last full snapshot.
-    pub(crate) fn full_bytes(&self) -> u64 {
-        self.checkpoints.as_ref().map_or(self.bytes, |checkpoints| checkpoints.full_bytes)
+    /// Returns the size of what a peer downloads: the latest snapshot, or an export.
+    pub(crate) fn transfer_bytes(&self) -> u64 {
+        self.checkpoints.as_ref().map_or(self.bytes, |checkpoints| checkpoints.max_export_bytes)
     }
 
     /// Returns whether the state at `applied` can be captured. A database can be ahead of the
@@ -372,23 +316,11 @@ impl Snapshots {
         })
     }
 
-    pub(crate) fn start_job(
-        &mut self,
-        kind: SnapshotKind,
-        install: Option<Install>,
-        now: MonoTime,
-    ) -> JobId {
+    pub(crate) fn start_job(&mut self, install: Option<Install>, now: MonoTime) -> JobId {
         assert!(self.is_idle(), "a node must run one snapshot job at a time");
         self.job_count += 1;
         let job_id = JobId(self.job_count);
-        self.job = Some(Job {
-            job_id,
-            started_at: now,
-            stage: Stage::WritingFiles,
-            kind,
-            install,
-            retains_after: None,
-        });
+        self.job = Some(Job { job_id, started_at: now, stage: Stage::WritingFiles, install });
         job_id
     }
 

@@ -1,4 +1,4 @@
-//! Handles requests for a snapshot: for a backup, for a transfer to a peer, and at shutdown.
+//! Handles requests for a snapshot: from the application or an operator, and at shutdown.
 //!
 //! A request is served by an existing snapshot if possible. Otherwise it waits for the running job
 //! or starts one, and is handled again when that job has ended.
@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use jraft_spi::{LogId, LogIndex};
 
-use super::checkpoint::{KeptSnapshot, SnapshotKind};
-use super::{SnapshotPurpose, SnapshotRequest};
+use super::{KeptSnapshot, SnapshotPurpose, SnapshotRequest};
 use crate::effect::{Effect, SnapshotResponder, SnapshotWork, Step};
 use crate::ids::JobId;
 use crate::node_state::NodeState;
@@ -29,13 +28,6 @@ impl NodeState {
         // `Ok(None)` means that a snapshot must be saved first.
         let result = match &purpose {
             SnapshotPurpose::Backup => self.keep_backup(applied, step),
-            SnapshotPurpose::Transfer(sent) => {
-                self.start_snapshot_transfer(sent, self.sendable_snapshot(), applied, step)
-            }
-            SnapshotPurpose::Stream(sent, last) => {
-                let captured = self.can_continue_from(*last).then_some(*last);
-                self.start_snapshot_transfer(sent, captured, applied, step)
-            }
             SnapshotPurpose::Shutdown => self.final_checkpoint(applied),
         };
         if let Some(result) = result.transpose() {
@@ -44,19 +36,14 @@ impl NodeState {
         }
 
         if self.snapshots.is_idle() {
-            match purpose {
-                SnapshotPurpose::Backup => self.save_snapshot(SnapshotKind::Full, step),
-                SnapshotPurpose::Transfer(_) => self.save_snapshot_for_transfer(step),
-                SnapshotPurpose::Stream(..) => unreachable!("a stream needs no save"),
-                SnapshotPurpose::Shutdown => self.save_snapshot(SnapshotKind::Checkpoint, step),
-            }
+            self.save_snapshot(step);
         }
         // A save can take long, so forget the callers that have stopped waiting for it.
         self.snapshots.requests.retain(|request| !request.responder.0.is_closed());
         self.snapshots.requests.push(SnapshotRequest { purpose, applied, responder });
     }
 
-    /// Keeps the latest full snapshot as the backup and returns it, if it covers `applied`.
+    /// Keeps the latest snapshot as the backup and returns it, if it covers `applied`.
     fn keep_backup(&mut self, applied: LogIndex, step: &mut Step) -> Result<Option<LogId>, Reason> {
         self.check_saves_allowed()?;
         if self.snapshots.is_installing() {
@@ -65,18 +52,20 @@ impl NodeState {
         if !self.snapshots.can_capture(applied) {
             return Err(Reason::Replaying);
         }
-        let last = self.snapshots.last_full();
-        // A running job may already have replaced that snapshot.
-        if last.index < applied || !self.snapshots.is_idle() {
+        // A running job may already have replaced the latest snapshot.
+        if self.snapshots.last.index < applied || !self.snapshots.is_idle() {
             return Ok(None);
         }
         Ok(Some(self.keep_latest_as_backup(step)))
     }
 
     fn keep_latest_as_backup(&mut self, step: &mut Step) -> LogId {
-        let last = self.snapshots.last_full();
-        self.snapshots.backup = Some(KeptSnapshot { last, keep_until: step.now + KEEP_BACKUP });
-        step.push(Effect::Snapshot(JobId::default(), SnapshotWork::KeepBackup));
+        let last = self.snapshots.last;
+        // A checkpoint holds no data, so nobody could copy it as a backup.
+        if !self.has_database() {
+            self.snapshots.backup = Some(KeptSnapshot { last, keep_until: step.now + KEEP_BACKUP });
+            step.push(Effect::Snapshot(JobId::default(), SnapshotWork::KeepBackup));
+        }
         last
     }
 
@@ -112,13 +101,12 @@ impl NodeState {
         if self.snapshots.supported { Ok(()) } else { Err(Reason::SnapshotsUnsupported) }
     }
 
-    /// Handles the waiting requests again, after a snapshot of this kind was saved.
-    pub(super) fn retry_snapshot_requests(&mut self, saved: SnapshotKind, step: &mut Step) {
+    /// Handles the waiting requests again, after a snapshot was saved.
+    pub(super) fn retry_snapshot_requests(&mut self, step: &mut Step) {
         for request in std::mem::take(&mut self.snapshots.requests) {
             let SnapshotRequest { purpose, applied, responder } = request;
-            // A later checkpoint may exist by now, but a backup only needs to cover its request.
-            let is_covered =
-                saved == SnapshotKind::Full && applied <= self.snapshots.last_full().index;
+            // The snapshot is complete, so a later halt must not fail the requests that it covers.
+            let is_covered = applied <= self.snapshots.last.index;
             if matches!(purpose, SnapshotPurpose::Backup) && is_covered && self.snapshots.is_idle()
             {
                 let result = Ok(self.keep_latest_as_backup(step));
@@ -127,16 +115,6 @@ impl NodeState {
                 let applied = applied.max(self.snapshots.last.index);
                 self.on_snapshot_request(purpose, responder, applied, step);
             }
-        }
-    }
-
-    /// Fails the transfers that wait for a save. The other callers keep waiting.
-    pub(super) fn reject_transfer_requests(&mut self, reason: &Reason, step: &mut Step) {
-        let is_transfer =
-            |request: &mut SnapshotRequest| matches!(request.purpose, SnapshotPurpose::Transfer(_));
-        for SnapshotRequest { responder, .. } in self.snapshots.requests.extract_if(.., is_transfer)
-        {
-            step.push(Effect::RespondSnapshot { responder, result: Err(reason.clone()) });
         }
     }
 

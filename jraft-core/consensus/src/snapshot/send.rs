@@ -6,7 +6,7 @@ use jraft_spi::message::{ApplyProgress, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
-use crate::effect::{Effect, RequestKind, SentRequest, Step};
+use crate::effect::{Effect, RequestKind, SentRequest, SnapshotResponder, Step};
 use crate::ids::Version;
 use crate::leadership::{LeaderOnly, Leadership};
 use crate::log_event::LogEvent;
@@ -19,7 +19,7 @@ use crate::setup::Timing;
 
 impl Leadership {
     /// Queues a transfer for each responsive peer that a snapshot up to `snapshot_index` would
-    /// repair. [`NodeState::start_snapshot_transfer`] chooses the snapshot that is sent.
+    /// repair. The snapshot that is sent is chosen later, in [`NodeState::on_transfer_ready`].
     pub(crate) fn queue_transfers(&mut self, snapshot_index: LogIndex, step: &mut Step) {
         let recipients = self.peers_needing_snapshot(step.now).filter(|replicator| {
             snapshot_index >= self.outbound.min_snapshot_index_for(replicator)
@@ -29,7 +29,7 @@ impl Leadership {
             let version = self.next_replicator_version();
             let Some(replicator) = self.replicators.get_mut(&peer) else { continue };
             if snapshot_index == LogIndex::ZERO {
-                // There is no snapshot: the one that the peer waited for could not be saved.
+                // There is no snapshot: the one that the peer waited for cannot be provided.
                 // Nothing has been compacted either, so replicate the log instead.
                 replicator.reset(version);
                 continue;
@@ -51,10 +51,6 @@ impl Leadership {
         now: MonoTime,
     ) -> impl Iterator<Item = &Replicator> {
         self.responsive_peers(now).filter(move |peer| peer.wants_snapshot(now))
-    }
-
-    pub(super) fn is_sending_snapshot(&self, now: MonoTime) -> bool {
-        self.responsive_peers(now).any(Replicator::is_installing)
     }
 
     pub(super) fn responsive_peers(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
@@ -121,49 +117,64 @@ fn is_responsive(replicator: &Replicator, timing: &Timing, now: MonoTime) -> boo
 }
 
 impl NodeState {
-    /// Starts the queued transfer `sent`, which has got its slots: returns the `existing` snapshot,
-    /// and retains the entries after it. Returns `None` if a newer one must be saved first.
-    pub(super) fn start_snapshot_transfer(
+    /// Returns the last index of the snapshot to send to the peers that need one. Zero means that
+    /// they get the log instead, and `None` that they must wait.
+    ///
+    /// A database is captured only when its transfer starts (`node/snapshot/transfer.rs`), so that
+    /// a waiting transfer holds no view of it.
+    pub(crate) fn snapshot_to_send(&self, applied: LogIndex, step: &Step) -> Option<LogIndex> {
+        if !self.has_database() {
+            return Some(self.snapshots.last.index);
+        }
+        if self.can_provide_snapshot(step.now) && self.snapshots.can_capture(applied) {
+            return Some(applied);
+        }
+        let has_whole_log = self.log.first() == LogIndex(1);
+        has_whole_log.then_some(LogIndex::ZERO)
+    }
+
+    /// Returns whether this node can save or export a new snapshot for a peer. An export can fail
+    /// while checkpoints still succeed.
+    pub(crate) fn can_provide_snapshot(&self, now: MonoTime) -> bool {
+        let checkpoints = self.snapshots.checkpoints.as_ref();
+        self.can_save_snapshot(now)
+            && checkpoints.is_none_or(|checkpoints| now >= checkpoints.no_export_before)
+    }
+
+    /// Handles the queued transfer `sent`, which has its slots and a snapshot that ends at `last`.
+    /// If that snapshot repairs the peer, the entries after it are retained from now on.
+    pub(crate) fn on_transfer_ready(
         &mut self,
         sent: &SentRequest,
-        existing: Option<LogId>,
-        applied: LogIndex,
-        step: &Step,
-    ) -> Result<Option<LogId>, Reason> {
+        last: LogId,
+        responder: SnapshotResponder,
+        step: &mut Step,
+    ) {
+        let result = self.start_snapshot_transfer(sent, last).map(|()| last);
+        step.push(Effect::RespondSnapshot { responder, result });
+    }
+
+    fn start_snapshot_transfer(&mut self, sent: &SentRequest, last: LogId) -> Result<(), Reason> {
         if !self.is_install_in_flight(sent) {
             return Err(Reason::NotLeader);
         }
-        let can_save = self.is_state_on_disk()
-            && !self.streams_snapshots()
-            && !self.snapshots.is_installing()
-            && self.can_save_full_snapshot(step.now)
-            && self.snapshots.can_capture(applied);
-
         let leadership = self.leadership.required_mut();
         let version = leadership.next_replicator_version();
         let replicator = leadership.replicators.get_mut(&sent.peer).ok_or(Reason::NotLeader)?;
-        let min_index = leadership.outbound.min_snapshot_index_for(replicator);
-        if let Some(last) = existing
-            && last.index >= min_index
-        {
-            replicator.start_install(last.index, self.log.last().index, version);
-            self.keep_snapshot_for_peers(step.now);
-            return Ok(Some(last));
+
+        let log_continues = last != LogId::NONE && last.index.next() >= self.log.first();
+        if !log_continues || last.index < leadership.outbound.min_snapshot_index_for(replicator) {
+            let message = "there is no snapshot for the peer, and none can be saved now";
+            return Err(Reason::SnapshotFailed(Status::new(RaftError::EBUSY, message)));
         }
-        let timing = &self.setup.timing;
-        if can_save && applied >= min_index && is_responsive(replicator, timing, step.now) {
-            return Ok(None);
-        }
-        let message = "there is no snapshot for the peer, and none can be saved now";
-        Err(Reason::SnapshotFailed(Status::new(RaftError::EBUSY, message)))
+        replicator.start_install(last.index, self.log.last().index, version);
+        Ok(())
     }
 
     /// Marks the latest snapshot as corrupt if it ends at `index`. The node then saves another.
     pub(crate) fn on_snapshot_corrupt(&mut self, index: LogIndex, reason: String, step: &mut Step) {
-        if index == self.snapshots.last_full().index && !self.snapshots.is_corrupt {
-            // A state machine on disk needs another full snapshot only if a peer still needs one.
-            self.snapshots.is_corrupt = !self.is_state_on_disk();
-            self.release_full_snapshot(step);
+        if index == self.snapshots.last.index && !self.snapshots.is_corrupt {
+            self.snapshots.is_corrupt = true;
             step.record(LogEvent::SnapshotCorrupt(reason));
         }
     }

@@ -35,16 +35,11 @@ const DISCARDED: &str = "the database is being replaced with the leader's";
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(20);
 
 impl NodeState {
-    /// Returns whether this node sends and receives snapshots as a stream.
-    pub fn streams_snapshots(&self) -> bool {
-        self.setup.streams_snapshots()
-    }
-
     /// Returns whether this node must install a snapshot that ends at `last`.
     pub(super) fn needs_snapshot_at(&self, last: LogId) -> bool {
         let can_apply_log = self.log.term_at(last.index) == Some(last.term)
             && self.membership.lost_database.is_none();
-        last.index > self.committed() && !(self.streams_snapshots() && can_apply_log)
+        last.index > self.committed() && !(self.has_database() && can_apply_log)
     }
 
     /// Discards the database for the running install, unless that has become obsolete.
@@ -81,7 +76,7 @@ impl NodeState {
     pub(crate) fn on_export_failed(&mut self, status: Status, step: &mut Step) {
         step.record(LogEvent::SnapshotFailed(status));
         if let Some(checkpoints) = &mut self.snapshots.checkpoints {
-            checkpoints.no_full_before = step.now + SNAPSHOT_RETRY_DELAY;
+            checkpoints.no_export_before = step.now + SNAPSHOT_RETRY_DELAY;
         }
     }
 }

@@ -91,7 +91,7 @@ impl Group {
             Effect::SendSnapshot { sent, history_id, .. } => {
                 member.snapshots.enqueue(Operation::Send(sent, history_id));
             }
-            Effect::SaveSnapshot(job_id, _) => member.snapshots.enqueue(Operation::Save(job_id)),
+            Effect::SaveSnapshot(job_id) => member.snapshots.enqueue(Operation::Save(job_id)),
             Effect::Snapshot(job_id, work) => {
                 member.snapshots.enqueue(Operation::Work(job_id, work))
             }
@@ -105,9 +105,9 @@ impl Group {
                 member.disk.change_durably(|image| image.compact(first_kept));
                 self.checker.stats.compactions += 1;
             }
-            Effect::ReserveFetchSlot { .. }
-            | Effect::SaveSnapshotForTransfer(..)
-            | Effect::ImportDatabase(_) => panic!("Group has neither slots nor a state on disk"),
+            Effect::ReserveFetchSlot { .. } | Effect::ImportDatabase(_) => {
+                panic!("Group has neither slots nor streams")
+            }
         }
     }
 

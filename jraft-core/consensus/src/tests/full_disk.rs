@@ -172,18 +172,13 @@ fn disk_counts_as_full_until_last_blocked_write_is_durable() {
 }
 
 #[test]
-fn leader_that_is_low_on_space_transfers_unless_it_saves_snapshot_for_peer() {
-    for is_saving in [false, true] {
-        let mut group = Group::new(3);
-        group.elect(0);
-        group.run_heartbeat_round(0);
-        group.step(0, |state, step| {
-            if is_saving {
-                state.save_snapshot_for_transfer(step);
-            }
-            state.on_low_space(true, step);
-            state.transfer_if_low_on_space(step);
-        });
-        assert_eq!(group.state(0).leadership.as_ref().unwrap().transfer.is_none(), is_saving);
-    }
+fn leader_that_is_low_on_space_transfers() {
+    let mut group = Group::new(3);
+    group.elect(0);
+    group.run_heartbeat_round(0);
+    group.step(0, |state, step| {
+        state.on_low_space(true, step);
+        state.transfer_if_low_on_space(step);
+    });
+    assert!(group.state(0).leadership.as_ref().unwrap().transfer.is_some());
 }

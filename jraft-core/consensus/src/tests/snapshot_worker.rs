@@ -127,15 +127,19 @@ impl Group {
             SnapshotWork::ClearInstallMarker => {
                 member.disk.change_durably(|image| image.has_install_marker = false);
             }
-            SnapshotWork::Release(_) | SnapshotWork::KeepBackup | SnapshotWork::ReleaseBackup => {}
+            SnapshotWork::KeepBackup | SnapshotWork::ReleaseBackup => {}
         }
         member.disk.durable.assert_no_gap();
     }
 
     /// Runs a transfer as `Transfer` in `jraft-core` does, but without slots and retries.
     fn send_snapshot(&mut self, i: usize, mut sent: SentRequest, history_id: HistoryId) {
-        let chosen = self.request_snapshot(i, SnapshotPurpose::Transfer(sent.clone().into()));
-        if let Err(status) = chosen.expect("only a state on disk is saved for a transfer") {
+        let snapshot = self.disk(i).durable.snapshot.clone();
+        let (sender, mut result) = oneshot::channel();
+        let responder = SnapshotResponder(sender);
+        self.step(i, |state, step| state.on_transfer_ready(&sent, snapshot.id, responder, step));
+        self.run_iteration(i);
+        if let Err(status) = result.try_recv().expect("a transfer must start or fail at once") {
             self.step(i, |state, step| {
                 state.on_response(&sent, Err(RpcError::Remote(status)), step)
             });
@@ -143,7 +147,6 @@ impl Group {
             return;
         }
 
-        let snapshot = self.disk(i).durable.snapshot.clone();
         if let RequestKind::Snapshot { last, .. } = &mut sent.kind {
             *last = snapshot.id.index;
         }

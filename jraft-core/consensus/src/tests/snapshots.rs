@@ -7,7 +7,7 @@ mod streams;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{EntryBatch, InstallSnapshotRequest, RaftResponse};
+use jraft_spi::message::{EntryBatch, InstallSnapshotRequest, RaftResponse, StartMethod};
 use jraft_spi::storage::{RaftMeta, Recovered};
 use jraft_spi::{
     Configuration, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
@@ -23,7 +23,6 @@ use crate::log::EntrySlice;
 use crate::node_state::{NodeState, RecoveredState};
 use crate::node_status::{Halted, Role};
 use crate::setup::Setup;
-use crate::snapshot::checkpoint::SnapshotKind;
 use crate::snapshot::{OpenedSnapshot, SnapshotPurpose};
 
 /// A single node whose effects the test inspects instead of executing them.
@@ -89,9 +88,12 @@ impl SingleNode {
         options: NodeOptions,
     ) -> Self {
         let initial_conf = "a:1,b:1,c:1".parse().unwrap();
+        let has_database = snapshot.database.is_some();
+        let start_method = if has_database { StartMethod::Stored } else { StartMethod::Start };
         let opened = RecoveredState { meta, recovered, initial_conf, snapshot };
         let (id, now) = (NodeId::new("g".parse().unwrap(), peer(0)), MonoTime::from_nanos(1));
-        let state = NodeState::new(Setup::new(id, options.into()), opened, now);
+        let state =
+            NodeState::new(Setup { start_method, ..Setup::new(id, options.into()) }, opened, now);
         Self { state, now }
     }
 
@@ -176,7 +178,7 @@ fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
 
 fn job_id(effects: &[Effect]) -> JobId {
     let job_id = effects.iter().find_map(|effect| match effect {
-        Effect::SaveSnapshot(job_id, _) | Effect::Snapshot(job_id, _) => Some(*job_id),
+        Effect::SaveSnapshot(job_id) | Effect::Snapshot(job_id, _) => Some(*job_id),
         _ => None,
     });
     job_id.expect("a snapshot job must have started")
@@ -231,7 +233,7 @@ fn log_is_compacted_only_up_to_snapshot() {
     let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
-    let save = node.step(|state, step| state.save_snapshot(SnapshotKind::Full, step));
+    let save = node.step(|state, step| state.save_snapshot(step));
     node.on_event(job_id(&save), SnapshotEvent::Written(LogIndex(2)));
     node.on_event(job_id(&save), SnapshotEvent::Published { last: snapshot_meta(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
@@ -351,7 +353,7 @@ fn concurrent_install_requests_are_arbitrated() {
 fn install_is_rejected_while_saving_or_if_unsupported() {
     let mut node = SingleNode::with_log(&[1]);
     node.step(NodeState::on_start);
-    let save = node.step(|state, step| state.save_snapshot(SnapshotKind::Full, step));
+    let save = node.step(|state, step| state.save_snapshot(step));
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
     node.on_event(job_id(&save), SnapshotEvent::NotSupported);
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EINVAL.number())]);
@@ -482,7 +484,7 @@ fn failed_save_does_not_block_later_saves() {
         _ => false,
     };
     assert!(effects.iter().any(is_failure), "{effects:?}");
-    let second_save = node.step(|state, step| state.save_snapshot(SnapshotKind::Full, step));
+    let second_save = node.step(|state, step| state.save_snapshot(step));
     assert_eq!(snapshot_actions(&second_save), ["save"]);
     assert_ne!(job_id(&second_save), job_id(&save));
 }

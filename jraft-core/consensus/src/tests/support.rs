@@ -35,6 +35,7 @@ use crate::outcome::Outcome;
 use crate::replication::rounds::Round;
 use crate::setup::Setup;
 use crate::snapshot::OpenedSnapshot;
+use crate::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
 
 /// A request that a node has not responded to yet.
 pub(super) struct Call {
@@ -214,6 +215,11 @@ impl Group {
                 supported: self.has_snapshots,
                 last: image.snapshot.clone(),
                 is_install_interrupted: image.has_install_marker,
+                database: (self.start_method == StartMethod::Stored).then_some(OpenedDatabase {
+                    last: image.snapshot.id,
+                    state: DatabaseState::Current,
+                    has_checkpoint: true,
+                }),
                 ..OpenedSnapshot::default()
             },
             initial_conf: self.conf.clone(),

@@ -99,9 +99,7 @@ fn check_against_disk(
         ));
     }
     let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
-    // A checkpoint and a full snapshot can end at the same entry, which the log need not have. A
-    // later checkpoint may have been published since.
-    let is_durable = log_id == Some(id) || disk.durable_snapshot() >= id;
+    let is_durable = log_id == Some(id) || disk.durable_snapshot() == id;
     // Durability is not guaranteed if fsync is disabled and power can fail.
     if is_from_leader || !facts.guarantees_durability() || is_durable {
         return Ok(());

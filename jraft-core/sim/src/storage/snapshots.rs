@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use jraft_core::Position;
 use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_core::storage::StorageError;
-use jraft_core::{LogIndex, Position};
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
@@ -28,20 +28,13 @@ pub struct SimSnapshots {
     inner: FileSnapshotStorage,
     context: StorageContext,
     group: Arc<SimGroup>,
-    /// The highest index that this process has published.
-    newest: LogIndex,
 }
 
 impl SimSnapshots {
     /// Creates the storage of `group`.
     pub fn new(context: StorageContext, group: &Arc<SimGroup>, dir: &DataDir) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        Self {
-            inner: dir.snapshots(&group.id, log),
-            context,
-            group: Arc::clone(group),
-            newest: LogIndex::ZERO,
-        }
+        Self { inner: dir.snapshots(&group.id, log), context, group: Arc::clone(group) }
     }
 
     fn member(&self) -> &Member {
@@ -162,10 +155,6 @@ impl SnapshotStorage for SimSnapshots {
         self.inner.create().map(|draft| self.track(draft))
     }
 
-    fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        self.inner.create_concurrent().map(|draft| self.track(draft))
-    }
-
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.inner.resume(files).map(|draft| self.track(draft))
     }
@@ -180,11 +169,7 @@ impl SnapshotStorage for SimSnapshots {
             self.check_published(&*files, is_from_leader);
             let last_disk_op = self.context.disk.last_op_number();
             let last = files.table().last.id;
-            // A full snapshot can be published after a later checkpoint.
-            if last.index >= self.newest {
-                self.newest = last.index;
-                self.member().durability.lock().on_snapshot_published(last, last_disk_op);
-            }
+            self.member().durability.lock().on_snapshot_published(last, last_disk_op);
         }
         Ok(files)
     }

@@ -46,14 +46,6 @@ pub trait SnapshotStorage: Send + 'static {
     /// failures.
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError>;
 
-    /// Starts a second draft, for a checkpoint, while another thread writes the one from
-    /// [`create`](Self::create). It is published or dropped before the first is published.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of `create`.
-    fn create_concurrent(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError>;
-
     /// Starts a draft for a snapshot that is fetched from the leader.
     ///
     /// The draft may already contain complete copies of some of `files`, left by an interrupted
@@ -74,14 +66,12 @@ pub trait SnapshotStorage: Send + 'static {
     /// [`OpenedSnapshot::is_install_pending`] until [`finish_install`](Self::finish_install) is
     /// called.
     ///
-    /// For a state machine on disk, a full snapshot may be published after a checkpoint with the
-    /// same or a higher index, which then stays the newest
-    /// ([`SnapshotTable::supersedes`]).
+    /// The draft must [supersede](SnapshotTable::supersedes) the newest snapshot.
     ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Other`] if the draft is not sealed or is otherwise older than the
-    /// newest snapshot, [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] for
+    /// Returns [`StorageError::Other`] if the draft is not sealed or does not supersede the newest
+    /// snapshot, [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] for
     /// other I/O failures.
     fn publish(
         &mut self,

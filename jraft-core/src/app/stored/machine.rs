@@ -3,7 +3,7 @@
 //!
 //! Each transaction also writes the *header*: format u8, schema version u32, position.
 
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::io::{self, BufRead, BufReader};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ use crate::worker::fsm::shutdown_status;
 
 /// The first byte of the header.
 const FORMAT: u8 = 2;
-/// The free space is measured once per this many bytes of a copy.
-const COPY_BUFFER_BYTES: usize = 128 << 10;
+/// The free space is measured once per this many bytes of an import.
+const IMPORT_BUFFER_BYTES: usize = 128 << 10;
 const OPENED_FIRST: &str = "`on_open` must be the first call";
 
 /// The store of `A`, or the simulator's wrapper around it.
@@ -217,7 +217,8 @@ impl<A: StoredApp> StoredMachine<A> {
         // The import needs the space, which a store may release only once the deletion is durable.
         store.sync()?;
         let input = UntilDiskFull { inner: input, location: &self.location };
-        if let Err(error) = store.import(&mut BufReader::with_capacity(COPY_BUFFER_BYTES, input)) {
+        if let Err(error) = store.import(&mut BufReader::with_capacity(IMPORT_BUFFER_BYTES, input))
+        {
             // This only frees space. The first error is the one that explains the failure.
             drop(store.clear());
             return Err(error);
@@ -226,24 +227,12 @@ impl<A: StoredApp> StoredMachine<A> {
     }
 }
 
-/// Writes `view` into a snapshot, a stream or a hash check.
-fn save<S: Store>(
-    view: &S::View,
-    writer: &mut SnapshotWriter<'_>,
-    location: &Location,
-) -> io::Result<()> {
+/// Writes `view` into a stream or a hash check.
+fn export<S: Store>(view: &S::View, writer: &mut SnapshotWriter<'_>) -> io::Result<()> {
     if writer.is_hash_check() {
         S::verify(view)?;
     }
-    let is_local_copy = writer.dir().is_some();
-    let mut file = writer.create(DATABASE_FILE)?;
-    if !is_local_copy {
-        return S::export(view, &mut file);
-    }
-    let file = UntilDiskFull { inner: file, location };
-    let mut file = BufWriter::with_capacity(COPY_BUFFER_BYTES, file);
-    S::export(view, &mut file)?;
-    file.flush()
+    S::export(view, &mut writer.create(DATABASE_FILE)?)
 }
 
 /// Returns the schema version and the position.
@@ -350,10 +339,9 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let view = self.store().view();
-        let location = self.location.clone();
         let fault = Arc::clone(&self.fault);
         Some(SaveSnapshot::new(move |writer| {
-            let result = view.and_then(|view| save::<A::Store>(&view, writer, &location));
+            let result = view.and_then(|view| export::<A::Store>(&view, writer));
             if let Err(error) = &result
                 && error.kind() == io::ErrorKind::InvalidData
             {

@@ -1,6 +1,6 @@
-//! Keeps copies of the database from filling the disk, and repeats writes that have found it full.
+//! Keeps an import from filling the disk, and repeats writes that have found it full.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -78,8 +78,8 @@ impl FullDiskRetry {
     }
 }
 
-/// The input or the output of a copy of the database. It fails before that copy fills the disk,
-/// which would stop the other groups too.
+/// The input of an import. It fails before the import fills the disk, which would
+/// stop the other groups too.
 pub(super) struct UntilDiskFull<'a, T> {
     pub(super) inner: T,
     pub(super) location: &'a Location,
@@ -100,16 +100,5 @@ impl<R: Read> Read for UntilDiskFull<'_, R> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.check_room()?;
         self.inner.read(buf)
-    }
-}
-
-impl<W: Write> Write for UntilDiskFull<'_, W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.check_room()?;
-        self.inner.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
     }
 }

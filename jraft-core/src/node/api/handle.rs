@@ -230,11 +230,14 @@ impl Node {
     /// Saves a snapshot of the applied state, and returns the ID of its last entry.
     ///
     /// Entries continue to be applied meanwhile. If nothing was applied since the latest snapshot,
-    /// the call returns the ID of that snapshot's last entry. If the state machine is
-    /// [on disk](crate::StateMachine::on_open), this is a full snapshot and not a checkpoint.
+    /// the call returns the ID of that snapshot's last entry.
     ///
     /// The snapshot can be copied as a backup. Later snapshots and checkpoints do not replace it
     /// until an hour has passed, this method is called again, or the node stops.
+    ///
+    /// A [`StoredApp`](crate::StoredApp) saves a *checkpoint* instead: it fsyncs its database, so
+    /// that the log can be compacted. A checkpoint holds no data. For a copy of the database, use
+    /// [`backup`](crate::backup).
     ///
     /// # Examples
     /// ```
@@ -259,13 +262,8 @@ impl Node {
         result.map_err(|status| Error::from_submitted_request(self.inner.rejection(status)))
     }
 
-    /// Returns whether a peer gets a stream of the current database, as with a `StoredApp`, and not
-    /// the latest saved snapshot.
-    pub fn streams_snapshots(&self) -> bool {
-        self.inner.with_state(|state| state.streams_snapshots())
-    }
-
     /// Returns the files that [`snapshot`](Self::snapshot) has saved, while the node keeps them.
+    /// Always returns `None` for a `StoredApp`.
     ///
     /// # Cancel safety
     /// Cancel safe.

@@ -40,6 +40,24 @@ impl NodeImpl {
     }
 }
 
+/// Returns the files of a backup of `node` at its applied index, without asking a leader.
+///
+/// # Errors
+/// Fails if the node has stopped or is catching up, or if the state machine fails to export.
+#[cfg(feature = "sim")]
+pub async fn copy_state(node: &Node) -> Result<Arc<dyn SnapshotFiles>, crate::ApplyError> {
+    use jraft_spi::snapshot::{SnapshotStorage, SnapshotTable};
+
+    let Capture { last, save } = node.inner().capture(LogIndex(1)).await?;
+    let mut storage = crate::memory::MemorySnapshotStorage::new();
+    let mut draft = storage.create()?;
+    let mut writer = crate::state_machine::SnapshotWriter::new(&mut *draft, &|_| Ok(()));
+    save.run(&mut writer)?;
+    let files = writer.finish()?;
+    draft.seal(&SnapshotTable { last, files, group: None })?;
+    Ok(storage.publish(draft, /* is_from_leader */ false)?)
+}
+
 impl Node {
     /// Returns whether the node runs an `App` or a `StoredApp`.
     pub(crate) fn is_typed_application(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The parts of snapshots that wait: slots, transfers to peers, backups, and the serving of files.
 
-mod export;
+pub(super) mod export;
 pub(crate) mod file_service;
 pub(crate) mod served;
 pub(crate) mod slots;

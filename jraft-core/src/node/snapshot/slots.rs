@@ -9,8 +9,8 @@
 //! 1. The leader waits for one of the send slots for that peer. There is no limit on the total,
 //!    because enough slow peers could use up any such limit.
 //! 2. It sends a *reservation*, to which the peer responds once it has a fetch slot.
-//! 3. It chooses a snapshot, and from now on retains the entries after it. If it must save one
-//!    first, it repeats the reservation meanwhile, which otherwise expires.
+//! 3. It chooses a snapshot, and from now on retains the entries after it. While it waits to
+//!    capture a database, it repeats the reservation, which otherwise expires.
 //! 4. It sends InstallSnapshot. The peer keeps its slot until it has loaded the snapshot.
 //!
 //! The waits of steps 1 and 2 therefore cost nothing, however long they are. Later steps wait for
@@ -30,7 +30,6 @@ use std::sync::Arc;
 use jraft_consensus::effect::{ReplyTo, SnapshotEvent, SnapshotWork};
 use jraft_consensus::event::Event;
 use jraft_consensus::ids::JobId;
-use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{Endpoint, RaftError, Status};
 use tokio::sync::{mpsc, oneshot};
@@ -80,19 +79,14 @@ impl ReservationRequest {
 impl NodeImpl {
     /// Starts to save a snapshot once a slot is free. The slot also covers capturing the state,
     /// which may copy all of it.
-    pub(crate) fn save_snapshot_in_slot(
-        self: &Arc<Self>,
-        job_id: JobId,
-        kind: SnapshotKind,
-    ) -> JobGuard {
+    pub(crate) fn save_snapshot_in_slot(self: &Arc<Self>, job_id: JobId) -> JobGuard {
         let limits = Arc::clone(&self.event_loop.limits);
+        let has_database = self.with_state(|state| state.has_database());
         let slot = async move {
-            match kind {
-                SnapshotKind::Full => limits.saves.acquire(/* peer */ None).await,
-                SnapshotKind::Checkpoint => limits.checkpoints.acquire(/* peer */ None).await,
-            }
+            let slots = if has_database { &limits.checkpoints } else { &limits.saves };
+            slots.acquire(/* peer */ None).await
         };
-        let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id, kind));
+        let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id));
         self.start_job_in_slot(job_id, slot, start)
     }
 

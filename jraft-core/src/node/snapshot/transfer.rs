@@ -22,6 +22,7 @@ use crate::node::node_impl::NodeImpl;
 use crate::node::slots::Slot;
 use crate::rejection::NODE_SHUT_DOWN;
 use crate::worker::snapshot::SnapshotCommand;
+use crate::worker::snapshot::export::Capture;
 use crate::worker::snapshot::frames::STREAM_FILE;
 
 impl NodeImpl {
@@ -33,21 +34,30 @@ impl NodeImpl {
     ) -> BoxFuture<'_, Result<LogId, Status>> {
         Box::pin(async move {
             let applied = self.view.applied();
-            let (sender, receiver) = oneshot::channel();
-            self.inbox.send(Event::SaveSnapshot(purpose, SnapshotResponder(sender), applied));
-            let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
-            receiver.await.unwrap_or_else(shutdown_error)
+            self.request_snapshot_id(|responder| Event::SaveSnapshot(purpose, responder, applied))
+                .await
         })
     }
 
-    /// Speeds up the next start of a state machine on disk. Does nothing if it is blocked in a long
-    /// call.
+    /// Sends `event` to the driver, and waits for the response.
+    async fn request_snapshot_id(
+        &self,
+        event: impl FnOnce(SnapshotResponder) -> Event,
+    ) -> Result<LogId, Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.inbox.send(event(SnapshotResponder(sender)));
+        let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
+        receiver.await.unwrap_or_else(shutdown_error)
+    }
+
+    /// Speeds up the next start of a node with a database. Does nothing if the FSM worker is
+    /// blocked in a long call.
     pub(crate) async fn save_final_checkpoint(&self) {
         let is_blocked =
             self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
         if !self.view.role().is_active()
             || is_blocked
-            || !self.with_state(|state| state.is_state_on_disk())
+            || !self.with_state(|state| state.has_database())
         {
             return;
         }
@@ -92,12 +102,19 @@ impl Transfer {
                 rejection => return Ok(rejection),
             }
         }
-        if self.node.with_state(|state| state.streams_snapshots()) {
-            return self.send_stream(slot).await;
+        if self.node.with_state(|state| state.has_database()) {
+            self.send_stream(slot).await
+        } else {
+            self.send_newest(slot).await
         }
-        let chosen = self.node.snapshot(SnapshotPurpose::Transfer(self.sent.clone().into()));
-        self.keep_slots_during(chosen, slot).await?;
-        self.send_newest(slot).await
+    }
+
+    /// Lets the leader retain the entries after `last`. Fails unless a snapshot that ends there
+    /// repairs the peer.
+    async fn start_at(&self, last: LogId) -> Result<(), RpcError> {
+        let sent = Box::new(self.sent.clone());
+        let event = |responder| Event::TransferReady(sent, last, responder);
+        self.node.request_snapshot_id(event).await.map(drop).map_err(RpcError::Remote)
     }
 
     fn is_in_flight(&self) -> bool {
@@ -135,23 +152,19 @@ impl Transfer {
         }
     }
 
-    /// Awaits the save or the capture of the snapshot. Keeps the slots of both sides while that
-    /// progresses.
-    async fn keep_slots_during<T>(
-        &self,
-        mut prepare: BoxFuture<'_, Result<T, Status>>,
-        slot: &mut Slot,
-    ) -> Result<T, RpcError> {
+    /// Captures the database. Keeps the slots of both sides meanwhile, unless that stalls.
+    async fn capture(&self, slot: &mut Slot) -> Result<Capture, Status> {
         let node = &self.node;
+        let mut capture = node.capture(LogIndex(1));
         let worker = node.storage.snapshots.as_ref();
         let progress = || worker.map_or(0, |worker| worker.processed_bytes());
         tokio::select! {
             biased;
-            result = &mut prepare => return result.map_err(RpcError::Remote),
+            result = &mut capture => return result,
             () = slot.release_when_stalled(&node.env, progress) => {}
             () = self.renew_reservation_forever(), if self.reserves_slot => {}
         }
-        prepare.await.map_err(RpcError::Remote)
+        capture.await
     }
 
     fn request(&self, last: ConfigurationEntry, reader_id: i64) -> InstallSnapshotRequest {
@@ -171,11 +184,10 @@ impl Transfer {
     /// Captures a view of the database, and lets the peer download it as a stream.
     async fn send_stream(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
         let node = &self.node;
-        let capture = self.keep_slots_during(node.capture(LogIndex(1)), slot).await?;
+        let capture = self.capture(slot).await.map_err(RpcError::Remote)?;
         let last = capture.last.clone();
         let export = node.export(ready(Ok(capture))).map_err(RpcError::Remote)?;
-        let purpose = SnapshotPurpose::Stream(self.sent.clone().into(), last.id);
-        node.snapshot(purpose).await.map_err(RpcError::Remote)?;
+        self.start_at(last.id).await?;
 
         let file = SnapshotFile { name: STREAM_FILE.to_owned(), ..SnapshotFile::default() };
         let table = SnapshotTable { last, files: vec![file], group: None };
@@ -185,11 +197,12 @@ impl Transfer {
     /// Lets the peer download the files of the latest snapshot.
     async fn send_newest(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
         let node = Arc::clone(&self.node);
-        let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest_full())
-        else {
+        let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest()) else {
             return Err(RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot")));
         };
-        let index = files.table().last.id.index;
+        let last = files.table().last.id;
+        self.start_at(last).await?;
+
         let files = Arc::new(ServedSnapshot::new(files));
         let read_thread = Arc::clone(&node.storage.file_read_thread);
         let result = self.install(Source::Files(files.clone(), read_thread), slot).await;
@@ -198,7 +211,7 @@ impl Transfer {
         let is_installed =
             matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
         if !is_installed && let Some(reason) = files.first_error() {
-            node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
+            node.inbox.send(Event::SnapshotCorrupt(last.index, reason.to_owned()));
         }
         // The snapshot cannot be pruned while this exists.
         drop(files);
@@ -293,7 +306,7 @@ async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration)
     }
 }
 
-/// How often a reservation is repeated during a save. It expires after `STALL_TIMEOUT`.
+/// How often a reservation is repeated during a capture. It expires after `STALL_TIMEOUT`.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before InstallSnapshot is retried after a connection failure.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use jraft_consensus::snapshot::checkpoint::{Database, DatabaseState};
+use jraft_consensus::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
 use jraft_spi::storage::{RaftMeta, StorageError};
@@ -84,7 +84,7 @@ impl OpenedMachine {
         options: &NodeOptions,
         stored: &Stored<'_>,
         meta: &RaftMeta,
-    ) -> Result<Option<Database>, StorageError> {
+    ) -> Result<Option<OpenedDatabase>, StorageError> {
         let refuse = |text: &str| Err(StorageError::Other(format!("cannot start {id}: {text}")));
         let Some(position) = self.position else {
             return match self.checkpoint {
@@ -107,7 +107,7 @@ impl OpenedMachine {
             stored.check_repairable(id, description)?;
         }
         let has_checkpoint = self.checkpoint.is_some();
-        Ok(Some(Database { last: position.id(), state, has_checkpoint }))
+        Ok(Some(OpenedDatabase { last: position.id(), state, has_checkpoint }))
     }
 }
 

@@ -132,7 +132,7 @@ impl Worker for FsmWorker {
                 self.handle.is_shrink_queued.store(false, Ordering::SeqCst);
                 self.machine.shrink_tables();
             }
-            FsmCommand::SaveSnapshot(job_id, kind) => self.save_snapshot(job_id, kind),
+            FsmCommand::SaveSnapshot(job_id) => self.save_snapshot(job_id),
             FsmCommand::Capture(min_index, sender) => {
                 // Sending fails if the transfer or the backup has ended.
                 if !sender.is_closed() {

@@ -11,7 +11,6 @@ use jraft_spi::{LogId, RaftError, Status, sim_point};
 
 use super::FsmWorker;
 use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
-use crate::worker::snapshot::SnapshotCommand;
 
 impl FsmWorker {
     /// Continues from the latest checkpoint or snapshot, without loading the application's files.
@@ -21,11 +20,7 @@ impl FsmWorker {
         let last = snapshot.table().last.clone();
         let reader = SnapshotReader::new(snapshot, self.positions.of_snapshot(&last));
         match self.try_call("on_open", |machine| machine.load_library_state(&reader)) {
-            Ok(()) => {
-                // The database is intact, so a full snapshot from before the restart can go.
-                handle.thread.push(SnapshotCommand::Prune);
-                self.continue_after(last);
-            }
+            Ok(()) => self.continue_after(last),
             Err(error) => {
                 let text = format!("cannot resume from the checkpoint at {}: {error}", last.id);
                 self.fail(Status::new(RaftError::ESTATEMACHINE, text));

@@ -8,7 +8,6 @@ use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::ids::JobId;
 use jraft_consensus::log::EntrySlices;
 use jraft_consensus::replication::rounds::Round;
-use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
@@ -55,7 +54,7 @@ pub(crate) enum FsmCommand {
     /// Free the stored replies and request IDs that exceed the group's share of memory.
     ShrinkTables,
     /// Capture the state for a snapshot.
-    SaveSnapshot(JobId, SnapshotKind),
+    SaveSnapshot(JobId),
     /// Continue from the latest checkpoint or snapshot, which the database already holds.
     Resume,
     /// Capture the state for a stream, unless the applied index is lower than this one.

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use jraft_consensus::effect::SnapshotEvent;
 use jraft_consensus::event::Event;
 use jraft_consensus::ids::JobId;
-use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
@@ -27,7 +26,7 @@ use crate::worker::snapshot::load::LoadedSnapshot;
 impl FsmWorker {
     /// Captures the state at the applied index, and passes it to the snapshot worker, which writes
     /// it.
-    pub(super) fn save_snapshot(&mut self, job_id: JobId, kind: SnapshotKind) {
+    pub(super) fn save_snapshot(&mut self, job_id: JobId) {
         // Do not save after a halt or failure: the state may contain a partially applied entry.
         if let Some(status) = self.stop_reason() {
             self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
@@ -37,24 +36,17 @@ impl FsmWorker {
         assert!(!self.is_database_discarded, "an incomplete database must not be saved");
         let last = self.last_applied();
         sim_point!("before snapshot capture");
-        let result = match kind {
-            SnapshotKind::Full => {
-                self.call("on_snapshot_save", |machine| machine.on_snapshot_save())
-            }
-            SnapshotKind::Checkpoint => Ok(Some(self.capture_checkpoint())),
+        let result = if self.positions.is_on_disk {
+            Ok(Some(self.capture_checkpoint()))
+        } else {
+            self.call("on_snapshot_save", |machine| machine.on_snapshot_save())
         };
 
         let failed = |text| SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text));
         let event = match (result, &self.snapshots) {
             (Ok(Some(save)), Some(handle)) => {
-                let is_export = self.positions.is_on_disk && kind == SnapshotKind::Full;
-                let command =
-                    if is_export { SnapshotCommand::Export } else { SnapshotCommand::Save };
-                handle.thread.push(command(job_id, last, save));
+                handle.thread.push(SnapshotCommand::Save(job_id, last, save));
                 return;
-            }
-            (Ok(None), _) if self.positions.is_on_disk => {
-                failed("a state machine on disk must implement `on_snapshot_save`".to_owned())
             }
             (Ok(_), _) => SnapshotEvent::NotSupported,
             (Err(panic), _) => {

@@ -48,11 +48,6 @@ pub(crate) enum SnapshotCommand {
     /// Writes the captured state into a draft. The `ConfigurationEntry` holds the ID of the last
     /// included entry and the configuration at that entry.
     Save(JobId, ConfigurationEntry, SaveSnapshot),
-    /// Like `Save`, for a copy of a database. Another task writes it, so that this worker can save
-    /// checkpoints meanwhile.
-    Export(JobId, ConfigurationEntry, SaveSnapshot),
-    /// The result of that task.
-    Exported(JobId, Result<Draft, Status>),
     /// Runs any other step of a job, such as downloading or publishing the draft.
     Work(JobId, SnapshotWork),
     /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot from this
@@ -81,8 +76,6 @@ pub(crate) struct SnapshotThread {
     clock: Arc<dyn Clock>,
     pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
-    /// Differs from `newest` only if that is a checkpoint. Holding it keeps it on disk.
-    newest_full: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// The job of the most recently cancelled download.
     cancelled_download: Mutex<Option<JobId>>,
     /// Notified when a download is cancelled or the worker is closed.
@@ -107,7 +100,6 @@ impl SnapshotThread {
             clock: Arc::clone(&env.clock),
             thread: WorkerThread::default(),
             newest: Mutex::default(),
-            newest_full: Mutex::default(),
             cancelled_download: Mutex::default(),
             stop_download: Notify::default(),
             written_bytes: Arc::default(),
@@ -120,8 +112,7 @@ impl SnapshotThread {
         let worker = SnapshotWorker {
             handle: Arc::clone(&handle),
             storage,
-            drafts: Vec::new(),
-            export_job: None,
+            draft: None,
             backup: None,
             attached: None,
         };
@@ -164,19 +155,10 @@ impl SnapshotThread {
         self.pending_import.lock().take_if(|import| import.job_id == job_id)
     }
 
-    /// Returns the latest full snapshot, unless it has been released.
-    pub(crate) fn newest_full(&self) -> Option<Arc<dyn SnapshotFiles>> {
-        self.newest_full.lock().clone()
-    }
-
-    /// Records a published snapshot. The ones that it replaces are pruned unless they have readers.
-    fn add(&self, files: Arc<dyn SnapshotFiles>) {
-        if !files.table().is_checkpoint() {
-            let _old = self.newest_full.lock().replace(Arc::clone(&files));
-        }
-        if self.newest().is_none_or(|newest| files.table().supersedes(newest.table())) {
-            let _old = self.newest.lock().replace(files);
-        }
+    /// Records a published snapshot. The one that it replaces is pruned unless it has readers.
+    fn set_newest(&self, files: Arc<dyn SnapshotFiles>) {
+        // Dropped outside the lock, because this may be the last reference to the snapshot.
+        let _replaced = self.newest.lock().replace(files);
     }
 
     /// Returns the latest snapshot or checkpoint. It stays on disk while the caller holds it.
@@ -329,10 +311,8 @@ struct AttachedNode {
 struct SnapshotWorker {
     handle: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
-    /// At most two: that of an export, and that of a checkpoint.
-    drafts: Vec<(JobId, Draft)>,
-    /// The export whose draft is not published yet.
-    export_job: Option<JobId>,
+    /// The draft of the current job, from when it is sealed until it is published or discarded.
+    draft: Option<Draft>,
     /// Holding the backup keeps it on disk.
     backup: Option<Arc<dyn SnapshotFiles>>,
     /// Set by [`SnapshotCommand::Attach`].
@@ -352,14 +332,10 @@ impl Worker for SnapshotWorker {
             // Skip the remaining work during shutdown.
             _ if self.handle.is_closed() => {}
             SnapshotCommand::Save(job_id, last, save) => {
-                let write = self.prepare_save(last, save);
-                self.store_draft(job_id, write());
+                let draft = self.save(last, save);
+                self.store_draft(job_id, draft);
             }
-            // Boxed, because these futures would be a part of every idle worker.
-            SnapshotCommand::Export(job_id, last, save) => {
-                Box::pin(self.start_export(job_id, last, save)).await
-            }
-            SnapshotCommand::Exported(job_id, draft) => self.store_draft(job_id, draft),
+            // Boxed, because the future would be a part of every idle worker.
             SnapshotCommand::Work(job_id, work) => Box::pin(self.run_step(job_id, work)).await,
             SnapshotCommand::Prune => self.prune(),
             SnapshotCommand::GetBackup(reply) => drop(reply.send(self.backup.clone())),
@@ -394,23 +370,15 @@ impl SnapshotWorker {
             }
             SnapshotWork::Publish { is_from_leader } => self.publish(job_id, is_from_leader),
             SnapshotWork::Discard => {
-                self.take_draft(job_id);
+                self.draft = None;
                 let text = "the snapshot was discarded before it was published";
                 self.notify(job_id, SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, text)));
             }
             SnapshotWork::ClearInstallMarker => {
                 self.warn_on_error(|storage| storage.finish_install())
             }
-            SnapshotWork::Release(index) => {
-                let mut full = self.handle.newest_full.lock();
-                let released = full.take_if(|files| files.table().last.id.index == index);
-                drop(full);
-                // Drop outside the lock: this may be the last reference to the snapshot.
-                drop(released);
-                self.prune();
-            }
             SnapshotWork::KeepBackup => {
-                self.backup = self.handle.newest_full();
+                self.backup = self.handle.newest();
                 self.prune();
             }
             SnapshotWork::ReleaseBackup => {
@@ -423,7 +391,7 @@ impl SnapshotWorker {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.storage.open()?;
         if let Some(files) = &opened.newest {
-            self.handle.add(Arc::clone(files));
+            self.handle.set_newest(Arc::clone(files));
         }
         Ok(opened)
     }
@@ -450,20 +418,17 @@ impl SnapshotWorker {
         let event = match draft {
             Ok(draft) => {
                 let last_index = draft.table.last.id.index;
-                self.drafts.push((job_id, draft));
+                self.draft = Some(draft);
                 SnapshotEvent::Written(last_index)
             }
-            Err(status) => {
-                self.take_draft(job_id);
-                SnapshotEvent::Failed(status)
-            }
+            Err(status) => SnapshotEvent::Failed(status),
         };
         sim_point!("snapshot written");
         self.notify(job_id, event);
     }
 
     fn begin_job(&mut self) {
-        self.drafts.clear();
+        self.draft = None;
         self.handle.written_bytes.store(0, Ordering::Relaxed);
         if let Some(AttachedNode { fetcher, .. }) = &self.attached {
             let clock = Arc::clone(&fetcher.env.clock);
@@ -472,48 +437,12 @@ impl SnapshotWorker {
         }
     }
 
-    /// Creates a draft, and returns the function that writes the captured state into it.
-    fn prepare_save(
-        &mut self,
-        last: ConfigurationEntry,
-        save: SaveSnapshot,
-    ) -> impl FnOnce() -> Result<Draft, Status> + use<> {
-        let draft = if self.export_job.is_some() {
-            self.storage.create_concurrent()
-        } else {
-            self.begin_job();
-            self.storage.create()
-        };
-        let draft = draft.map_err(|error| storage_error_status(&error));
+    /// Writes the captured state into a new draft.
+    fn save(&mut self, last: ConfigurationEntry, save: SaveSnapshot) -> Result<Draft, Status> {
+        self.begin_job();
+        let draft = self.storage.create().map_err(|error| storage_error_status(&error))?;
         let with_hashes = self.attached.as_ref().is_some_and(|node| node.fetcher.reuse_files);
-        let handle = Arc::clone(&self.handle);
-        move || handle.write_draft(draft?, last, save, with_hashes)
-    }
-
-    async fn start_export(&mut self, job_id: JobId, last: ConfigurationEntry, save: SaveSnapshot) {
-        let running = Arc::clone(&self.handle.running_exports).read_owned().await;
-        let write = self.prepare_save(last, save);
-        let handle = Arc::clone(&self.handle);
-        self.export_job = Some(job_id);
-        let task = async move {
-            let on_panic =
-                |panic: Box<_>| Err(Status::new(RaftError::EINTERNAL, panic_text(&*panic)));
-            let draft = catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(on_panic);
-            handle.thread.push(SnapshotCommand::Exported(job_id, draft));
-            drop(running);
-        };
-        let node = self.attached.as_ref().expect("the node must be attached before a save");
-        node.fetcher.env.spawn.spawn("snapshots", &SpawnTarget::Pool, Box::pin(task));
-    }
-
-    /// Takes the sealed draft of a job, after which no other draft is concurrent with it.
-    fn take_draft(&mut self, job_id: JobId) -> Option<Draft> {
-        if self.export_job == Some(job_id) {
-            self.export_job = None;
-        }
-        let position = self.drafts.iter().position(|(id, _)| *id == job_id)?;
-        let (_, draft) = self.drafts.remove(position);
-        Some(draft)
+        self.handle.write_draft(draft, last, save, with_hashes)
     }
 
     async fn fetch(
@@ -535,11 +464,11 @@ impl SnapshotWorker {
     }
 
     fn publish(&mut self, job_id: JobId, is_from_leader: bool) {
-        let Some(Draft { table, files }) = self.take_draft(job_id) else { return };
+        let Some(Draft { table, files }) = self.draft.take() else { return };
         sim_point!("before snapshot publish");
         let event = match self.storage.publish(files, is_from_leader) {
             Ok(published) => {
-                self.handle.add(published);
+                self.handle.set_newest(published);
                 SnapshotEvent::Published { bytes: table.bytes(), last: table.last }
             }
             Err(error) => SnapshotEvent::Failed(storage_error_status(&error)),

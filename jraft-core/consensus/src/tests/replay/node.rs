@@ -14,7 +14,7 @@ use crate::event::Event;
 use crate::node_state::{NodeState, RecoveredState};
 use crate::setup::Setup;
 use crate::snapshot::OpenedSnapshot;
-use crate::snapshot::checkpoint::{Database, DatabaseState};
+use crate::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
 use crate::tests::support::peer;
 
 /// The contents of a data directory.
@@ -66,7 +66,7 @@ impl Node {
             let lost = DatabaseState::Lost("the database is missing".to_owned());
             let state = if disk.lacks_database { lost } else { DatabaseState::Current };
             snapshot.database =
-                Some(Database { last: snapshot.last.id, state, has_checkpoint: true });
+                Some(OpenedDatabase { last: snapshot.last.id, state, has_checkpoint: true });
         }
         let is_voter = group.initial_voters.contains(member);
         let initial_conf =

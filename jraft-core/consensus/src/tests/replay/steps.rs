@@ -58,7 +58,7 @@ impl Replay<'_> {
     fn propose(&mut self, member: Address) {
         let data = vec![self.model.write_count].into();
         self.run_and_compare(member, |state, step| {
-            if state.setup.evaluates_on_leader() && state.role() == Role::Leader {
+            if state.setup.has_database() && state.role() == Role::Leader {
                 // There is no application that could evaluate the command.
                 let id = LogId::new(state.last_log().index.next(), state.term());
                 state.append_as_leader(vec![LogEntry::data(id, data)], step);

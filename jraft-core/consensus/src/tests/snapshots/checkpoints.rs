@@ -1,7 +1,7 @@
-//! When a node whose state machine is on disk saves checkpoints and full snapshots.
+//! When a node whose state is in a database saves checkpoints, and can export.
 
 use super::*;
-use crate::snapshot::checkpoint::{Database, DatabaseState};
+use crate::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
 
 /// Returns a follower with 20 committed entries of `mib` MiB, whose database holds `index`.
 fn follower(mib: u64, index: u64) -> SingleNode {
@@ -9,7 +9,7 @@ fn follower(mib: u64, index: u64) -> SingleNode {
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = (20 * mib) << 20;
     let state = DatabaseState::Current;
-    let database = Some(Database { last: data(index, 3).id, state, has_checkpoint: false });
+    let database = Some(OpenedDatabase { last: data(index, 3).id, state, has_checkpoint: false });
     let snapshot = OpenedSnapshot { supported: true, database, ..Default::default() };
     let mut node = SingleNode::recover(recovered, snapshot, |_| {});
     node.step(NodeState::on_start);
@@ -17,11 +17,8 @@ fn follower(mib: u64, index: u64) -> SingleNode {
     node
 }
 
-fn saved_kind(effects: &[Effect]) -> Option<SnapshotKind> {
-    effects.iter().find_map(|effect| match effect {
-        Effect::SaveSnapshot(_, kind) => Some(*kind),
-        _ => None,
-    })
+fn starts_save(effects: &[Effect]) -> bool {
+    effects.iter().any(|effect| matches!(effect, Effect::SaveSnapshot(_)))
 }
 
 impl SingleNode {
@@ -48,50 +45,24 @@ impl SingleNode {
 
 #[test]
 fn checkpoint_is_due_after_32_mib_but_not_during_replay() {
-    assert_eq!(saved_kind(&follower(1, 0).iterate_after(1, 20)), None);
+    assert!(!starts_save(&follower(1, 0).iterate_after(1, 20)));
     let mut node = follower(2, 15);
-    assert_eq!(saved_kind(&node.iterate_after(1, 14)), None);
+    assert!(!starts_save(&node.iterate_after(1, 14)));
     assert!(matches!(
         node.request_backup(14)[..],
         [Effect::RespondSnapshot { result: Err(_), .. }]
     ));
-    assert_eq!(saved_kind(&node.iterate_after(1, 15)), Some(SnapshotKind::Checkpoint));
+    assert!(starts_save(&node.iterate_after(1, 15)));
 }
 
 #[test]
-fn backup_requested_during_checkpoint_follows_it_and_is_kept_for_an_hour() {
+fn running_checkpoint_serves_request_and_is_not_kept_as_backup() {
     let mut node = follower(2, 0);
     let checkpoint = node.iterate_after(1, 20);
     assert!(node.request_backup(20).is_empty());
-    let full = node.publish(&checkpoint);
-    assert!(matches!(full[..], [Effect::SaveSnapshot(_, SnapshotKind::Full)]), "{full:?}");
-    assert!(matches!(node.publish(&full)[..], [_, Effect::RespondSnapshot { result: Ok(_), .. }]));
-    assert_eq!(snapshot_actions(&node.iterate_after(3599, 20)), ["compact 21"]);
-    assert_eq!(
-        snapshot_actions(&node.iterate_after(1, 20)),
-        ["releasebackup", "release(logindex(20))"]
-    );
-    assert_eq!(saved_kind(&node.request_backup(20)), Some(SnapshotKind::Full));
-}
-
-#[test]
-fn checkpoint_suspends_save_for_peer_whose_entries_are_retained() {
-    let mut node = follower(2, 0);
-    let started = |effects: Vec<Effect>, expected| match effects[..] {
-        [Effect::SaveSnapshotForTransfer(job_id, kind)] if kind == expected => job_id,
-        _ => panic!("{effects:?}"),
-    };
-    let published = |index| SnapshotEvent::Published { last: snapshot_meta(index, 3), bytes: 9 };
-    assert!(!node.state.snapshots.has_copy_for_peers());
-    let full = started(node.step(NodeState::save_snapshot_for_transfer), SnapshotKind::Full);
-    let checkpoint = started(node.iterate_after(1, 20), SnapshotKind::Checkpoint);
-    assert!(node.on_event(full, SnapshotEvent::Written(LogIndex(10))).is_empty());
-    node.on_event(checkpoint, SnapshotEvent::Written(LogIndex(20)));
-    assert_eq!(job_id(&node.on_event(checkpoint, published(20))), full);
-    assert_eq!(node.state.snapshots.covered(), LogIndex::ZERO);
-    assert!(node.state.snapshots.has_copy_for_peers());
-    node.on_event(full, published(10));
-    assert!(node.state.snapshots.has_copy_for_peers());
+    let effects = node.publish(&checkpoint);
+    assert!(matches!(effects[..], [Effect::RespondSnapshot { result: Ok(_), .. }]), "{effects:?}");
+    assert_eq!(snapshot_actions(&node.iterate_after(3600, 20)), ["compact 21"]);
 }
 
 #[test]
@@ -100,9 +71,9 @@ fn only_failed_save_delays_snapshot_for_peer() {
     let disk_full = || SnapshotEvent::Failed(Status::new(RaftError::EIO, "no space left"));
     let (install, _response) = node.install(30);
     node.on_event(job_id(&install), disk_full());
-    assert!(node.state.can_save_full_snapshot(node.now));
+    assert!(node.state.can_provide_snapshot(node.now));
 
     let save = node.request_backup(20);
     node.on_event(job_id(&save), disk_full());
-    assert!(!node.state.can_save_full_snapshot(node.now));
+    assert!(!node.state.can_provide_snapshot(node.now));
 }

@@ -1,9 +1,7 @@
 //! When the receiver of a streamed snapshot may discard its database.
 
-use jraft_spi::message::StartMethod;
-
 use super::*;
-use crate::snapshot::checkpoint::{Database, DatabaseState};
+use crate::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
 
 const JOB: JobId = JobId(1);
 
@@ -12,11 +10,10 @@ fn follower() -> SingleNode {
     let mut recovered = Recovered::empty();
     (1..=5).for_each(|index| recovered.push(&data(index, 3)));
     let state = DatabaseState::Current;
-    let database = Some(Database { last: data(2, 3).id, state, has_checkpoint: false });
+    let database = Some(OpenedDatabase { last: data(2, 3).id, state, has_checkpoint: false });
     let snapshot = OpenedSnapshot { supported: true, database, ..Default::default() };
     let mut node = SingleNode::recover(recovered, snapshot, |_| {});
     node.step(NodeState::on_start);
-    std::sync::Arc::get_mut(&mut node.state.setup).unwrap().start_method = StartMethod::Stored;
     node
 }
 

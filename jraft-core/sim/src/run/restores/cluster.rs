@@ -257,16 +257,9 @@ impl Cluster {
     }
 }
 
-/// Returns a copy of the latest full snapshot on `disk`, if there is one.
+/// Returns a copy of the latest snapshot on `disk`, if there is one.
 pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
     let copy = disk.fork();
-    let is_checkpoint = |path: &Path| path.to_string_lossy().contains("/checkpoint_");
-    for (path, _) in copy.files() {
-        if is_checkpoint(&path) {
-            copy.remove_file(&path);
-        }
-    }
-
     let mut engine = engine(&copy);
     let group = GROUP.parse()?;
     let _log = engine.open(&group)?;

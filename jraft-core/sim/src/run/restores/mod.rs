@@ -12,7 +12,9 @@ mod ledger;
 
 use std::sync::Arc;
 
+use jraft_core::sim::copy_state;
 use jraft_core::{Configuration, Node, PeerId};
+use tokio::sync::oneshot;
 
 use self::cluster::{Backup, Cluster, ELECTION_TIMEOUT_MS, Volume};
 use crate::checks::time_rate::START_WALL_NANOS;
@@ -139,10 +141,22 @@ impl Operator {
         }
     }
 
-    /// Saves a snapshot on `node`, which compacts its log, and keeps a copy.
+    /// Saves a snapshot or a checkpoint on `node`, which compacts its log, and keeps a copy of its
+    /// state.
     fn back_up(&mut self, node: usize) {
-        self.call(node, async |handle| drop(handle.snapshot().await));
+        let has_database = self.world.plan().on_disk;
+        let (sender, mut export) = oneshot::channel();
+        self.call(node, async move |handle| {
+            if has_database && let Ok(backup) = copy_state(&handle).await {
+                drop(sender.send(backup));
+            }
+            drop(handle.snapshot().await);
+        });
         self.world.run_for(TIMEOUT_NANOS / 10);
+        if has_database {
+            self.backups.extend(export.try_recv().ok());
+            return;
+        }
         match cluster::back_up(&self.disks[node].disk) {
             Ok(backup) => self.backups.extend(backup),
             Err(error) => {

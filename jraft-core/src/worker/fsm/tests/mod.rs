@@ -6,7 +6,6 @@ mod callbacks;
 use jraft_consensus::completion::AcceptedTask;
 use jraft_consensus::ids::JobId;
 use jraft_consensus::log::EntrySlice;
-use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::LogEngine;
 use jraft_spi::{Configuration, EntryPeers, LogEntry, LogId, Term};
@@ -179,7 +178,7 @@ fn halted_state_machine_only_receives_shutdown() {
         FsmCommand::Apply(range),
         apply(6, &[7; 3]),
         leader_start(8),
-        FsmCommand::SaveSnapshot(JobId(1), SnapshotKind::Full),
+        FsmCommand::SaveSnapshot(JobId(1)),
         FsmCommand::Notice(FsmNotice::Error(shutdown_status())),
         FsmCommand::Shutdown(sender),
     ];
