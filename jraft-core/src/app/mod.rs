@@ -34,7 +34,7 @@ pub use self::stored::{
     TransactionOf, ViewOf,
 };
 #[cfg(feature = "wal")]
-pub(crate) use self::stored::{backup::last_entry_without_members, machine::parse_header};
+pub(crate) use self::stored::{backup::last_entry_without_members, database::parse_header};
 use crate::command::Requirements;
 use crate::state_machine::{ApplyContext, GroupTime};
 

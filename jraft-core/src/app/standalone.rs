@@ -7,7 +7,7 @@ use super::codec::{decode_reply, decode_strictly, encode_command_into};
 use super::machine::AppMachine;
 use super::read::Reader;
 #[cfg(feature = "wal")]
-use super::stored::machine::{OpenStore, StoredMachine};
+use super::stored::database::{OpenStore, StoredMachine};
 use super::{App, AppHandle, Application};
 use crate::command::RawHandle;
 use crate::error::Error;

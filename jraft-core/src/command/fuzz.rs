@@ -4,8 +4,8 @@
 use super::dedup::request_table::DedupTable;
 use super::dedup::sessions::SessionTable;
 use super::envelope::{self, Content, Envelope};
-use super::evaluated::EvaluatedEntry;
 use super::forward::batch;
+use super::stored::entry::EvaluatedEntry;
 
 /// Decodes `input` as an envelope (the header in front of a command in a log entry), as an
 /// evaluated entry, as each message between a member and the leader, and as the tables that

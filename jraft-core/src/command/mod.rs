@@ -14,11 +14,11 @@
 //!    flight. The leader's own commands take the same path, without the RPC.
 //! 3. The [`forward::leader`] validates the batch and appends it as a whole. It responds once the
 //!    batch is committed, which advances the sender's commit index.
-//! 4. The sender's own state machine applies the command and produces the reply ([`machine`],
+//! 4. The sender's own state machine applies the command and produces the reply ([`apply`],
 //!    [`forward::tracker`]).
 //!
 //! With a `StoredApp`, the leader first evaluates the commands of step 3, and appends their writes
-//! and replies instead ([`evaluated`]). It may then append a batch in several parts.
+//! and replies instead ([`stored`]). It may then append a batch in several parts.
 //!
 //! # Order and exactly-once forwarding
 //!
@@ -42,10 +42,10 @@
 //! `only_idempotent_commands_are_resent_after_snapshot`.
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
 
+mod apply;
 mod backoff;
 mod dedup;
 mod envelope;
-mod evaluated;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -53,7 +53,6 @@ mod handle;
 pub(crate) mod hash_check;
 #[cfg(feature = "sim")]
 mod interceptor;
-mod machine;
 mod member;
 mod metadata;
 mod proposal;
@@ -65,6 +64,7 @@ mod result;
 #[cfg(feature = "sim")]
 mod standalone;
 mod start;
+mod stored;
 #[cfg(test)]
 pub(crate) mod tests;
 mod time;
@@ -78,8 +78,6 @@ pub(crate) use self::dedup::owner::Owner;
 pub(crate) use self::dedup::request_id::RandomIds;
 pub use self::dedup::request_id::RequestId;
 pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
-#[cfg(feature = "sim")]
-pub use self::evaluated::{time_in, writes_in};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
@@ -93,4 +91,6 @@ pub(crate) use self::requirements::Requirements;
 pub(crate) use self::result::{AppliedReply, CommandResult, FAILURE_PREFIX};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};
+#[cfg(feature = "sim")]
+pub use self::stored::entry::{time_in, writes_in};
 pub(crate) use self::wake_timer::WakeTimer;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use jraft_spi::env::BoxFuture;
 
+use super::apply::EnvelopeMachine;
 use super::dedup::budget::TrimProcessor;
 use super::envelope::extract_command;
 use super::forward::leader::BatchProcessor;
 use super::forward::sender::spawn_sender;
 use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
-use super::machine::EnvelopeMachine;
 use super::member::{AppInfo, ForwardingState, Member};
 use crate::node::{ExtractCommand, Node};
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};

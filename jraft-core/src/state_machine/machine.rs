@@ -3,9 +3,9 @@
 use jraft_consensus::LeaderChange;
 use jraft_spi::{Configuration, LogId, Status, Term};
 
+use super::database::Evaluator;
 use super::entries::Entries;
 use super::error::ApplyError;
-use super::evaluator::Evaluator;
 use super::position::{Position, SyncState};
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};

@@ -2,9 +2,9 @@
 //!
 //! Corresponds to SOFAJRaft's `StateMachine`. The code that calls it is in `worker::fsm`.
 
+mod database;
 mod entries;
 mod error;
-mod evaluator;
 mod hosted;
 pub(crate) mod log_file;
 mod machine;
@@ -12,16 +12,16 @@ mod position;
 mod snapshot;
 mod time;
 
-pub(crate) use self::entries::{CommandInfo, Commands, Slot};
-pub use self::entries::{Entries, Entry};
-pub use self::error::ApplyError;
-pub(crate) use self::evaluator::can_retry;
+pub(crate) use self::database::can_retry;
 #[cfg_attr(
     not(feature = "sim"),
     allow(unreachable_pub, reason = "the simulator exports these")
 )]
 #[cfg_attr(not(feature = "wal"), allow(unused_imports, reason = "a store needs a directory"))]
-pub use self::evaluator::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
+pub use self::database::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
+pub(crate) use self::entries::{CommandInfo, Commands, Slot};
+pub use self::entries::{Entries, Entry};
+pub use self::error::ApplyError;
 pub use self::hosted::DATABASE_FILE;
 pub(crate) use self::hosted::{HostedMachine, LIBRARY_STATE_FILE, OpenExport, hosted};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]

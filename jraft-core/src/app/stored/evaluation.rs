@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::backoff::AbortBackoff;
-use super::machine::{DynStore, replay_entry};
+use super::database::{DynStore, replay_entry};
 use super::{Call, CallKind, Recording, StoredApp, TransactionOf};
 use crate::app::codec::{decode_committed, encode_failure, encode_reply};
 use crate::command::wire::put_bytes;

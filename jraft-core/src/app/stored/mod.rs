@@ -2,8 +2,8 @@
 
 mod backoff;
 pub(super) mod backup;
+pub(super) mod database;
 mod evaluation;
-pub(super) mod machine;
 mod space;
 mod start;
 mod store;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::machine::StoredMachine;
+use super::database::StoredMachine;
 use super::{Store, Stored, StoredApp, StoredHandle};
 use crate::app::AppHandle;
 use crate::app::start::app_info;

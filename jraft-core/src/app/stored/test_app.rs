@@ -8,7 +8,7 @@ use std::time::Duration;
 use jraft_consensus::Rejection;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
-use super::machine::StoredMachine;
+use super::database::StoredMachine;
 use super::{StoredApp, ViewOf};
 use crate::app::codec::{decode_reply, encode_command_into};
 use crate::error::Error;

@@ -8,7 +8,6 @@ pub(crate) mod budget;
 pub(crate) mod owner;
 pub(crate) mod request_id;
 pub(crate) mod request_table;
-pub(super) mod round_keys;
 pub(crate) mod sessions;
 pub(crate) mod sorted_deque;
 mod stored_reply;

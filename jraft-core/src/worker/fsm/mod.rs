@@ -387,8 +387,8 @@ pub(crate) fn replaced_by_snapshot_status() -> Status {
 }
 
 pub(crate) mod apply;
+mod database;
 mod evaluate;
-mod on_disk;
 pub(crate) mod orphans;
 pub(crate) mod queue;
 mod restore;

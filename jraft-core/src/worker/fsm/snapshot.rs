@@ -14,7 +14,7 @@ use jraft_consensus::ids::JobId;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
-use super::on_disk::sync_failure;
+use super::database::sync_failure;
 use super::restore::load_with_log;
 use super::{FsmWorker, replaced_by_snapshot_status, watched_call};
 use crate::state_machine::log_file::LOG_FILE;

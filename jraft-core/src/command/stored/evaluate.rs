@@ -13,11 +13,11 @@ use jraft_consensus::replication::rounds::Round;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
 
-use super::EnvelopeMachine;
+use super::entry::{self, EvaluatedEntry, Verdict};
+use super::round_keys::RoundKeys;
+use crate::command::apply::EnvelopeMachine;
 use crate::command::dedup::request_table::{Fingerprint, fingerprint};
-use crate::command::dedup::round_keys::RoundKeys;
 use crate::command::envelope::{Content, Envelope};
-use crate::command::evaluated::{self, EvaluatedEntry, Verdict};
 use crate::command::member::Member;
 use crate::command::versions::confirmed_app_version;
 use crate::node::NodeImpl;
@@ -32,7 +32,7 @@ const MAX_ROUND_TIME: Duration = Duration::from_millis(50);
 
 impl EnvelopeMachine {
     /// Returns the payloads and checksums of the entries for a prefix of `round`.
-    pub(super) fn evaluate_round(
+    pub(crate) fn evaluate_round(
         &mut self,
         round: &Round,
     ) -> io::Result<Vec<(Bytes, Option<u64>)>> {
@@ -147,7 +147,7 @@ impl RoundBuilder<'_> {
         };
 
         let start = self.buffer.len();
-        evaluated::encode_into(&mut self.buffer, header, self.time, fingerprint, &verdict);
+        entry::encode_into(&mut self.buffer, header, self.time, fingerprint, &verdict);
         self.entry_lens.push(self.buffer.len() - start);
         self.last_id.index = self.last_id.index.next();
         Ok(())
@@ -200,7 +200,7 @@ impl RoundBuilder<'_> {
     /// Returns the context of the next entry, whose envelope is `header`.
     fn next_context(&mut self, header: &[u8]) -> EvaluationContext {
         let id = LogId::new(self.last_id.index.next(), self.last_id.term);
-        let overhead = evaluated::OVERHEAD_BYTES + header.len();
+        let overhead = entry::OVERHEAD_BYTES + header.len();
         EvaluationContext {
             entry: ApplyContext::new(id, self.time, self.version),
             seed: u128::from((self.seeds)()) << 64 | u128::from((self.seeds)()),

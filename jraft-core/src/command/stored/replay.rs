@@ -7,17 +7,17 @@
 
 use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
 
-use super::EnvelopeMachine;
+use crate::command::apply::{EnvelopeMachine, catch_panic};
 use crate::command::envelope::{Content, RequestKey};
-use crate::command::evaluated::{EvaluatedEntry, Verdict};
 use crate::command::result::CommandResult;
+use crate::command::stored::entry::{EvaluatedEntry, Verdict};
 use crate::node::AppPart;
 use crate::state_machine::{ApplyContext, ApplyError, Entries, EntryWrites};
 
 impl EnvelopeMachine {
     /// Applies the next entries in one transaction. Advances `entries` only past the applied ones,
     /// so after an error the next entry is the one that failed.
-    pub(super) fn replay_next(
+    pub(crate) fn replay_next(
         &mut self,
         remaining: &[LogEntry],
         entries: &mut Entries<'_>,
@@ -71,7 +71,7 @@ impl EnvelopeMachine {
         }
 
         let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
-        let count = super::catch_panic("the store", || evaluator.replay(&to_replay))??;
+        let count = catch_panic("the store", || evaluator.replay(&to_replay))??;
         entries.mark_stored(to_replay[count - 1].position);
         Ok(match to_replay.get(count) {
             Some(failed) => (failed.context.id.index.0 - log_entries[0].id.index.0) as usize,

@@ -17,9 +17,11 @@
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::Status;
 
-use super::dedup::request_table::Fingerprint;
-use super::envelope::{self, Envelope};
-use super::wire::{MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status};
+use crate::command::dedup::request_table::Fingerprint;
+use crate::command::envelope::{self, Envelope};
+use crate::command::wire::{
+    MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status,
+};
 use crate::state_machine::GroupTime;
 
 /// The first byte. It differs from that of an envelope.
@@ -30,11 +32,11 @@ const DUPLICATE: u8 = 1;
 const REJECTED: u8 = 2;
 
 /// The size of an applied entry without its envelope, its reply and its writes.
-pub(super) const OVERHEAD_BYTES: usize = 1 + 4 + 8 + 1 + 4;
+pub(crate) const OVERHEAD_BYTES: usize = 1 + 4 + 8 + 1 + 4;
 
 /// What the leader has decided about a proposal. Members follow it, whatever their tables say.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// The proposal was evaluated. For a command that has failed, the reply is the error.
     Applied { reply: Bytes, writes: Bytes },
     /// The key of the command has been used or evicted. Each member finds the result in its tables.
@@ -46,32 +48,32 @@ pub(super) enum Verdict {
 
 impl Verdict {
     /// The verdict for an entry that concerns only the library.
-    pub(super) const NO_WRITES: Self = Self::Applied { reply: Bytes::new(), writes: Bytes::new() };
+    pub(crate) const NO_WRITES: Self = Self::Applied { reply: Bytes::new(), writes: Bytes::new() };
 
     /// The verdict for a control entry with writes.
-    pub(super) fn with_writes(writes: Vec<u8>) -> Self {
+    pub(crate) fn with_writes(writes: Vec<u8>) -> Self {
         Self::Applied { reply: Bytes::new(), writes: writes.into() }
     }
 }
 
 /// A decoded entry.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct EvaluatedEntry {
-    pub(super) envelope: Envelope,
-    pub(super) fingerprint: Fingerprint,
-    pub(super) verdict: Verdict,
+pub(crate) struct EvaluatedEntry {
+    pub(crate) envelope: Envelope,
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) verdict: Verdict,
 }
 
 impl EvaluatedEntry {
     /// Returns the writes to replay, if there are any.
-    pub(super) fn writes(&self) -> Option<&Bytes> {
+    pub(crate) fn writes(&self) -> Option<&Bytes> {
         match &self.verdict {
             Verdict::Applied { writes, .. } if !writes.is_empty() => Some(writes),
             _ => None,
         }
     }
 
-    pub(super) fn decode(payload: &Bytes) -> Result<Self, MalformedMessage> {
+    pub(crate) fn decode(payload: &Bytes) -> Result<Self, MalformedMessage> {
         let mut rest = &payload[..];
         get_version(&mut rest, FORMAT)?;
         let envelope = Envelope::decode(get_bytes(&mut rest)?)?;
@@ -91,7 +93,7 @@ impl EvaluatedEntry {
 
 /// Appends an entry to `bytes`. `envelope` must not include a command. If it has a timestamp, that
 /// is replaced by `time`.
-pub(super) fn encode_into(
+pub(crate) fn encode_into(
     bytes: &mut Vec<u8>,
     envelope: &[u8],
     time: GroupTime,

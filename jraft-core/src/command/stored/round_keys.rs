@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::owner::Owner;
-use super::request_id::RequestId;
-use super::request_table::{DedupTable, Fingerprint, is_future_at};
-use super::sessions::SessionTable;
+use crate::command::dedup::owner::Owner;
+use crate::command::dedup::request_id::RequestId;
+use crate::command::dedup::request_table::{DedupTable, Fingerprint, is_future_at};
+use crate::command::dedup::sessions::SessionTable;
 use crate::command::envelope::{RequestKey, SessionCall};
-use crate::command::evaluated::Verdict;
 use crate::command::result::CommandResult;
+use crate::command::stored::entry::Verdict;
 use crate::state_machine::GroupTime;
 
 /// The tables at the applied index, and the keys of the commands that were evaluated since.

@@ -10,11 +10,8 @@
 //! decreases (the invariants `state_machine_safety`, `snapshot_content` and `monotonic_time`).
 //!
 //! This file applies the commands of an `App`. If only the leader runs the application, as with a
-//! `StoredApp`, [`evaluate`] turns proposals into entries on the leader, and [`replay`] applies
+//! `StoredApp`, `evaluate` turns proposals into entries on the leader, and `replay` applies
 //! those entries on every member.
-
-mod evaluate;
-mod replay;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -47,13 +44,13 @@ use crate::state_machine::{
 
 /// Wraps the application's state machine.
 pub(super) struct EnvelopeMachine {
-    inner: Box<dyn ForwardingStateMachine>,
-    forwarding: Arc<ForwardingState>,
-    time: GroupTime,
+    pub(super) inner: Box<dyn ForwardingStateMachine>,
+    pub(super) forwarding: Arc<ForwardingState>,
+    pub(super) time: GroupTime,
     /// The application version that all members run.
-    version: u32,
-    dedup: DedupTable,
-    sessions: SessionTable,
+    pub(super) version: u32,
+    pub(super) dedup: DedupTable,
+    pub(super) sessions: SessionTable,
     /// `None` until the node is attached.
     charges: Option<TableCharges>,
     /// The results for local callers, which are delivered together at the end of `on_apply`.
@@ -64,11 +61,11 @@ pub(super) struct EnvelopeMachine {
     infos: Vec<CommandInfo>,
     /// Whether the current entries are already in the application's database, so that they update
     /// only the library's state.
-    is_in_database: bool,
+    pub(super) is_in_database: bool,
     /// The term of the leader whose migration has failed, while the status shows that failure.
-    failed_migration_term: Option<Term>,
+    pub(super) failed_migration_term: Option<Term>,
     /// Generates the seeds of evaluations. `None` until the first round.
-    seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
+    pub(super) seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
 }
 
 impl EnvelopeMachine {
@@ -95,7 +92,11 @@ impl EnvelopeMachine {
 
     /// Handles a control entry, or a fence (an entry that invalidates its sender's commands that
     /// are still in flight).
-    fn apply_internal(&mut self, index: LogIndex, content: Content) -> Result<(), ApplyError> {
+    pub(super) fn apply_internal(
+        &mut self,
+        index: LogIndex,
+        content: Content,
+    ) -> Result<(), ApplyError> {
         match content {
             Content::Fence(fence) if fence.origin == self.forwarding.tracker.origin() => {
                 self.applied.fence_epoch = self.applied.fence_epoch.max(Some(fence.number));
@@ -213,7 +214,7 @@ impl EnvelopeMachine {
         Ok(())
     }
 
-    fn store_reply(&mut self, key: RequestKey, reply: &[u8]) {
+    pub(super) fn store_reply(&mut self, key: RequestKey, reply: &[u8]) {
         match key {
             RequestKey::Id(id) => self.dedup.store_reply(id, reply),
             RequestKey::Call(call) => self.sessions.store_reply(call, reply),
@@ -262,14 +263,14 @@ impl EnvelopeMachine {
     }
 
     /// Collects `result` for the caller, if the command was proposed on this member.
-    fn deliver_result(&mut self, envelope: &Envelope, result: CommandResult) {
+    pub(super) fn deliver_result(&mut self, envelope: &Envelope, result: CommandResult) {
         if let Some(number) = self.local_number(envelope) {
             self.applied.commands.push(AppliedCommand { number, result });
         }
     }
 
     /// Returns the number of a command that was proposed on this member since it started.
-    fn local_number(&self, envelope: &Envelope) -> Option<u64> {
+    pub(super) fn local_number(&self, envelope: &Envelope) -> Option<u64> {
         let origin = self.forwarding.tracker.origin();
         envelope.forward_id.filter(|id| id.origin == origin).map(|id| id.number)
     }
@@ -288,7 +289,7 @@ impl EnvelopeMachine {
     }
 
     /// Advances the group time. It never moves backwards.
-    fn advance_time(&mut self, time: GroupTime, id: LogId) {
+    pub(super) fn advance_time(&mut self, time: GroupTime, id: LogId) {
         if time > self.time {
             self.time = time;
             self.dedup.advance_time(time);
@@ -300,7 +301,7 @@ impl EnvelopeMachine {
 
     /// Fails if this binary has a lower version. That happens if the binary was downgraded, or was
     /// started on another node's data.
-    fn check_supported(&self, versions: SupportedVersions) -> Result<(), ApplyError> {
+    pub(super) fn check_supported(&self, versions: SupportedVersions) -> Result<(), ApplyError> {
         let SupportedVersions { protocol_version, app_version: version } = versions;
         if protocol_version > PROTOCOL_VERSION {
             return Err(ApplyError::new(format!(
@@ -516,6 +517,6 @@ fn apply_all(
 }
 
 /// Turns a panic in `method` of the application into an error.
-fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
+pub(super) fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| ApplyError::from_panic(method, &*panic))
 }

@@ -2,7 +2,7 @@
 //!
 //! The leader *evaluates* commands: it runs them, records their writes, and discards the changes.
 //! The log carries the writes, and every member *replays* them, the leader too. The encoding of the
-//! writes is up to the state machine. `command::machine` calls this interface.
+//! writes is up to the state machine. `command::stored` calls this interface.
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
 #![cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
 
