@@ -23,7 +23,7 @@ use crate::node::{AppStatus, Node};
 use crate::service::VersionLimit;
 use crate::state_machine::{GroupTime, SaveSnapshot};
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 /// Returns what an encoded command requires, or an error if it cannot be decoded.
 type RequirementsFn = Box<dyn Fn(&[u8]) -> Result<Requirements, String> + Send + Sync>;
@@ -51,6 +51,8 @@ pub(crate) struct ForwardingState {
     pub(super) are_timers_paused: bool,
     /// The highest protocol version that a version entry in the applied log records, or 0.
     recorded_protocol_version: AtomicU32,
+    /// See [`Self::awaits_first_migration`].
+    awaits_first_migration: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
@@ -74,6 +76,7 @@ impl ForwardingState {
             queue: CommandQueue::default(),
             tracker: Tracker::default(),
             clock: Arc::new(LeaderClock::new()),
+            awaits_first_migration: AtomicBool::new(app_info.has_store),
             app_info,
             version_limit,
             are_timers_paused,
@@ -103,17 +106,13 @@ impl ForwardingState {
     /// Returns the timestamp of an entry that this member appends at the group time `now`.
     pub(super) const fn entry_time(&self, now: GroupTime) -> GroupTime {
         // All members run the timers of an `App`, so only the log can pause them. A state machine
-        // ignores a timestamp that is lower than its time.
-        if self.are_timers_paused && !self.app_info.has_store { GroupTime(0) } else { now }
+        // ignores a timestamp that is lower than its time, and an evaluation replaces it.
+        if self.are_timers_paused { GroupTime(0) } else { now }
     }
 
     /// Returns the application version that all members run, according to the applied log.
     pub(super) fn recorded_app_version(&self) -> u32 {
         self.app_info.status.active_version()
-    }
-
-    pub(super) fn set_recorded_app_version(&self, version: u32) {
-        self.app_info.status.set_active_version(version);
     }
 
     /// Returns the versions that all members run, according to the applied log.
@@ -125,12 +124,17 @@ impl ForwardingState {
     /// Returns whether this is a new group of a `StoredApp` that has not run its migrations yet.
     /// Its database is empty, or was imported from a file.
     pub(super) fn awaits_first_migration(&self) -> bool {
-        let SupportedVersions { protocol_version, app_version } = self.recorded_versions();
-        self.app_info.has_store && (app_version == 0 || protocol_version == 0)
+        self.awaits_first_migration.load(Ordering::Acquire)
     }
 
-    pub(super) fn raise_recorded_protocol_version(&self, version: u32) {
-        self.recorded_protocol_version.fetch_max(version, Ordering::Relaxed);
+    /// Publishes the versions that the applied log records. The protocol version never decreases.
+    pub(super) fn record_versions(&self, versions: SupportedVersions) {
+        self.app_info.status.set_active_version(versions.app_version);
+        self.recorded_protocol_version.fetch_max(versions.protocol_version, Ordering::Relaxed);
+        let recorded = self.recorded_versions();
+        if recorded.app_version > 0 && recorded.protocol_version > 0 {
+            self.awaits_first_migration.store(false, Ordering::Release);
+        }
     }
 
     pub(super) fn snapshot_encoding_time(&self) -> Duration {
@@ -173,14 +177,17 @@ impl ForwardingState {
 
     /// Hashes the state in the worker pool. `save` writes the application's state, and `metadata`
     /// is the replicated state that the library itself maintains.
-    pub(super) fn spawn_hashing(&self, index: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
+    pub(super) fn spawn_hashing(
+        &self,
+        index: LogIndex,
+        version: u32,
+        save: SaveSnapshot,
+        metadata: Vec<u8>,
+    ) {
         let node = self.node.lock().clone();
         let Some(node) = node else { return };
         let hashes = Arc::clone(&self.hashes);
         hashes.put(index, StateHash::Pending);
-        // A database does not depend on the binary, so members are comparable during an upgrade.
-        let AppInfo { version, has_store, .. } = self.app_info;
-        let version = if has_store { self.recorded_app_version() } else { version };
         let task = async move { hashes.put(index, compute_hash(save, version, &metadata)) };
         node.inner().env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
     }

@@ -53,6 +53,7 @@ mod handle;
 pub(crate) mod hash_check;
 #[cfg(feature = "sim")]
 mod interceptor;
+mod library_state;
 mod member;
 mod metadata;
 mod proposal;

@@ -36,13 +36,16 @@ impl EnvelopeMachine {
         &mut self,
         round: &Round,
     ) -> io::Result<Vec<(Bytes, Option<u64>)>> {
-        let member = self.forwarding.member().expect("a leader must be attached to its node");
+        let member =
+            self.library.forwarding.member().expect("a leader must be attached to its node");
         let node = member.node.inner();
         let uncommitted = decode_uncommitted(round);
         let entry_times = uncommitted.iter().filter_map(|(_, entry)| entry.envelope.time);
-        let time = entry_times.chain(node.group_time()).fold(self.time, GroupTime::max);
+        let time = entry_times.chain(node.group_time()).fold(self.library.time, GroupTime::max);
         let seeds = self.seeds.get_or_insert_with(|| {
-            node.env.rng.stream(&format!("evaluations of {}", self.forwarding.tracker.origin()))
+            node.env
+                .rng
+                .stream(&format!("evaluations of {}", self.library.forwarding.tracker.origin()))
         });
         let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
 
@@ -50,11 +53,11 @@ impl EnvelopeMachine {
             leader: &member,
             node,
             evaluator: evaluator.begin_round()?,
-            keys: RoundKeys::new(&self.dedup, &self.sessions, time),
+            keys: RoundKeys::new(&self.library.dedup, &self.library.sessions, time),
             seeds,
             last_id: round.base,
             time,
-            version: self.version,
+            version: self.library.version,
             buffer: Vec::new(),
             entry_lens: Vec::with_capacity(round.payloads.len()),
             has_ended: false,

@@ -7,8 +7,9 @@
 
 use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
 
-use crate::command::apply::{EnvelopeMachine, catch_panic};
+use crate::command::apply::EnvelopeMachine;
 use crate::command::envelope::{Content, RequestKey};
+use crate::command::library_state::{APPLIED_TOO_LATE, catch_panic};
 use crate::command::result::CommandResult;
 use crate::command::stored::entry::{EvaluatedEntry, Verdict};
 use crate::node::AppPart;
@@ -23,15 +24,15 @@ impl EnvelopeMachine {
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
         let mut batch = decode_batch(remaining)?;
-        let mut version = self.version;
+        let mut version = self.library.version;
         if let Content::RaiseVersion(versions) = batch[0].envelope.content
             && !matches!(batch[0].verdict, Verdict::Rejected(_))
         {
-            self.check_supported(versions)?;
+            self.library.check_supported(versions)?;
             version = version.max(versions.app_version);
         }
-        if version > self.version
-            && let Some(member) = self.forwarding.member()
+        if version > self.library.version
+            && let Some(member) = self.library.forwarding.member()
         {
             member.node.inner().mark_call_as_migration();
         }
@@ -59,7 +60,7 @@ impl EnvelopeMachine {
         let mut to_replay = Vec::with_capacity(batch.len());
         for (entry, &LogEntry { id, .. }) in batch.iter().zip(log_entries) {
             let Some(writes) = entry.writes() else { continue };
-            let time = entry.envelope.time.unwrap_or(self.time);
+            let time = entry.envelope.time.unwrap_or(self.library.time);
             to_replay.push(EntryWrites {
                 context: ApplyContext::new(id, time, version),
                 position: entries.position_of(id),
@@ -83,16 +84,28 @@ impl EnvelopeMachine {
     fn record_entry(&mut self, entry: EvaluatedEntry, id: LogId) -> Result<(), ApplyError> {
         let envelope = entry.envelope;
         if let Some(time) = envelope.time {
-            self.advance_time(time, id);
+            self.library.advance_time(time);
         }
         match (envelope.content, &entry.verdict) {
             (Content::Command(_), _) => self.complete_command(entry, id.index),
             (Content::RaiseVersion(versions), Verdict::Rejected(failure)) => {
                 self.report_failed_migration(versions.app_version, id.term, failure);
             }
-            (content, _) => self.apply_internal(id.index, content)?,
+            (content, _) => self.library.apply_control(content),
+        }
+        if matches!(envelope.content, Content::HashCheck) {
+            self.start_hashing(id.index)?;
         }
         Ok(())
+    }
+
+    fn start_hashing(&mut self, index: LogIndex) -> Result<(), ApplyError> {
+        if self.is_in_database {
+            self.library.skip_hashing(index, APPLIED_TOO_LATE);
+            return Ok(());
+        }
+        // A database does not depend on the binary, so members are comparable during an upgrade.
+        self.library.start_hashing(index, self.library.version, || self.inner.on_snapshot_save())
     }
 
     /// Records the key and the reply of a command, and collects the result for a local caller.
@@ -101,15 +114,15 @@ impl EnvelopeMachine {
         let owner = envelope.owner;
         if let (Some(key), Verdict::Applied { reply, .. }) = (envelope.key, &verdict) {
             match key {
-                RequestKey::Id(id) => self.dedup.record(id, index, owner.bind(fingerprint)),
+                RequestKey::Id(id) => self.library.dedup.record(id, index, owner.bind(fingerprint)),
                 // This fails only if the session has been evicted since, which also stops a retry.
                 RequestKey::Call(call) => {
-                    drop(self.sessions.admit(call, owner, index, fingerprint))
+                    drop(self.library.sessions.admit(call, owner, index, fingerprint))
                 }
             }
-            self.store_reply(key, reply);
+            self.library.store_reply(key, reply);
         }
-        if self.local_number(&envelope).is_none() {
+        if self.library.local_number(&envelope).is_none() {
             return;
         }
 
@@ -117,10 +130,10 @@ impl EnvelopeMachine {
             (Verdict::Applied { reply, .. }, _) => Some(CommandResult::Committed(index, reply)),
             (Verdict::Rejected(status), _) => Some(CommandResult::Rejected(status)),
             (Verdict::Duplicate, Some(RequestKey::Id(id))) => {
-                self.dedup.earlier_result(id, owner.bind(fingerprint))
+                self.library.dedup.earlier_result(id, owner.bind(fingerprint))
             }
             (Verdict::Duplicate, Some(RequestKey::Call(call))) => {
-                self.sessions.lookup(call, owner, fingerprint)
+                self.library.sessions.lookup(call, owner, fingerprint)
             }
             (Verdict::Duplicate, None) => None,
         };
@@ -129,17 +142,17 @@ impl EnvelopeMachine {
             let message = "the group no longer stores the earlier call with this key";
             CommandResult::Unknown(Status::new(RaftError::ESTALE, message))
         };
-        self.deliver_result(&envelope, result.unwrap_or_else(not_found));
+        self.library.deliver_result(&envelope, result.unwrap_or_else(not_found));
     }
 
     /// Shows in the status that the migration to `version` has failed.
     fn report_failed_migration(&mut self, version: u32, term: Term, failure: &Status) {
-        let app_info = &self.forwarding.app_info;
+        let app_info = &self.library.forwarding.app_info;
         // After a rollback, this binary no longer wants that version.
         if version > app_info.version {
             return;
         }
-        let consequence = match self.version {
+        let consequence = match self.library.version {
             0 => "The group serves nothing".to_owned(),
             version => format!("The group stays at version {version}"),
         };
@@ -148,7 +161,7 @@ impl EnvelopeMachine {
              commands, and then restart the leader or transfer its leadership",
             failure.message()
         );
-        if let Some(member) = self.forwarding.member()
+        if let Some(member) = self.library.forwarding.member()
             && !self.is_in_database
         {
             slog::error!(member.node.inner().env.log, "{message}");

@@ -1,0 +1,261 @@
+//! The library's part of the replicated state of a forwarding group.
+//!
+//! It consists of the group time (the latest timestamp in the log), the recorded versions, the
+//! dedup table and the session table. An `App` and a `StoredApp` have the same library state, and
+//! differ in how their commands reach it: see [`apply`](super::apply) and
+//! [`stored`](super::stored).
+//!
+//! The simulator checks that this state is the same on all members, and that the group time never
+//! decreases (the invariants `state_machine_safety`, `snapshot_content` and `monotonic_time`).
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
+use jraft_spi::message::SupportedVersions;
+use jraft_spi::{LogIndex, Term};
+
+use super::dedup::budget::TableCharges;
+use super::dedup::request_table::DedupTable;
+use super::dedup::sessions::SessionTable;
+use super::envelope::{Content, Envelope, RequestKey};
+use super::forward::tracker::{Applied, AppliedCommand};
+use super::hash_check::checker::StateHash;
+use super::hash_check::processor::spawn_periodic_check;
+use super::member::{ForwardingState, Member};
+use super::metadata::{self, Metadata};
+use super::result::CommandResult;
+use super::versions::spawn_version_recorder;
+use crate::node::AppPart;
+use crate::state_machine::{
+    ApplyError, Entries, GroupTime, LIBRARY_STATE_FILE, SaveSnapshot, SnapshotReader,
+};
+
+/// The replicated state that the library keeps beside the application's, and the results that
+/// wait for local callers.
+pub(super) struct LibraryState {
+    pub(super) forwarding: Arc<ForwardingState>,
+    pub(super) time: GroupTime,
+    /// The application version that all members run.
+    pub(super) version: u32,
+    pub(super) dedup: DedupTable,
+    pub(super) sessions: SessionTable,
+    /// `None` until the node is attached.
+    charges: Option<TableCharges>,
+    /// The results for local callers, which are delivered together at the end of a batch.
+    applied: Applied,
+}
+
+impl LibraryState {
+    pub(super) fn new(forwarding: Arc<ForwardingState>) -> Self {
+        Self {
+            version: forwarding.recorded_app_version(),
+            forwarding,
+            time: GroupTime(0),
+            dedup: DedupTable::default(),
+            sessions: SessionTable::default(),
+            charges: None,
+            applied: Applied::default(),
+        }
+    }
+
+    /// Advances the group time, which never decreases. Returns whether it has changed.
+    pub(super) fn advance_time(&mut self, time: GroupTime) -> bool {
+        if time <= self.time {
+            return false;
+        }
+        self.time = time;
+        self.dedup.advance_time(time);
+        true
+    }
+
+    /// Applies a control entry, or a fence (an entry that invalidates its sender's commands that
+    /// are still in flight). A hash check also needs [`Self::start_hashing`].
+    pub(super) fn apply_control(&mut self, content: Content) {
+        match content {
+            Content::Fence(fence) if fence.origin == self.forwarding.tracker.origin() => {
+                self.applied.fence_epoch = self.applied.fence_epoch.max(Some(fence.number));
+            }
+            Content::EvictIds(expired_by) => {
+                self.dedup.evict_expired(expired_by);
+                self.sessions.evict_expired(expired_by);
+            }
+            Content::Trim(sizes) => {
+                self.dedup.trim(sizes.ids as usize);
+                self.sessions.trim(sizes.calls as usize);
+            }
+            // Forget the result of the previous hash check, since this one replaces it.
+            Content::HashCheck => self.forwarding.clear_state_divergence(),
+            Content::RaiseVersion(versions) => self.raise_version(versions),
+            Content::Fence(_) | Content::Tick | Content::Command(_) => {}
+        }
+    }
+
+    /// Starts hashing the state at `index`, which `capture` returns, for a hash check. Only the
+    /// hashes of members with the same `app_version` are compared.
+    pub(super) fn start_hashing(
+        &self,
+        index: LogIndex,
+        app_version: u32,
+        capture: impl FnOnce() -> Option<SaveSnapshot>,
+    ) -> Result<(), ApplyError> {
+        if !self.forwarding.is_recent(self.time) {
+            self.skip_hashing(index, APPLIED_TOO_LATE);
+            return Ok(());
+        }
+        let capture = || self.forwarding.measure_snapshot_encoding(capture);
+        let Some(save) = catch_panic("on_snapshot_save", capture)? else {
+            self.skip_hashing(index, "its state machine does not support snapshots");
+            return Ok(());
+        };
+
+        let mut metadata = self.time.0.to_be_bytes().to_vec();
+        let with_replies = false; // Members may store different replies.
+        self.dedup.encode(&mut metadata, with_replies);
+        self.sessions.encode(&mut metadata, with_replies);
+        self.forwarding.spawn_hashing(index, app_version, save, metadata);
+        Ok(())
+    }
+
+    /// Records that this member has no hash for the check at `index`. `reason` appears in the
+    /// report, where "it" is this member.
+    pub(super) fn skip_hashing(&self, index: LogIndex, reason: &str) {
+        self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
+    }
+
+    /// Fails if this binary has a lower version. That happens if the binary was downgraded, or was
+    /// started on another node's data.
+    pub(super) fn check_supported(&self, versions: SupportedVersions) -> Result<(), ApplyError> {
+        let SupportedVersions { protocol_version, app_version: version } = versions;
+        if protocol_version > PROTOCOL_VERSION {
+            return Err(ApplyError::new(format!(
+                "the group uses protocol version {protocol_version} of jraft, but this binary \
+                 supports only version {PROTOCOL_VERSION}: upgrade it"
+            )));
+        }
+        let own_version = self.forwarding.app_info.version;
+        if version > own_version {
+            let message = format!(
+                "the group runs version {version} of the application, but this binary is \
+                 version {own_version}: upgrade it"
+            );
+            return Err(ApplyError::new(message));
+        }
+        Ok(())
+    }
+
+    /// Records that all members run `versions`.
+    fn raise_version(&mut self, versions: SupportedVersions) {
+        if versions.app_version > self.version {
+            self.version = versions.app_version;
+            self.forwarding.app_info.status.set_failure(AppPart::Migration, None);
+        }
+        self.forwarding
+            .record_versions(SupportedVersions { app_version: self.version, ..versions });
+    }
+
+    /// Stores the reply that a retry with `key` gets.
+    pub(super) fn store_reply(&mut self, key: RequestKey, reply: &[u8]) {
+        match key {
+            RequestKey::Id(id) => self.dedup.store_reply(id, reply),
+            RequestKey::Call(call) => self.sessions.store_reply(call, reply),
+        }
+    }
+
+    /// Collects `result` for the caller, if the command was proposed on this member.
+    pub(super) fn deliver_result(&mut self, envelope: &Envelope, result: CommandResult) {
+        if let Some(number) = self.local_number(envelope) {
+            self.applied.commands.push(AppliedCommand { number, result });
+        }
+    }
+
+    /// Returns the number of a command that was proposed on this member since it started.
+    pub(super) fn local_number(&self, envelope: &Envelope) -> Option<u64> {
+        let origin = self.forwarding.tracker.origin();
+        envelope.forward_id.filter(|id| id.origin == origin).map(|id| id.number)
+    }
+
+    /// Publishes the applied index, and then wakes the local callers of the applied commands.
+    pub(super) fn complete_local_commands(&mut self, entries: &mut Entries<'_>) {
+        let forwarding = &self.forwarding;
+        if !self.applied.commands.is_empty()
+            && let Some(Member { node, .. }) = forwarding.member()
+        {
+            entries.commit();
+            forwarding.tracker.complete(&mut self.applied, &forwarding.queue, node.inner());
+        }
+        self.resolve_commands_before(entries.last_yielded().map_or(Term::ZERO, |id| id.term));
+    }
+
+    /// Resolves this member's pending commands that can no longer commit, because an entry of
+    /// `term` or a fence is applied.
+    pub(super) fn resolve_commands_before(&self, term: Term) {
+        self.forwarding.tracker.on_applied(term, self.applied.fence_epoch);
+    }
+
+    /// Schedules a wake-up for the group time that the application requests, and the next eviction
+    /// of request IDs.
+    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) {
+        let expiry = self.dedup.next_expiry().into_iter().chain(self.sessions.next_expiry()).min();
+        self.forwarding.set_alarm(wake_at, expiry);
+    }
+
+    /// Charges the tables to the runtime's budgets, and frees what exceeds this group's share.
+    pub(super) fn charge_tables(&mut self) {
+        if self.charges.is_none() {
+            self.charges = self.forwarding.member().map(|member| TableCharges::new(&member));
+        }
+        if let Some(charges) = &mut self.charges {
+            charges.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
+        }
+    }
+
+    /// Starts the leader's background tasks for `term`.
+    pub(super) fn start_leading(&self, term: Term, wake_at: Option<GroupTime>) {
+        self.set_alarm(wake_at);
+        // `member()` is `None` only during startup, before the node is attached to this state.
+        if let Some(member) = self.forwarding.member() {
+            member.node.inner().report_log_time(term, self.time);
+            spawn_periodic_check(member.clone(), term);
+            spawn_version_recorder(member, term);
+        }
+    }
+
+    /// Returns a snapshot that has the files of `save`, followed by the current library state.
+    pub(super) fn append_to(&self, save: SaveSnapshot) -> SaveSnapshot {
+        let versions = self.forwarding.recorded_versions();
+        let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
+        SaveSnapshot::new(move |writer| {
+            save.run(writer)?;
+            Ok(writer.write(LIBRARY_STATE_FILE, &bytes)?)
+        })
+    }
+
+    /// Reads the library state in `snapshot`. Fails if this binary does not support its versions.
+    pub(super) fn read(&self, snapshot: &SnapshotReader) -> Result<Metadata, ApplyError> {
+        let metadata = metadata::load(snapshot, LIBRARY_STATE_FILE)?;
+        self.check_supported(metadata.versions)?;
+        Ok(metadata)
+    }
+
+    /// Replaces the state with the result of [`Self::read`].
+    pub(super) fn restore(&mut self, metadata: Metadata, wake_at: Option<GroupTime>) {
+        let Metadata { time, versions, dedup, sessions } = metadata;
+        self.raise_version(versions);
+        self.time = time;
+        self.dedup = dedup;
+        self.sessions = sessions;
+
+        self.forwarding.tracker.on_snapshot_loaded();
+        self.charge_tables();
+        self.set_alarm(wake_at);
+    }
+}
+
+/// Why a member has no hash if it had passed the state of a hash check, or is far behind.
+pub(super) const APPLIED_TOO_LATE: &str = "it applied the entry too late";
+
+/// Turns a panic in `method` of the application into an error.
+pub(super) fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| ApplyError::from_panic(method, &*panic))
+}
