@@ -126,9 +126,7 @@ pub use crate::command::RequestId;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub use crate::command::fuzz::fuzz_forwarding;
-pub use crate::state_machine::{
-    ApplyContext, ApplyError, Entries, Entry, GroupTime, Position, StateMachine, SyncState,
-};
+pub use crate::state_machine::{ApplyContext, ApplyError, Entries, Entry, GroupTime, StateMachine};
 pub use app::{App, AppHandle};
 #[cfg(feature = "wal")]
 pub use app::{StoredApp, StoredHandle};
@@ -273,8 +271,8 @@ pub mod sim {
     };
     pub use crate::node::{Inspector, NodeView, PeerProgress, copy_state};
     pub use crate::state_machine::{
-        EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine,
-        RoundEvaluator,
+        Database, EntryWrites, Evaluation, EvaluationContext, ForwardingStateMachine, PendingSync,
+        Position, RoundEvaluator,
     };
     #[doc(inline)]
     pub use jraft_spi::sim::*;

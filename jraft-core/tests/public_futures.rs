@@ -218,6 +218,8 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
         "Target::create",
         "Target::download",
         "Target::download_group",
+        // The simulator runs this one, also without Tokio.
+        "RaftGroupBuilder::start_with_database",
         // The others run below.
         "Runtime::destroy_stored_group",
         "Runtime::serve_status",

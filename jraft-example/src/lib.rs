@@ -4,7 +4,7 @@
 //! copy from these modules:
 //!
 //! - [`counter`]: the state machine, its API for remote clients, and a custom request.
-//! - `ledger`, with the feature `on-disk`: the same counter as a state machine on disk, for many
+//! - `ledger`, with the feature `on-disk`: the same counter in a database, for many
 //!   groups in one database.
 //! - [`server`]: the server process, with graceful shutdown. It uses [`settings`] for its options
 //!   and [`logging`] for its log.

@@ -244,7 +244,7 @@ pub enum Reason {
     HoldExpired,
     #[error(
         "saving a snapshot has made no progress for {} s, so the log is not compacted and this \
-         member cannot repair others. Its `SaveSnapshot`, `SyncState` or disk is blocked",
+         member cannot repair others. Its `SaveSnapshot`, database or disk is blocked",
         .0.as_secs()
     )]
     SaveStalled(Duration),

@@ -104,8 +104,8 @@ fn display(bytes: &[u8]) -> String {
 }
 
 /// Makes `run` a client of the node that hosts `app`.
-pub(crate) fn client_fn<A: Application>(
-    app: &StandaloneApp<A>,
+pub(crate) fn client_fn<A: Application, M: ?Sized + 'static>(
+    app: &StandaloneApp<A, M>,
     run: Arc<AppClientFn<A>>,
 ) -> ClientFn {
     let handle = app.handle_factory();
@@ -130,8 +130,8 @@ fn encode<A: App>(app: &StandaloneApp<A>) -> Result<Vec<u8>, String> {
 }
 
 impl<A: App> AppUnderTest for AppAdapter<A> {
-    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
-        self.app.machine()
+    fn machine(&mut self) -> Option<&mut dyn ForwardingStateMachine> {
+        Some(self.app.machine())
     }
 
     /// Returns the time at which the application next asks to be woken, on the clock that the group
@@ -210,8 +210,8 @@ impl<Old: App, New: App> PreviousAppAdapter<Old, New> {
 }
 
 impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
-    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
-        self.app.machine()
+    fn machine(&mut self) -> Option<&mut dyn ForwardingStateMachine> {
+        Some(self.app.machine())
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
@@ -268,8 +268,8 @@ struct MachineAdapter<M> {
 }
 
 impl<M: StateMachine> AppUnderTest for MachineAdapter<M> {
-    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
-        &mut self.machine
+    fn machine(&mut self) -> Option<&mut dyn ForwardingStateMachine> {
+        Some(&mut self.machine)
     }
 
     fn wake_at(&self) -> Option<GroupTime> {

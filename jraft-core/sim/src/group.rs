@@ -71,7 +71,7 @@ pub struct Member {
     pub durability: Arc<Mutex<DurabilityTracker>>,
     /// A copy of the state machine's state, for clients and checks to read.
     pub machine_state: Mutex<MachineState>,
-    /// The database, in a plan whose state machines are on disk.
+    /// The database, in a plan with `on-disk`.
     pub(crate) database: SimDatabase<MachineState>,
     /// Whether the database was replaced, and may not have been repaired yet.
     pub(crate) may_lack_database: Mutex<bool>,
@@ -263,9 +263,9 @@ impl SimGroup {
     }
 
     /// Records that a state machine opens its state. It holds `writer` until it is dropped.
-    pub(crate) fn register_writer(&self, pid: ProcessId, writer: &Arc<()>) {
+    pub(crate) fn register_writer(&self, pid: ProcessId, writer: Weak<()>) {
         self.check_no_writer(pid, "the next one was opened");
-        *self.members[pid.node].writer.lock() = Some((pid, Arc::downgrade(writer)));
+        *self.members[pid.node].writer.lock() = Some((pid, writer));
     }
 
     /// Checks that the member's last state machine can no longer write (`single_writer`).

@@ -7,7 +7,7 @@
 use std::io::{self, BufRead, Write};
 use std::sync::Arc;
 
-use jraft_core::sim::{ForwardingStateMachine, StandaloneApp};
+use jraft_core::sim::{Database, StandaloneApp};
 use jraft_core::store::{Call, Location, Recording, Store, Stored, ViewOf};
 use jraft_core::{ApplyError, GroupTime, StoredApp};
 use jraft_tripwire::exempt;
@@ -28,7 +28,7 @@ pub(crate) fn stored_spec<A: StoredApp>(
         let dir = temp_dir();
         let file = open_file();
         let location = Location::new(dir.path(), "sim".parse().expect("the name is valid"));
-        let app = StandaloneApp::<Stored<A>>::stored(
+        let app = StandaloneApp::<Stored<A>, dyn Database>::stored(
             location,
             Box::new(move |location| {
                 Ok(Arc::new(exempt(|| SimStore::restore(A::open(location)?, &file))?))
@@ -46,15 +46,15 @@ pub(crate) fn temp_dir() -> TempDir {
 }
 
 struct StoredAdapter<A: StoredApp> {
-    app: StandaloneApp<Stored<A>>,
+    app: StandaloneApp<Stored<A>, dyn Database>,
     invariants: Arc<Vec<Invariant<ViewOf<A>>>>,
     client: Option<Arc<AppClientFn<Stored<A>>>>,
     _dir: TempDir,
 }
 
 impl<A: StoredApp> AppUnderTest for StoredAdapter<A> {
-    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
-        self.app.machine()
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        Some(self.app.machine())
     }
 
     fn wake_at(&self) -> Option<GroupTime> {

@@ -7,19 +7,19 @@ use super::codec::{decode_reply, decode_strictly, encode_command_into};
 use super::machine::AppMachine;
 use super::read::Reader;
 #[cfg(feature = "wal")]
-use super::stored::database::{OpenStore, StoredMachine};
+use super::stored::database::{OpenStore, StoredDatabase};
 use super::{App, AppHandle, Application};
 use crate::command::RawHandle;
 use crate::error::Error;
 use crate::state_machine::{ForwardingStateMachine, GroupTime};
 
-/// An application and its state machine, not attached to a node.
-pub struct StandaloneApp<A: Application> {
-    machine: Box<dyn ForwardingStateMachine>,
+/// An application that is not attached to a node. `M` is its state machine or its database.
+pub struct StandaloneApp<A: Application, M: ?Sized = dyn ForwardingStateMachine> {
+    machine: Box<M>,
     reader: Reader<A::View>,
 }
 
-impl<A: Application> std::fmt::Debug for StandaloneApp<A> {
+impl<A: Application, M: ?Sized> std::fmt::Debug for StandaloneApp<A, M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StandaloneApp").finish_non_exhaustive()
     }
@@ -31,33 +31,38 @@ impl<A: App> StandaloneApp<A> {
         let (machine, state) = AppMachine::new(app);
         Self { machine: Box::new(machine), reader: Reader::Memory(state) }
     }
-}
-
-#[cfg(feature = "wal")]
-impl<A: super::StoredApp> StandaloneApp<super::Stored<A>> {
-    /// Creates a state machine whose `on_open` calls `open`.
-    pub fn stored(location: crate::service::Location, open: OpenStore<A>) -> Self {
-        let machine = StoredMachine::<A>::new(location, open);
-        Self { reader: machine.reader(), machine: Box::new(machine) }
-    }
-}
-
-impl<A: Application> StandaloneApp<A> {
-    /// Returns the state machine.
-    pub fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
-        &mut *self.machine
-    }
-
-    /// Returns a function that wraps the `RawHandle` of a node in a typed `AppHandle`. That node
-    /// must run this state machine.
-    pub fn handle_factory(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A> {
-        let reader = self.reader.clone();
-        move |raw| AppHandle::new(raw, reader.clone())
-    }
 
     /// Returns the result of [`App::wake_at`].
     pub fn wake_at(&self) -> Option<GroupTime> {
         self.machine.wake_at()
+    }
+}
+
+#[cfg(feature = "wal")]
+impl<A: super::StoredApp> StandaloneApp<super::Stored<A>, dyn crate::state_machine::Database> {
+    /// Creates a database that gets its store from `open`.
+    pub fn stored(location: crate::service::Location, open: OpenStore<A>) -> Self {
+        let machine = StoredDatabase::<A>::new(location, open);
+        Self { reader: machine.reader(), machine: Box::new(machine) }
+    }
+
+    /// Returns the result of `StoredApp::wake_at`, on the leader.
+    pub fn wake_at(&self) -> Option<GroupTime> {
+        self.machine.wake_at()
+    }
+}
+
+impl<A: Application, M: ?Sized> StandaloneApp<A, M> {
+    /// Returns the state machine or the database.
+    pub fn machine(&mut self) -> &mut M {
+        &mut self.machine
+    }
+
+    /// Returns a function that wraps the `RawHandle` of a node in a typed `AppHandle`. That node
+    /// must run this state machine.
+    pub fn handle_factory(&self) -> impl Fn(RawHandle) -> AppHandle<A> + Send + Sync + use<A, M> {
+        let reader = self.reader.clone();
+        move |raw| AppHandle::new(raw, reader.clone())
     }
 
     /// Runs `query` on the state.

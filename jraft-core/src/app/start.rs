@@ -1,7 +1,6 @@
 //! Starts a group that replicates an `App`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use super::codec::decode;
 use super::machine::AppMachine;
@@ -36,14 +35,13 @@ impl RaftGroupBuilder {
         app: A,
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
         let (machine, state) = AppMachine::new(app);
-        let service = self.start_forwarding_node(Box::new(machine), app_info::<A>()).await?;
+        let service = self.start_app_host(Box::new(machine), app_info::<A>()).await?;
         Ok(service.map(|raw| AppHandle::new(raw, Reader::Memory(state))))
     }
 }
 
 pub(super) fn app_info<A: Application>() -> AppInfo {
-    let requirements = Box::new(requirements::<A>);
-    AppInfo { requirements, version: A::version(), has_store: false, status: Arc::default() }
+    AppInfo::new(Box::new(requirements::<A>), A::version())
 }
 
 /// Decodes a command and returns what it requires.

@@ -310,7 +310,7 @@ impl StoppedReplica {
         if !files.table().is_checkpoint() {
             return Ok(Position::new(group, &files.table().last));
         }
-        let bytes = SnapshotReader::new(Arc::clone(files), Position::NONE).read(CHECKPOINT_FILE)?;
+        let bytes = SnapshotReader::new(Arc::clone(files)).read(CHECKPOINT_FILE)?;
         Position::from_bytes(&bytes).map_err(|error| io::Error::other(error.to_string()))
     }
 
@@ -369,7 +369,7 @@ impl StoppedReplica {
             );
         };
         // The member was itself restored from such a backup, and has saved no snapshot since.
-        let mut earlier = SnapshotReader::new(restored, Position::NONE).open(LOG_FILE)?;
+        let mut earlier = SnapshotReader::new(restored).open(LOG_FILE)?;
         let state_index = log_file::read_state_index(&mut earlier)?;
         log_file::write_state_index(writer, database_index.unwrap_or(state_index))?;
         io::copy(&mut earlier, writer).map(drop)

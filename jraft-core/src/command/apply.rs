@@ -1,64 +1,129 @@
-//! The state machine that wraps the application's state machine in a forwarding group.
+//! Hosts an `App`: applies its commands on every member.
 //!
-//! It strips the envelope (the library's header) from each command, executes control entries (the
-//! library's own entries), and filters duplicate requests. If this member forwarded a command, the
-//! result goes to the `tracker`, where the caller waits for it.
-//!
-//! This file applies the commands of an `App`. If only the leader runs the application, as with a
-//! `StoredApp`, `evaluate` turns proposals into entries on the leader, and `replay` applies
-//! those entries on every member.
+//! The host strips the envelope (the library's header) from each command, executes control entries
+//! (the library's own entries), and filters duplicate requests. If this member forwarded a command,
+//! the result goes to the `tracker`, where the caller waits for it.
 
-use std::io;
-use std::sync::Arc;
-
-use bytes::Bytes;
-use jraft_consensus::LeaderChange;
-use jraft_consensus::replication::rounds::Round;
+use jraft_consensus::effect::FsmNotice;
 use jraft_spi::message::StartMethod;
-use jraft_spi::{Configuration, LogEntry, LogId, Status, Term};
+use jraft_spi::{ConfigurationEntry, LogEntry, LogIndex};
 
 use super::dedup::request_table::fingerprint;
 use super::envelope::{Content, Envelope, RequestKey};
 use super::library_state::{LibraryState, catch_panic};
-use super::member::ForwardingState;
 use super::result::{CommandResult, take_reply};
-use crate::node::AppPart;
 use crate::state_machine::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine,
-    HostedMachine, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine, SyncState,
+    HostedMachine, SaveSnapshot, Slot, SnapshotReader, deliver_configuration, deliver_notice,
 };
 
-/// Wraps the application's state machine.
-pub(super) struct EnvelopeMachine {
-    pub(super) inner: Box<dyn ForwardingStateMachine>,
-    pub(super) library: LibraryState,
-    /// The envelopes of the batch that is passed to `inner` next.
+/// The state of an `App`, together with the library's.
+pub(super) struct AppHost {
+    library: LibraryState,
+    app: Box<dyn ForwardingStateMachine>,
+    /// The envelopes of the batch that is passed to `app` next.
     envelopes: Vec<Envelope>,
     /// Describes each command in that batch.
     infos: Vec<CommandInfo>,
-    /// Whether the current entries are already in the application's database, so that they update
-    /// only the library's state.
-    pub(super) is_in_database: bool,
-    /// The term of the leader whose migration has failed, while the status shows that failure.
-    pub(super) failed_migration_term: Option<Term>,
-    /// Generates the seeds of evaluations. `None` until the first round.
-    pub(super) seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
 }
 
-impl EnvelopeMachine {
-    pub(super) fn new(
-        inner: Box<dyn ForwardingStateMachine>,
-        forwarding: Arc<ForwardingState>,
-    ) -> Self {
-        Self {
-            inner,
-            library: LibraryState::new(forwarding),
-            envelopes: Vec::new(),
-            infos: Vec::new(),
-            is_in_database: false,
-            failed_migration_term: None,
-            seeds: None,
+impl HostedMachine for AppHost {
+    fn start_method(&self) -> StartMethod {
+        StartMethod::App
+    }
+
+    fn apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        while let remaining @ [_, ..] = entries.remaining() {
+            if let Err(error) = self.apply_next(remaining, entries) {
+                return Err(self.library.fail_batch(entries, error));
+            }
         }
+        // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
+        // to the last entry.
+        let wake_at = catch_panic("wake_at", || self.app.wake_at())?;
+        self.library.finish_batch(entries, wake_at);
+        Ok(())
+    }
+
+    fn apply_configuration(&mut self, conf: &ConfigurationEntry) {
+        self.library.apply_configuration(conf);
+        deliver_configuration(&mut *self.app, conf);
+    }
+
+    fn notify(&mut self, notice: &FsmNotice) {
+        self.library.notify(notice);
+        deliver_notice(&mut *self.app, notice);
+        if let FsmNotice::LeaderStart(term) = notice {
+            self.library.start_leading(*term, self.app.wake_at());
+        }
+    }
+
+    fn export(&mut self) -> Option<SaveSnapshot> {
+        let save =
+            self.library.forwarding.measure_snapshot_encoding(|| self.app.on_snapshot_save());
+        Some(self.library.append_to(save?))
+    }
+
+    fn load_snapshot(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let metadata = self.library.read(snapshot)?;
+        self.app.on_snapshot_load(snapshot)?;
+        self.library.restore(metadata, self.app.wake_at());
+        Ok(())
+    }
+
+    fn shrink_tables(&mut self) {
+        self.library.charge_tables();
+    }
+
+    fn shut_down(&mut self) {
+        self.app.on_shutdown();
+    }
+}
+
+impl AppHost {
+    pub(super) fn new(library: LibraryState, app: Box<dyn ForwardingStateMachine>) -> Self {
+        Self { library, app, envelopes: Vec::new(), infos: Vec::new() }
+    }
+
+    /// Applies the next entry, or the next batch of consecutive commands. Advances `entries` only
+    /// past the applied entries, so after an error the next entry is the one that failed.
+    fn apply_next(
+        &mut self,
+        remaining: &[LogEntry],
+        entries: &mut Entries<'_>,
+    ) -> Result<(), ApplyError> {
+        let first = &remaining[0];
+        let envelope = Envelope::decode(&first.data)
+            .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
+        if let Some(time) = envelope.time
+            && self.library.advance_time(time)
+        {
+            let context = ApplyContext::new(first.id, time, self.library.version);
+            catch_panic("the time callback", || self.app.on_time(&context))?;
+        }
+
+        if matches!(envelope.content, Content::Command(_)) {
+            match self.gather_batch(remaining) {
+                Some(result) => self.library.deliver_result(&envelope, result),
+                None => return self.apply_batch(remaining, entries),
+            }
+        }
+        if let Content::RaiseVersion(versions) = envelope.content {
+            self.library.check_supported(versions)?;
+        }
+
+        self.library.apply_control(envelope.content);
+        if matches!(envelope.content, Content::HashCheck) {
+            self.start_hashing(first.id.index)?;
+        }
+        entries.skip_applied(1);
+        Ok(())
+    }
+
+    fn start_hashing(&mut self, index: LogIndex) -> Result<(), ApplyError> {
+        // The encoding of the state depends on the binary.
+        let version = self.library.forwarding.app_info.version;
+        self.library.start_hashing(index, version, || self.app.on_snapshot_save())
     }
 
     /// Collects the next batch of commands, and records their keys. The batch ends before any entry
@@ -99,45 +164,7 @@ impl EnvelopeMachine {
         None
     }
 
-    /// Applies the next entry, or the next batch of consecutive commands. Advances `entries` only
-    /// past the applied entries, so after an error the next entry is the one that failed.
-    fn apply_next(
-        &mut self,
-        remaining: &[LogEntry],
-        entries: &mut Entries<'_>,
-    ) -> Result<(), ApplyError> {
-        let first = &remaining[0];
-        let envelope = Envelope::decode(&first.data)
-            .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
-        if let Some(time) = envelope.time
-            && self.library.advance_time(time)
-        {
-            let context = ApplyContext::new(first.id, time, self.library.version);
-            catch_panic("the time callback", || self.inner.on_time(&context))?;
-        }
-
-        if matches!(envelope.content, Content::Command(_)) {
-            match self.gather_batch(remaining) {
-                Some(result) => self.library.deliver_result(&envelope, result),
-                None => return self.apply_batch(remaining, entries),
-            }
-        }
-        if let Content::RaiseVersion(versions) = envelope.content {
-            self.library.check_supported(versions)?;
-        }
-
-        self.library.apply_control(envelope.content);
-        if matches!(envelope.content, Content::HashCheck) {
-            // The encoding of the state depends on the binary.
-            let version = self.library.forwarding.app_info.version;
-            self.library
-                .start_hashing(first.id.index, version, || self.inner.on_snapshot_save())?;
-        }
-        entries.skip_applied(1);
-        Ok(())
-    }
-
-    /// Passes the gathered batch to `inner`.
+    /// Passes the gathered batch to the application.
     fn apply_batch(
         &mut self,
         remaining: &[LogEntry],
@@ -148,10 +175,10 @@ impl EnvelopeMachine {
         let commands =
             Commands { infos: &self.infos, time: self.library.time, version: self.library.version };
         let mut unwrapped = entries.without_envelopes(commands);
-        let result = apply_all(&mut *self.inner, &mut unwrapped);
+        let result = apply_all(&mut *self.app, &mut unwrapped);
 
         let consumed = self.infos.len() - unwrapped.len();
-        let rolled_back = result.as_ref().err().map_or(0, |error| unwrapped.rolled_back(error));
+        let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
         let applied = consumed.saturating_sub(rolled_back);
         self.complete_commands(&remaining[..applied], entries.slots());
         entries.skip_applied(applied);
@@ -177,150 +204,6 @@ impl EnvelopeMachine {
             self.library.deliver_result(envelope, result);
         }
         self.envelopes = envelopes;
-    }
-
-    /// Restores the library's state from `snapshot`. Calls `load_application` once the versions are
-    /// known to be supported.
-    fn load(
-        &mut self,
-        snapshot: &SnapshotReader,
-        load_application: impl FnOnce(&mut dyn ForwardingStateMachine) -> Result<(), ApplyError>,
-    ) -> Result<(), ApplyError> {
-        let metadata = self.library.read(snapshot)?;
-        let version = metadata.versions.app_version;
-        self.inner.on_version(&ApplyContext::new(snapshot.last(), metadata.time, version));
-        load_application(&mut *self.inner)?;
-        self.library.restore(metadata, self.inner.wake_at());
-        Ok(())
-    }
-}
-
-impl HostedMachine for EnvelopeMachine {
-    fn start_method(&self) -> StartMethod {
-        if self.library.forwarding.app_info.has_store {
-            StartMethod::Stored
-        } else {
-            StartMethod::App
-        }
-    }
-
-    fn evaluate(&mut self, round: &Round) -> io::Result<Vec<(Bytes, Option<u64>)>> {
-        self.evaluate_round(round)
-    }
-
-    fn import(&mut self, input: &mut dyn io::BufRead) -> io::Result<()> {
-        self.inner.evaluator().expect("only a `StoredApp` imports a database").import(input)
-    }
-
-    fn load_application_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.inner.on_version(&ApplyContext::new(
-            snapshot.last(),
-            self.library.time,
-            self.library.version,
-        ));
-        self.inner.on_snapshot_load(snapshot)
-    }
-
-    fn update_library_state(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.is_in_database = true;
-        let result = self.on_apply(entries);
-        self.is_in_database = false;
-        result
-    }
-
-    fn save_library_state(&self) -> Option<SaveSnapshot> {
-        Some(self.library.append_to(SaveSnapshot::new(|_| Ok(()))))
-    }
-
-    fn load_library_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.load(snapshot, |_| Ok(()))
-    }
-
-    fn shrink_tables(&mut self) {
-        self.library.charge_tables();
-    }
-}
-
-impl StateMachine for EnvelopeMachine {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        self.inner.on_open()
-    }
-
-    fn on_sync(&mut self) -> SyncState {
-        self.inner.on_sync()
-    }
-
-    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        while let remaining @ [_, ..] = entries.remaining() {
-            let result = if self.library.forwarding.app_info.has_store {
-                self.replay_next(remaining, entries)
-            } else {
-                self.apply_next(remaining, entries)
-            };
-            if let Err(error) = result {
-                self.library.complete_local_commands(entries);
-                // `entries` has advanced only past applied entries, so there is nothing to roll
-                // back.
-                return Err(error.roll_back(0));
-            }
-        }
-        // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
-        // to the last entry.
-        catch_panic("wake_at", || self.library.set_alarm(self.inner.wake_at()))?;
-        self.library.charge_tables();
-        self.library.complete_local_commands(entries);
-        Ok(())
-    }
-
-    fn on_leader_start(&mut self, term: Term) {
-        self.library.charge_tables();
-        self.inner.on_leader_start(term);
-        self.library.start_leading(term, self.inner.wake_at());
-    }
-
-    fn on_leader_stop(&mut self, reason: &Status) {
-        self.inner.on_leader_stop(reason);
-    }
-
-    fn on_start_following(&mut self, change: &LeaderChange) {
-        // A snapshot that is loaded at startup cannot be charged yet, and no command may follow it.
-        self.library.charge_tables();
-        self.inner.on_start_following(change);
-    }
-
-    fn on_stop_following(&mut self, change: &LeaderChange) {
-        self.inner.on_stop_following(change);
-    }
-
-    /// Forwards the call to `inner`, and resolves this member's pending commands from earlier
-    /// terms, which can no longer commit. Doing so here covers every term change, because each term
-    /// starts with a configuration entry.
-    fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
-        self.library.resolve_commands_before(id.term);
-        // Each leader tries the migration again, possibly with a fixed binary.
-        if self.failed_migration_term.take_if(|term| *term < id.term).is_some() {
-            self.library.forwarding.app_info.status.set_failure(AppPart::Migration, None);
-        }
-        self.inner.on_configuration_committed(conf, id);
-    }
-
-    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let save =
-            self.library.forwarding.measure_snapshot_encoding(|| self.inner.on_snapshot_save())?;
-        Some(self.library.append_to(save))
-    }
-
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.load(snapshot, |inner| inner.on_snapshot_load(snapshot))
-    }
-
-    fn on_error(&mut self, reason: &Status) {
-        self.library.forwarding.tracker.on_error(reason);
-        self.inner.on_error(reason);
-    }
-
-    fn on_shutdown(&mut self) {
-        self.inner.on_shutdown();
     }
 }
 

@@ -11,9 +11,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
 use jraft_spi::message::SupportedVersions;
-use jraft_spi::{LogIndex, Term};
+use jraft_spi::{ConfigurationEntry, LogIndex, Term};
 
 use super::dedup::budget::TableCharges;
 use super::dedup::request_table::DedupTable;
@@ -175,8 +176,26 @@ impl LibraryState {
         envelope.forward_id.filter(|id| id.origin == origin).map(|id| id.number)
     }
 
+    /// Ends a batch whose entries are all applied. `wake_at` is the application's next wake-up.
+    pub(super) fn finish_batch(&mut self, entries: &mut Entries<'_>, wake_at: Option<GroupTime>) {
+        self.set_alarm(wake_at);
+        self.charge_tables();
+        self.complete_local_commands(entries);
+    }
+
+    /// Ends a batch whose next entry has failed with `error`, and returns the error to report.
+    pub(super) fn fail_batch(
+        &mut self,
+        entries: &mut Entries<'_>,
+        error: ApplyError,
+    ) -> ApplyError {
+        self.complete_local_commands(entries);
+        // `entries` has advanced only past applied entries, so there is nothing to roll back.
+        error.roll_back(0)
+    }
+
     /// Publishes the applied index, and then wakes the local callers of the applied commands.
-    pub(super) fn complete_local_commands(&mut self, entries: &mut Entries<'_>) {
+    fn complete_local_commands(&mut self, entries: &mut Entries<'_>) {
         let forwarding = &self.forwarding;
         if !self.applied.commands.is_empty()
             && let Some(Member { node, .. }) = forwarding.member()
@@ -184,18 +203,29 @@ impl LibraryState {
             entries.commit();
             forwarding.tracker.complete(&mut self.applied, &forwarding.queue, node.inner());
         }
-        self.resolve_commands_before(entries.last_yielded().map_or(Term::ZERO, |id| id.term));
+        let term = entries.last_yielded().map_or(Term::ZERO, |id| id.term);
+        forwarding.tracker.on_applied(term, self.applied.fence_epoch);
     }
 
-    /// Resolves this member's pending commands that can no longer commit, because an entry of
-    /// `term` or a fence is applied.
-    pub(super) fn resolve_commands_before(&self, term: Term) {
-        self.forwarding.tracker.on_applied(term, self.applied.fence_epoch);
+    /// Resolves this member's pending commands from earlier terms, which can no longer commit.
+    /// Doing so here covers every term change, because each term starts with a configuration entry.
+    pub(super) fn apply_configuration(&self, conf: &ConfigurationEntry) {
+        self.forwarding.tracker.on_applied(conf.id.term, self.applied.fence_epoch);
+    }
+
+    /// Does the library's part for `notice`, before the application gets it.
+    pub(super) fn notify(&mut self, notice: &FsmNotice) {
+        match notice {
+            // A snapshot that is loaded at startup cannot be charged yet, and no command may follow.
+            FsmNotice::LeaderStart(_) | FsmNotice::StartFollowing { .. } => self.charge_tables(),
+            FsmNotice::Error(reason) => self.forwarding.tracker.on_error(reason),
+            FsmNotice::LeaderStop(_) | FsmNotice::StopFollowing { .. } => {}
+        }
     }
 
     /// Schedules a wake-up for the group time that the application requests, and the next eviction
     /// of request IDs.
-    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) {
+    fn set_alarm(&self, wake_at: Option<GroupTime>) {
         let expiry = self.dedup.next_expiry().into_iter().chain(self.sessions.next_expiry()).min();
         self.forwarding.set_alarm(wake_at, expiry);
     }

@@ -34,9 +34,15 @@ pub(crate) struct AppInfo {
     /// The application version of this binary.
     pub(crate) version: u32,
     /// Whether it is a `StoredApp`, whose commands only the leader evaluates.
-    pub(crate) has_store: bool,
+    pub(super) has_store: bool,
     /// Its active version and its failures, for the node's report.
     pub(crate) status: Arc<AppStatus>,
+}
+
+impl AppInfo {
+    pub(crate) fn new(requirements: RequirementsFn, version: u32) -> Self {
+        Self { requirements, version, has_store: false, status: Arc::default() }
+    }
 }
 
 /// State shared between the FSM worker, the handles and the request processors.

@@ -3,7 +3,6 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use super::proposal::ReplyFuture;
 use super::requirements::Requirements;
 use crate::error::Error;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
-use crate::state_machine::ForwardingStateMachine;
+use crate::state_machine::{Database, ForwardingStateMachine};
 
 #[doc(hidden)]
 impl RaftGroupBuilder {
@@ -34,16 +33,27 @@ impl RaftGroupBuilder {
     /// that a command needs, or an error if the command cannot be decoded.
     pub async fn start_with_version(
         self,
-        mut machine: impl ForwardingStateMachine,
+        machine: impl ForwardingStateMachine,
         version: u32,
         required_version: fn(&[u8]) -> Result<u32, String>,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let requirements =
-            Box::new(move |command: &[u8]| required_version(command).map(Requirements::version));
-        let has_store = machine.evaluator().is_some();
-        let app_info = AppInfo { requirements, version, has_store, status: Arc::default() };
-        self.start_forwarding_node(Box::new(machine), app_info).await
+        self.start_app_host(Box::new(machine), raw_app_info(version, required_version)).await
     }
+
+    /// Like [`start_with_version`](Self::start_with_version), for a state that is in a database.
+    pub async fn start_with_database(
+        self,
+        database: impl Database,
+        version: u32,
+        required_version: fn(&[u8]) -> Result<u32, String>,
+    ) -> Result<RaftGroupService<RawHandle>, StartError> {
+        self.start_stored_host(Box::new(database), raw_app_info(version, required_version)).await
+    }
+}
+
+fn raw_app_info(version: u32, required_version: fn(&[u8]) -> Result<u32, String>) -> AppInfo {
+    let requirements = move |command: &[u8]| required_version(command).map(Requirements::version);
+    AppInfo::new(Box::new(requirements), version)
 }
 
 /// These methods behave like those of `AppHandle`.

@@ -7,12 +7,11 @@ use super::hash_check::local_hashes::compute_hash;
 use super::result::take_reply;
 use crate::command::hash_check::checker::StateHash;
 use crate::state_machine::{
-    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Position,
-    Positions, Slot, StateMachine,
+    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Slot,
+    StateMachine,
 };
 
-/// Applies a batch with one command, and returns the reply. A state machine on disk stores
-/// `position` with the batch.
+/// Applies a batch with one command, and returns the reply.
 ///
 /// # Errors
 /// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
@@ -20,7 +19,6 @@ pub fn apply_standalone(
     machine: &mut dyn ForwardingStateMachine,
     context: ApplyContext,
     command: Bytes,
-    position: Position,
 ) -> Result<Bytes, ApplyError> {
     let entry = [LogEntry::data(context.id, command)];
     // The slot receives the state machine's reply.
@@ -31,9 +29,7 @@ pub fn apply_standalone(
     let commands = Commands { infos: &infos, time: context.time, version: context.version };
     let mut on_commit = |_: LogIndex| {};
     let is_past_shutdown_deadline = || false;
-    let positions = Positions::like(position);
-    let mut entries =
-        Entries::new(&entry, &mut slots, &positions, &mut on_commit, &is_past_shutdown_deadline);
+    let mut entries = Entries::new(&entry, &mut slots, &mut on_commit, &is_past_shutdown_deadline);
 
     machine.on_apply(&mut entries.without_envelopes(commands))?;
     Ok(take_reply(&mut slots[0])?)

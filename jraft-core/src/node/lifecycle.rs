@@ -36,7 +36,7 @@ use super::startup::recovery::{Stored, recover_meta};
 use super::startup::start_method::check_start_method;
 use super::view::StatusWatch;
 use crate::state_machine::OpenExport;
-use crate::state_machine::{HostedMachine, Positions};
+use crate::state_machine::{HostedMachine, Position};
 use crate::sync::atomic::Ordering;
 use crate::sync::thread;
 use crate::worker::fsm::queue::FsmCommand;
@@ -105,7 +105,6 @@ impl NodeImpl {
         };
 
         let restore = restore_command(&snapshot, parts.restored_export);
-        let positions = Positions::new(&id.group, machine.position);
         let options = Arc::new(options);
         let mut env = env;
         env.log = env.log.new(slog::o!("node" => id.to_string()));
@@ -132,7 +131,7 @@ impl NodeImpl {
 
         node.storage.log.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshot_worker();
-        node.start_fsm(machine.machine, positions, reader);
+        node.start_fsm(machine.machine, machine.position.unwrap_or_default(), reader);
         if let Some(command) = restore
             && let Err(status) = node.restore(command).await
         {
@@ -177,14 +176,14 @@ impl NodeImpl {
     fn start_fsm(
         self: &Arc<Self>,
         machine: Box<dyn HostedMachine>,
-        positions: Positions,
+        replay_until: Position,
         reader: Arc<dyn LogReader>,
     ) {
         let host = Arc::clone(self) as Arc<dyn FsmHost>;
         let snapshots = self.storage.snapshots.clone();
         let inbox = Arc::clone(&self.inbox);
         let handle = Arc::clone(&self.fsm);
-        let worker = FsmWorker::new(machine, positions, host, inbox, handle, reader, snapshots);
+        let worker = FsmWorker::new(machine, replay_until, host, inbox, handle, reader, snapshots);
         // `run` only creates the worker's future, which is spawned below.
         let mut worker_task = Box::pin(self.fsm.thread.run(worker));
         let fsm_thread = Arc::clone(&self.lifecycle.fsm_thread);
@@ -373,7 +372,7 @@ impl StorageCheck<'_> {
 
         let newest = snapshots.and_then(SnapshotThread::newest);
         check_start_method(id, &*machine, opened, newest.as_deref())?;
-        let machine = open_machine(env, machine, newest).await?;
+        let machine = open_machine(env, id.group.clone(), machine, newest).await?;
 
         let stored = Stored {
             meta: opened.meta.as_ref(),

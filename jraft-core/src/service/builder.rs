@@ -18,7 +18,7 @@ use super::plan::{Hooks, MakeProcessor, StartPlan, UnclaimedMember};
 use super::runtime::Runtime;
 use super::storages::Storages;
 use crate::node::{ExtractCommand, Node};
-use crate::state_machine::{HostedMachine, StateMachine, hosted};
+use crate::state_machine::{HostedMachine, PlainHost, StateMachine};
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 /// See [`RaftGroupBuilder::version_limit`].
@@ -374,7 +374,7 @@ impl RaftGroupBuilder {
     /// If the future is dropped, the start completes in the background and the node is then shut
     /// down.
     pub async fn start(self, machine: impl StateMachine) -> Result<RaftGroupService, StartError> {
-        self.start_boxed(hosted(machine)).await
+        self.start_boxed(PlainHost::boxed(machine)).await
     }
 
     /// Starts the node in a task on the event loop, so cancellation cannot leave it half started.

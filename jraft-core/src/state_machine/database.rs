@@ -1,8 +1,8 @@
-//! The interface of a state machine whose commands run only on the leader.
+//! The interface of a state that is in a database, and whose commands run only on the leader.
 //!
 //! The leader *evaluates* commands: it runs them, records their writes, and discards the changes.
 //! The log carries the writes, and every member *replays* them, the leader too. The encoding of the
-//! writes is up to the state machine. `command::stored` calls this interface.
+//! writes is up to the database. `command::stored` calls this interface.
 #![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports these"))]
 #![cfg_attr(not(feature = "wal"), allow(dead_code, reason = "a store needs a directory"))]
 
@@ -13,10 +13,28 @@ use bytes::Bytes;
 
 use super::error::ApplyError;
 use super::position::Position;
-use super::time::ApplyContext;
+use super::snapshot::{SaveSnapshot, SnapshotReader};
+use super::time::{ApplyContext, GroupTime};
+
+/// Makes everything durable that a database held when it returned this closure.
+///
+/// It runs on another thread, while later entries are replayed. An error or a panic stops the node.
+pub type PendingSync = Box<dyn FnOnce() -> Result<(), ApplyError> + Send>;
 
 /// Evaluates commands on the leader, and replays their writes on every member.
-pub trait Evaluator {
+///
+/// A database stores a [`Position`] in each transaction, so a restart resumes where it has stopped.
+/// After a crash, it must hold a prefix of its transactions, including all that were synced. The
+/// methods run one at a time on the FSM worker, and may block.
+pub trait Database: Send + 'static {
+    /// Opens the database, and returns the position that it has stored last. This is the first
+    /// call. Without a position, deletes what an interrupted import has left, and returns
+    /// [`Position::NONE`].
+    ///
+    /// # Errors
+    /// An error keeps the node from starting.
+    fn open(&mut self) -> Result<Position, ApplyError>;
+
     /// Starts a round on the current state.
     ///
     /// # Errors
@@ -33,13 +51,44 @@ pub trait Evaluator {
     /// An error halts the state machine at the first entry.
     fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError>;
 
+    /// Prepares an fsync. The log is compacted only after that has succeeded.
+    fn sync(&mut self) -> PendingSync;
+
+    /// Captures the data for a peer, a backup or a hash check. The result writes it to the file
+    /// [`DATABASE_FILE`](super::DATABASE_FILE), while later entries are replayed.
+    fn export(&mut self) -> SaveSnapshot;
+
     /// Durably replaces the data with `input`, the file `database` of a snapshot, and deletes the
-    /// position. If `on_snapshot_load` follows, it gets the other files, and stores the position.
+    /// position. [`load`](Self::load) follows, unless the transfer fails.
     ///
     /// # Errors
     /// An error halts the state machine, unless it is one of `input`, a full disk or a busy
     /// resource.
     fn import(&mut self, input: &mut dyn BufRead) -> io::Result<()>;
+
+    /// Replaces the data with that of `snapshot`, unless it was just imported, and stores
+    /// `position`. `context` has the group time and the application version of the snapshot.
+    ///
+    /// # Errors
+    /// An error halts the state machine, or keeps the node from starting.
+    fn load(
+        &mut self,
+        snapshot: &SnapshotReader,
+        context: &ApplyContext,
+        position: Position,
+    ) -> Result<(), ApplyError>;
+
+    /// Called when this member has become the leader, with the group time of the last entry.
+    fn on_leader_start(&mut self, _time: GroupTime) {}
+
+    /// Called when this member stops serving as the leader.
+    fn on_leader_stop(&mut self) {}
+
+    /// Returns the next time at which the leader must evaluate the
+    /// [passing of time](RoundEvaluator::time). Called after each batch. The default is `None`.
+    fn wake_at(&self) -> Option<GroupTime> {
+        None
+    }
 }
 
 /// One round. Each call sees the writes of the calls before it. Dropping it discards all of them.

@@ -11,7 +11,6 @@ use jraft_consensus::completion::AcceptedTask;
 use jraft_spi::{LogEntry, LogId, LogIndex};
 
 use super::error::ApplyError;
-use super::position::{Position, Positions};
 use super::time::{ApplyContext, GroupTime};
 
 /// The per-entry state while a batch is applied: the proposal (`task`), if the entry was proposed
@@ -32,12 +31,6 @@ pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],
     last_yielded: Option<LogId>,
-    /// The entry whose position a state machine on disk must store. Unlike `last_yielded`, it does
-    /// not advance past the entries that the library handles.
-    position_id: Option<LogId>,
-    /// The number of entries yielded since the last [`Self::commit`].
-    uncommitted: usize,
-    positions: &'a Positions,
     /// Called by [`Self::commit`] with the index of the last entry yielded.
     on_commit: &'a mut dyn FnMut(LogIndex),
     is_past_shutdown_deadline: &'a dyn Fn() -> bool,
@@ -77,7 +70,6 @@ impl<'a> Entries<'a> {
     pub(crate) fn new(
         entries: &'a [LogEntry],
         slots: &'a mut [Slot],
-        positions: &'a Positions,
         on_commit: &'a mut dyn FnMut(LogIndex),
         is_past_shutdown_deadline: &'a dyn Fn() -> bool,
     ) -> Self {
@@ -85,9 +77,6 @@ impl<'a> Entries<'a> {
             entries,
             slots,
             last_yielded: None,
-            position_id: None,
-            uncommitted: 0,
-            positions,
             on_commit,
             is_past_shutdown_deadline,
             commands: None,
@@ -98,47 +87,10 @@ impl<'a> Entries<'a> {
     /// shows progress during a long batch. Named as in SOFAJRaft; the commit index is unaffected.
     ///
     /// These entries can no longer be [rolled back](crate::ApplyError::roll_back). Completion
-    /// callbacks and waiting reads still run after the whole batch. A state machine on disk may
-    /// call this only after it has stored these entries and their [position](Self::position).
+    /// callbacks and waiting reads still run after the whole batch.
     pub fn commit(&mut self) {
-        self.uncommitted = 0;
         if let Some(id) = self.last_yielded {
             (self.on_commit)(id.index);
-        }
-    }
-
-    /// Returns the position of the last entry yielded, which a state machine
-    /// [on disk](crate::StateMachine::on_open) stores together with its changes.
-    ///
-    /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
-    ///
-    /// A state machine halts if it calls this although `on_open` has returned `None`.
-    // With `&self`, a call on `&mut Entries` would resolve to `Iterator::position` instead.
-    pub fn position(&mut self) -> Position {
-        if let Some(id) = self.position_id {
-            self.positions.stored.set(self.positions.of_entry(id));
-        }
-        self.positions.stored.get()
-    }
-
-    pub(crate) const fn is_on_disk(&self) -> bool {
-        self.positions.is_on_disk
-    }
-
-    /// Returns how many of the yielded entries are not applied after `error`.
-    pub(crate) const fn rolled_back(&self, error: &ApplyError) -> usize {
-        if self.is_on_disk() { self.uncommitted } else { error.rolled_back() }
-    }
-
-    /// Describes `error`. If it aborts a transaction of several entries, also names the last one,
-    /// which is the likely cause.
-    pub(crate) fn describe(&self, error: &ApplyError) -> String {
-        let aborts_several = self.is_on_disk() && self.uncommitted > 1;
-        match self.last_yielded {
-            Some(last) if aborts_several => {
-                format!("{error} (after taking the entries up to {})", last.index)
-            }
-            _ => error.to_string(),
         }
     }
 
@@ -151,25 +103,11 @@ impl<'a> Entries<'a> {
         if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
     }
 
-    /// Fails if the state machine returned without consuming all available entries, or if it uses
-    /// their position although it is in memory, or does not although it is on disk.
+    /// Fails if the state machine returned without consuming all available entries.
     pub(crate) fn check_consumed(&self) -> Result<(), ApplyError> {
         if !self.entries.is_empty() && !(self.is_past_shutdown_deadline)() {
             let message = format!("on_apply returned with {} entries left", self.entries.len());
             return Err(ApplyError::new(message).roll_back(0));
-        }
-        let Some(last) = self.position_id else { return Ok(()) };
-        let has_taken_position = self.positions.stored.get().id() == last;
-        if self.is_on_disk() && !has_taken_position {
-            return Err(ApplyError::new(
-                "on_apply did not call `entries.position()` after taking the last entry",
-            ));
-        }
-        if !self.is_on_disk() && has_taken_position {
-            return Err(ApplyError::new(
-                "on_apply called `entries.position()`, but `on_open` returned `None`, so a restart \
-                 would apply the entries again",
-            ));
         }
         Ok(())
     }
@@ -181,19 +119,8 @@ impl<'a> Entries<'a> {
         let is_past_deadline = self.is_past_shutdown_deadline;
         let entries = &self.entries[..count];
         let slots = &mut self.slots[..count];
-        let batch =
-            Entries::new(entries, slots, self.positions, &mut *self.on_commit, is_past_deadline);
+        let batch = Entries::new(entries, slots, &mut *self.on_commit, is_past_deadline);
         Entries { commands: Some(commands), ..batch }
-    }
-
-    /// Returns the position of the entry `id` of this batch.
-    pub(crate) const fn position_of(&self, id: LogId) -> Position {
-        self.positions.of_entry(id)
-    }
-
-    /// Records that the database has stored `position`, without the entries being yielded.
-    pub(crate) fn mark_stored(&self, position: Position) {
-        self.positions.stored.set(position);
     }
 
     /// Returns the slots of the remaining entries. A caller that handles entries through their
@@ -220,8 +147,6 @@ impl<'a> Iterator for Entries<'a> {
         self.entries = rest;
         self.slots = slots;
         self.last_yielded = Some(entry.id);
-        self.position_id = Some(entry.id);
-        self.uncommitted += 1;
 
         let Some(commands) = &mut self.commands else {
             // Outside a forwarding group, the group time is always 0 and the application version 1.

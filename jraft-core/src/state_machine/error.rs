@@ -24,9 +24,6 @@ impl ApplyError {
 
     /// Declares that the last `count` entries yielded by [`Entries`](crate::Entries) were not
     /// applied. Without this call, only the last entry counts as not applied.
-    ///
-    /// Has no effect if the state is [on disk](crate::StateMachine::on_open), where an error aborts
-    /// the whole transaction.
     pub fn roll_back(mut self, count: usize) -> Self {
         self.rolled_back = count;
         self

@@ -1,15 +1,29 @@
-//! The state machine as the FSM worker sees it.
+//! The replicated state as the FSM worker sees it.
+//!
+//! Each start method has a *host*, which implements [`HostedMachine`] and calls the application:
+//!
+//! | start method | host | it calls |
+//! | --- | --- | --- |
+//! | `start` | [`PlainHost`] | a [`StateMachine`] |
+//! | `start_app` | `command::apply::AppHost` | a `ForwardingStateMachine` |
+//! | `start_stored` | `command::stored::StoredHost` | a `Database` |
 
 use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
+use jraft_consensus::LeaderChange;
+use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::replication::rounds::Round;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::StartMethod;
+use jraft_spi::{ConfigurationEntry, GroupId, LogIndex};
 
+use super::database::PendingSync;
 use super::entries::Entries;
 use super::error::ApplyError;
+use super::log_file::LogFile;
 use super::machine::StateMachine;
+use super::position::Position;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 
 /// The snapshot file with the library state. A node started with `start` writes none.
@@ -20,56 +34,149 @@ pub const DATABASE_FILE: &str = "database";
 /// Opens that file of a backup. It is awaited only if the restore has yet to import the data.
 pub(crate) type OpenExport = BoxFuture<'static, io::Result<Box<dyn Read + Send>>>;
 
-/// The application's state machine together with the *library state*: the part of the replicated
-/// state that the library keeps, such as request IDs and the group time.
+/// The application's state together with the *library state*: the part of the replicated state that
+/// the library keeps in a forwarding group, such as request IDs and the group time.
 ///
-/// Only a forwarding group has library state. If the application's state is on disk, the library
-/// state is saved and restored separately, because it is not in the application's database.
-pub(crate) trait HostedMachine: StateMachine {
-    fn start_method(&self) -> StartMethod {
-        StartMethod::Start
+/// The default methods are those of a state in memory.
+pub(crate) trait HostedMachine: Send + 'static {
+    fn start_method(&self) -> StartMethod;
+
+    /// Returns the position that the database of `group` holds, or `None` if the state is in
+    /// memory. This is the first call.
+    fn open(&mut self, _group: &GroupId) -> Result<Option<Position>, ApplyError> {
+        Ok(None)
     }
 
-    /// Returns the payloads and checksums of the entries for a prefix of `round`. Called only if
-    /// the start method is [`StartMethod::Stored`]. An error is a fault of the database.
+    /// Applies consecutive data entries, like [`StateMachine::on_apply`].
+    fn apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError>;
+
+    /// Applies a configuration entry, or the configuration at the end of a snapshot.
+    fn apply_configuration(&mut self, conf: &ConfigurationEntry);
+
+    /// Handles a change of the leader, or an error of the node.
+    fn notify(&mut self, notice: &FsmNotice);
+
+    /// Returns the payloads and checksums of the entries for a prefix of `round`. An error is a
+    /// fault of the database.
     fn evaluate(&mut self, _round: &Round) -> io::Result<Vec<(Bytes, Option<u64>)>> {
-        unreachable!("only a group that evaluates commands on the leader has rounds")
+        Err(needs_database())
     }
 
-    /// Calls [`Evaluator::import`](super::Evaluator::import), under the same condition.
-    fn import(&mut self, _input: &mut dyn BufRead) -> io::Result<()> {
-        unreachable!("only a `StoredApp` imports a database")
-    }
-
-    /// Like `on_snapshot_load`, but keeps the current library state.
-    fn load_application_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.on_snapshot_load(snapshot)
-    }
-
-    /// Updates the library state from entries that the database already holds.
-    fn update_library_state(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        entries.skip_applied(entries.len());
-        Ok(())
-    }
-
-    /// Captures the library state, if there is any.
-    fn save_library_state(&self) -> Option<SaveSnapshot> {
+    /// Returns the work that makes the applied entries durable, unless a snapshot does that.
+    fn sync(&mut self) -> Option<PendingSync> {
         None
     }
 
-    /// Restores the library state from a checkpoint or a snapshot.
-    fn load_library_state(&mut self, _snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        Ok(())
+    /// Captures what the node stores in order to compact its log: the whole state, or the
+    /// checkpoint of a database. Returns `None` if snapshots are not supported.
+    fn save_snapshot(&mut self) -> Option<SaveSnapshot> {
+        self.export()
+    }
+
+    /// Captures the whole state. Returns `None` if snapshots are not supported.
+    fn export(&mut self) -> Option<SaveSnapshot>;
+
+    /// Replaces the data with `input`, which is from the snapshot that ends at `last`. A load of
+    /// that snapshot completes the import.
+    fn import(&mut self, _last: &ConfigurationEntry, _input: &mut dyn BufRead) -> io::Result<()> {
+        Err(needs_database())
+    }
+
+    /// Replaces the state with that of `snapshot`.
+    fn load_snapshot(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError>;
+
+    /// Replaces the state with the backup of a stopped member, which consists of `snapshot` and
+    /// the later entries in `log`.
+    fn load_with_log(&mut self, snapshot: &SnapshotReader, log: LogFile) -> Result<(), ApplyError> {
+        let state_index = log.state_index();
+        if state_index > LogIndex::ZERO {
+            self.load_snapshot(snapshot)?;
+        }
+        log.for_each_entry(|index, entries| {
+            if index <= state_index {
+                return Ok(());
+            }
+            self.apply(entries)?;
+            entries.check_consumed()
+        })
+    }
+
+    /// Continues after a restart from `snapshot`, which [`Self::save_snapshot`] has captured.
+    fn resume(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.load_snapshot(snapshot)
     }
 
     /// Frees the stored replies and request IDs that exceed this group's share of the runtime's
     /// budgets.
     fn shrink_tables(&mut self) {}
+
+    /// This is the last call.
+    fn shut_down(&mut self) {}
 }
 
-impl HostedMachine for Box<dyn StateMachine> {}
+fn needs_database() -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, "this needs a database: use `start_stored`")
+}
 
-/// Wraps a state machine that has no library state.
-pub(crate) fn hosted(machine: impl StateMachine) -> Box<dyn HostedMachine> {
-    Box::new(Box::new(machine) as Box<dyn StateMachine>)
+/// Hosts a state machine that has no library state.
+pub(crate) struct PlainHost(Box<dyn StateMachine>);
+
+impl PlainHost {
+    pub(crate) fn boxed(machine: impl StateMachine) -> Box<dyn HostedMachine> {
+        Box::new(Self(Box::new(machine)))
+    }
+}
+
+impl HostedMachine for PlainHost {
+    fn start_method(&self) -> StartMethod {
+        StartMethod::Start
+    }
+
+    fn apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        self.0.on_apply(entries)
+    }
+
+    fn apply_configuration(&mut self, conf: &ConfigurationEntry) {
+        deliver_configuration(&mut *self.0, conf);
+    }
+
+    fn notify(&mut self, notice: &FsmNotice) {
+        deliver_notice(&mut *self.0, notice);
+    }
+
+    fn export(&mut self) -> Option<SaveSnapshot> {
+        self.0.on_snapshot_save()
+    }
+
+    fn load_snapshot(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.0.on_snapshot_load(snapshot)
+    }
+
+    fn shut_down(&mut self) {
+        self.0.on_shutdown();
+    }
+}
+
+/// Reports `conf` to `machine`, unless it is a joint configuration.
+pub(crate) fn deliver_configuration(machine: &mut dyn StateMachine, conf: &ConfigurationEntry) {
+    if conf.is_stable() {
+        machine.on_configuration_committed(&conf.conf, conf.id);
+    }
+}
+
+/// Calls the method of `machine` that `notice` stands for.
+pub(crate) fn deliver_notice(machine: &mut dyn StateMachine, notice: &FsmNotice) {
+    match notice {
+        FsmNotice::LeaderStart(term) => machine.on_leader_start(*term),
+        FsmNotice::LeaderStop(reason) => machine.on_leader_stop(&reason.status()),
+        FsmNotice::StartFollowing { leader, term, reason } => {
+            let change = LeaderChange::new(leader.clone(), *term, reason.status());
+            machine.on_start_following(&change);
+        }
+        FsmNotice::StopFollowing { leader, term, reason } => {
+            let change = LeaderChange::new(leader.clone(), *term, reason.status());
+            machine.on_stop_following(&change);
+        }
+        FsmNotice::Error(reason) => machine.on_error(reason),
+    }
 }

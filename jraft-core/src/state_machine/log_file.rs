@@ -15,7 +15,45 @@ use std::io::{self, BufRead, Read};
 
 use jraft_spi::{LogEntry, LogId, LogIndex, Term};
 
+use super::entries::{Entries, Slot};
+use super::error::ApplyError;
+use super::snapshot::{FileReader, SnapshotReader};
+
 pub(crate) const LOG_FILE: &str = "jraft.log";
+
+/// The open log file of a snapshot, before its first entry.
+pub(crate) struct LogFile {
+    input: FileReader,
+    state_index: LogIndex,
+}
+
+impl LogFile {
+    pub(crate) fn open(snapshot: &SnapshotReader) -> io::Result<Self> {
+        let mut input = snapshot.open(LOG_FILE)?;
+        let state_index = read_state_index(&mut input)?;
+        Ok(Self { input, state_index })
+    }
+
+    pub(crate) const fn state_index(&self) -> LogIndex {
+        self.state_index
+    }
+
+    /// Passes each entry to `apply`, with its index, as a batch of its own.
+    pub(crate) fn for_each_entry(
+        mut self,
+        mut apply: impl FnMut(LogIndex, &mut Entries<'_>) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        while let Some(entry) = read_entry(&mut self.input)? {
+            let index = entry.id.index;
+            let batch = [entry];
+            let mut slots = [Slot::default()];
+            let mut publish = |_| {};
+            apply(index, &mut Entries::new(&batch, &mut slots, &mut publish, &|| false))
+                .map_err(|error| format!("cannot apply entry {index} of the backup: {error}"))?;
+        }
+        Ok(())
+    }
+}
 
 #[cfg(feature = "wal")]
 pub(crate) fn write_state_index(output: &mut impl io::Write, index: LogIndex) -> io::Result<()> {

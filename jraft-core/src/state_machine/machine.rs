@@ -3,10 +3,8 @@
 use jraft_consensus::LeaderChange;
 use jraft_spi::{Configuration, LogId, Status, Term};
 
-use super::database::Evaluator;
 use super::entries::Entries;
 use super::error::ApplyError;
-use super::position::{Position, SyncState};
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
 
@@ -16,10 +14,10 @@ use super::time::{ApplyContext, GroupTime};
 /// typed interface with automatic snapshots, see [`App`](crate::App). Corresponds to SOFAJRaft's
 /// `StateMachine`.
 ///
-/// **By default, the state must be empty when the node starts.** The node loads its latest
-/// snapshot, if it has one, and applies all later entries again. A state machine that keeps its
-/// state in a database implements [`on_open`](Self::on_open) and [`on_sync`](Self::on_sync)
-/// instead; see `docs/develop/database.md`.
+/// **The state must be empty when the node starts.** The node loads its latest snapshot, if it has
+/// one, and applies all later entries again. A state machine that uses a database therefore saves
+/// it as snapshot files, as in Java. To resume from a database instead, implement
+/// [`StoredApp`](crate::StoredApp); see `docs/develop/database.md`.
 ///
 /// The leadership callbacks run at different points on each member, so they must not change the
 /// replicated state.
@@ -59,41 +57,11 @@ use super::time::{ApplyContext, GroupTime};
 /// }
 /// ```
 pub trait StateMachine: Send + 'static {
-    /// Returns the position that the database holds, or `None` if the state is in memory.
-    ///
-    /// This is the first call. The default returns `None`. A state machine
-    /// *on disk* returns the position that it stored last, and the node
-    /// resumes after that entry. If no position is stored, it must delete any rows that an
-    /// interrupted [`on_snapshot_load`](Self::on_snapshot_load) has left, and return
-    /// [`Position::NONE`].
-    ///
-    /// # Errors
-    /// Return an [`ApplyError`] if the database cannot be read. The node then fails to start.
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        Ok(None)
-    }
-
-    /// Returns a closure that makes everything applied so far durable.
-    ///
-    /// Called only for a state machine [on disk](crate::StateMachine::on_open), which must
-    /// implement it: once at startup, and before each checkpoint. The log is compacted only after
-    /// the closure has succeeded. If the closure fails, the node stops.
-    ///
-    /// The closure runs on another thread, concurrently with [`Self::on_apply`].
-    fn on_sync(&mut self) -> SyncState {
-        let text = "`on_open` returns a position, so `on_sync` must be implemented too";
-        SyncState::new(move || Err(ApplyError::new(text)))
-    }
-
     /// Applies a batch of committed entries, in log order.
     ///
     /// While the node runs, each entry is passed to this method only once. After a restart, the
     /// entries after the latest snapshot are passed again. The method must take all entries from
     /// `entries`. If it returns `Ok` earlier, the state machine halts.
-    ///
-    /// A state machine [on disk](crate::StateMachine::on_open) is not passed the entries that its
-    /// database holds. It must store its changes and [`Entries::position`] in one transaction, even
-    /// if the batch changes nothing. The transaction need not be fsynced.
     ///
     /// # Examples
     /// If a command fails for an ordinary reason, which is the same on all replicas, report the
@@ -119,8 +87,6 @@ pub trait StateMachine: Send + 'static {
     /// Return an [`ApplyError`] only if this replica cannot continue. The last entry taken from
     /// `entries` then counts as not applied (see [`ApplyError::roll_back`]), and the state machine
     /// [halts](crate::status::NodeStatus::halted) until the node restarts. A panic also halts it.
-    /// If the state is on disk, all entries since the last [`Entries::commit`] count as not
-    /// applied.
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError>;
 
     /// Called when this node has become the leader and has applied all entries of earlier terms.
@@ -151,10 +117,6 @@ pub trait StateMachine: Send + 'static {
     /// The default returns `None`, which disables snapshots: the log is never compacted, and a
     /// restarted node replays all of it.
     ///
-    /// A state machine [on disk](crate::StateMachine::on_open) must implement this method. It is
-    /// called only for another member, a backup or a hash check, and typically opens a read
-    /// transaction.
-    ///
     /// # Examples
     /// ```
     /// # use jraft_core::{ApplyError, Entries, StateMachine, snapshot::SaveSnapshot};
@@ -181,10 +143,6 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the entire state with that of a snapshot.
     ///
     /// Called at startup, and when this node needs entries that the leader has already compacted.
-    ///
-    /// A state machine [on disk](crate::StateMachine::on_open) must delete its position first and
-    /// store [`SnapshotReader::position`] last, or replace its database atomically. At startup, it
-    /// is asked to load a snapshot only if its database is behind that snapshot.
     ///
     /// # Examples
     /// ```
@@ -218,14 +176,6 @@ pub trait StateMachine: Send + 'static {
 
 // Forward every method: a missing one would silently use the default.
 impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        (**self).on_open()
-    }
-
-    fn on_sync(&mut self) -> SyncState {
-        (**self).on_sync()
-    }
-
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         (**self).on_apply(entries)
     }
@@ -267,8 +217,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
     }
 }
 
-/// The state machine of a forwarding group, with hooks for the [group time](GroupTime) and the
-/// application version. It must [reply](crate::Entry::reply) with `Bytes`, or not at all.
+/// The state machine of a forwarding group, with hooks for the [group time](GroupTime). It must
+/// [reply](crate::Entry::reply) with `Bytes`, or not at all.
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub trait ForwardingStateMachine: StateMachine {
     /// Called for each log entry that advances the group time, before the entry's command is
@@ -278,24 +228,12 @@ pub trait ForwardingStateMachine: StateMachine {
     /// state. A panic halts the state machine.
     fn on_time(&mut self, _now: &ApplyContext) {}
 
-    /// Called before a snapshot is loaded, and for each entry that raises the application version.
-    fn on_version(&mut self, _context: &ApplyContext) {}
-
     /// Returns the next time at which the state changes without a command, such as a lock expiry.
     ///
     /// Called after each batch. If no command advances the group time to the returned value, the
     /// leader appends an entry for that purpose, which triggers [`on_time`](Self::on_time). The
     /// default is `None`.
     fn wake_at(&self) -> Option<GroupTime> {
-        None
-    }
-
-    /// Returns the state machine's evaluator, if only the leader runs the application. The entries
-    /// of such a group go to the evaluator, and [`on_apply`](StateMachine::on_apply) and
-    /// [`on_time`](Self::on_time) are never called.
-    ///
-    /// A state machine has an evaluator exactly if its state is on disk. The default is `None`.
-    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
         None
     }
 }

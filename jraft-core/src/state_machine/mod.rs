@@ -18,16 +18,20 @@ pub(crate) use self::database::can_retry;
     allow(unreachable_pub, reason = "the simulator exports these")
 )]
 #[cfg_attr(not(feature = "wal"), allow(unused_imports, reason = "a store needs a directory"))]
-pub use self::database::{EntryWrites, Evaluation, EvaluationContext, Evaluator, RoundEvaluator};
+pub use self::database::{
+    Database, EntryWrites, Evaluation, EvaluationContext, PendingSync, RoundEvaluator,
+};
 pub(crate) use self::entries::{CommandInfo, Commands, Slot};
 pub use self::entries::{Entries, Entry};
 pub use self::error::ApplyError;
 pub use self::hosted::DATABASE_FILE;
-pub(crate) use self::hosted::{HostedMachine, LIBRARY_STATE_FILE, OpenExport, hosted};
+pub(crate) use self::hosted::{
+    HostedMachine, LIBRARY_STATE_FILE, OpenExport, PlainHost, deliver_configuration, deliver_notice,
+};
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 pub use self::machine::ForwardingStateMachine;
 pub use self::machine::StateMachine;
-pub(crate) use self::position::Positions;
-pub use self::position::{Position, SyncState};
+#[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
+pub use self::position::Position;
 pub use self::snapshot::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};
 pub use self::time::{ApplyContext, GroupTime};

@@ -1,9 +1,7 @@
-//! The types with which a state machine that keeps its state on disk reports and persists its
-//! progress.
+//! The position in the log that a database stores with its data.
+#![cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "the simulator exports it"))]
 
-use std::cell::Cell;
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogEntry, LogId, LogIndex, Term};
 
@@ -11,10 +9,9 @@ use super::error::ApplyError;
 
 /// The last log entry whose changes a database holds.
 ///
-/// A state machine that keeps its state [on disk](crate::StateMachine::on_open) stores the position
-/// in the same transaction as the changes, and returns it from
-/// [`StateMachine::on_open`](crate::StateMachine::on_open). Besides the entry's index and term, a
-/// position identifies the group and its history, so that a swapped database is detected.
+/// A database stores the position in the same transaction as the changes, and returns it when it is
+/// opened. Besides the entry's index and term, a position identifies the group and its history, so
+/// that a swapped database is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     id: LogId,
@@ -32,6 +29,12 @@ impl Position {
         // Databases store this hash, so the function must not change.
         let group_hash = LogEntry::data_checksum(group.as_str().as_bytes());
         Self { id: conf.id, history_id: conf.history_id.current, group_hash }
+    }
+
+    /// Returns the position of another entry `id` of the same group, at which `history_id` is in
+    /// effect.
+    pub(crate) const fn at(self, id: LogId, history_id: HistoryId) -> Self {
+        Self { id, history_id: history_id.current, ..self }
     }
 
     /// Returns the index and term of the entry.
@@ -119,75 +122,6 @@ impl fmt::Display for Position {
             write!(f, " in history {:016x}", self.history_id)?;
         }
         Ok(())
-    }
-}
-
-/// Creates the positions of a state machine, and tracks the one that its database holds.
-#[derive(Debug, Default)]
-pub(crate) struct Positions {
-    pub(crate) is_on_disk: bool,
-    /// Supplies the group and the history ID of new positions.
-    template: Position,
-    /// The last position that the state machine has obtained, and therefore stored.
-    pub(crate) stored: Cell<Position>,
-}
-
-impl Positions {
-    /// `database` is the result of `on_open`.
-    pub(crate) fn new(group: &GroupId, database: Option<Position>) -> Self {
-        Self {
-            is_on_disk: database.is_some(),
-            template: Position::new(group, &ConfigurationEntry::default()),
-            stored: Cell::new(database.unwrap_or_default()),
-        }
-    }
-
-    /// Creates positions in the group and history of `template`.
-    #[cfg(feature = "sim")]
-    pub(crate) fn like(template: Position) -> Self {
-        Self { template, ..Self::default() }
-    }
-
-    pub(crate) const fn set_conf(&mut self, conf: &ConfigurationEntry) {
-        self.template.history_id = conf.history_id.current;
-    }
-
-    /// Returns the position of an entry under the current configuration.
-    pub(crate) const fn of_entry(&self, id: LogId) -> Position {
-        Position { id, ..self.template }
-    }
-
-    /// Returns the position of a snapshot that ends at `last`.
-    pub(crate) const fn of_snapshot(&self, last: &ConfigurationEntry) -> Position {
-        Position { id: last.id, history_id: last.history_id.current, ..self.template }
-    }
-}
-
-/// A closure that makes a database durable.
-///
-/// Returned by [`StateMachine::on_sync`](crate::StateMachine::on_sync). The closure runs on a
-/// background thread while entries continue to be applied.
-pub struct SyncState(Box<dyn FnOnce() -> Result<(), ApplyError> + Send>);
-
-impl SyncState {
-    /// Wraps `sync`, which must persist everything that was applied before `on_sync` was called.
-    pub fn new(sync: impl FnOnce() -> Result<(), ApplyError> + Send + 'static) -> Self {
-        Self(Box::new(sync))
-    }
-
-    /// Runs the closure. Use this in a state machine that wraps another one.
-    ///
-    /// # Errors
-    /// Returns the closure's [`ApplyError`], or one that describes its panic.
-    pub fn run(self) -> Result<(), ApplyError> {
-        catch_unwind(AssertUnwindSafe(self.0))
-            .unwrap_or_else(|panic| Err(ApplyError::from_panic("on_sync", &*panic)))
-    }
-}
-
-impl fmt::Debug for SyncState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SyncState")
     }
 }
 

@@ -14,7 +14,6 @@ use jraft_spi::{ConfigurationEntry, LogId};
 
 use super::error::ApplyError;
 use super::position::Position;
-use crate::sync::atomic::{AtomicBool, Ordering};
 
 type SaveFn = dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send;
 
@@ -295,24 +294,11 @@ impl Drop for FileWriter<'_> {
 /// A snapshot to load. The checksums of its files have already been verified.
 pub struct SnapshotReader {
     files: Arc<dyn SnapshotFiles>,
-    position: Position,
-    was_position_read: AtomicBool,
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(files: Arc<dyn SnapshotFiles>, position: Position) -> Self {
-        Self { files, position, was_position_read: AtomicBool::new(false) }
-    }
-
-    /// Returns the position that a state machine [on disk](crate::StateMachine::on_open) stores
-    /// once it has loaded the snapshot.
-    pub fn position(&self) -> Position {
-        self.was_position_read.store(true, Ordering::Relaxed);
-        self.position
-    }
-
-    pub(crate) fn was_position_read(&self) -> bool {
-        self.was_position_read.load(Ordering::Relaxed)
+    pub(crate) fn new(files: Arc<dyn SnapshotFiles>) -> Self {
+        Self { files }
     }
 
     /// Returns the snapshot's metadata: its list of files, and `last`, which holds the ID of the

@@ -60,7 +60,7 @@ fn leader_with_stalled_log_applies_nothing_and_steps_down() {
         let start = async |i: usize| {
             let builder = RaftGroupService::builder("sum", PEERS[i]).initial_conf(PEERS.join(","));
             let builder = disks[i].attach(builder.runtime(&runtime).in_memory());
-            builder.start_raw(databases[i].machine()).await.unwrap()
+            databases[i].start_member(builder).await.unwrap()
         };
         let mut services = vec![start(A).await, start(B).await, start(C).await];
         wait_until(|| services.iter().all(|service| service.node().report().is_ready())).await;

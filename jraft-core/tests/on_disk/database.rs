@@ -1,16 +1,18 @@
-//! A state machine on a database that outlives its node.
+//! A database that outlives its node. The same sum can also be a state machine in memory.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
 use jraft_core::sim::{
-    EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RoundEvaluator,
+    self, EntryWrites, Evaluation, EvaluationContext, ForwardingStateMachine, PendingSync,
+    Position, RawHandle, RoundEvaluator,
 };
-use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, Position, StateMachine, SyncState};
+use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
+use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, RaftGroupBuilder, StateMachine};
 use tokio::sync::oneshot;
 
+use crate::support::cluster::Started;
 use crate::support::{FAIL, block, encode_number};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -34,8 +36,7 @@ pub(crate) struct Contents {
     pub(crate) fails_to_save: bool,
     pub(crate) fails_to_load: bool,
     pub(crate) accepts_all_commands: bool,
-    pub(crate) ignores_positions: bool,
-    pub(crate) lacks_on_open: bool,
+    pub(crate) is_in_memory: bool,
     /// The name of the call that blocks next, and the channel whose closing ends that call.
     pub(crate) stall: Option<(&'static str, oneshot::Receiver<()>)>,
 }
@@ -56,10 +57,12 @@ impl Database {
         self.lock().rows = rows;
     }
 
-    /// Makes the state machine behave as one whose state is in memory.
-    pub(crate) fn set_in_memory(&self, is_in_memory: bool) {
-        let mut contents = self.lock();
-        (contents.lacks_on_open, contents.ignores_positions) = (is_in_memory, is_in_memory);
+    /// Starts a forwarding member on this database.
+    pub(crate) async fn start_member(&self, builder: RaftGroupBuilder) -> Started<RawHandle> {
+        if self.lock().is_in_memory {
+            return builder.start_raw(self.machine()).await;
+        }
+        builder.start_with_database(self.machine(), /* version */ 1, |_| Ok(1)).await
     }
 
     /// Blocks the next `call`, until the result is dropped.
@@ -83,7 +86,7 @@ impl Database {
 
 /// Sums the proposed numbers, and fails to store [`FAIL`].
 ///
-/// In a forwarding group, the writes of an entry are the number to add, or [`TICK`].
+/// In a database, the writes of an entry are the number to add, or [`TICK`].
 pub(crate) struct Machine {
     database: Database,
 }
@@ -97,6 +100,37 @@ impl Machine {
             return Err(ApplyError::new("injected failure"));
         }
         rows.sum += amount;
+        Ok(())
+    }
+
+    fn save_rows(&self) -> SaveSnapshot {
+        self.database.lock().saves += 1;
+        if self.database.lock().fails_to_save {
+            return SaveSnapshot::new(|_| Err(ApplyError::new("injected save error")));
+        }
+        let Rows { sum, ticks, .. } = self.database.rows();
+        let bytes = [sum, ticks].map(i64::to_be_bytes).concat();
+        let database = self.database.clone();
+        SaveSnapshot::new(move |writer| {
+            database.block_if_stalled("save");
+            if !database.lock().is_in_memory {
+                // The rows are in the other file, but a stream needs this one.
+                writer.write(DATABASE_FILE, &[])?;
+            }
+            Ok(writer.write("rows", &bytes)?)
+        })
+    }
+
+    fn load_rows(&self, snapshot: &SnapshotReader, position: Position) -> Result<(), ApplyError> {
+        self.database.block_if_stalled("load");
+        let mut contents = self.database.lock();
+        contents.rows = Rows::default();
+        contents.loads += 1;
+        if contents.fails_to_load {
+            return Err(ApplyError::new("injected load error"));
+        }
+        let mut bytes = &snapshot.read("rows")?[..];
+        contents.rows = Rows { position, sum: bytes.try_get_i64()?, ticks: bytes.try_get_i64()? };
         Ok(())
     }
 }
@@ -113,29 +147,36 @@ impl Drop for Machine {
 }
 
 impl StateMachine for Machine {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        self.database.block_if_stalled("open");
-        let contents = self.database.lock();
-        Ok(Some(contents.rows.position).filter(|_| !contents.lacks_on_open))
-    }
-
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        self.database.block_if_stalled("apply");
         let mut rows = self.database.rows();
-        for entry in &mut *entries {
+        for entry in entries {
             self.add(&mut rows, entry.data())?;
             entry.reply(Bytes::from(encode_number(rows.sum)));
-        }
-        if !self.database.lock().ignores_positions {
-            rows.position = entries.position();
         }
         self.database.set_rows(rows);
         Ok(())
     }
 
-    fn on_sync(&mut self) -> SyncState {
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        Some(self.save_rows())
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.load_rows(snapshot, Position::NONE)
+    }
+}
+
+impl ForwardingStateMachine for Machine {}
+
+impl sim::Database for Machine {
+    fn open(&mut self) -> Result<Position, ApplyError> {
+        self.database.block_if_stalled("open");
+        Ok(self.database.rows().position)
+    }
+
+    fn sync(&mut self) -> PendingSync {
         let database = self.database.clone();
-        SyncState::new(move || {
+        Box::new(move || {
             database.block_if_stalled("sync");
             let mut contents = database.lock();
             if contents.fails_to_sync {
@@ -146,55 +187,23 @@ impl StateMachine for Machine {
         })
     }
 
-    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        self.database.lock().saves += 1;
-        if self.database.lock().fails_to_save {
-            return Some(SaveSnapshot::new(|_| Err(ApplyError::new("injected save error"))));
-        }
-        let Rows { sum, ticks, .. } = self.database.rows();
-        let bytes = [sum, ticks].map(i64::to_be_bytes).concat();
-        let database = self.database.clone();
-        let has_store = !database.lock().lacks_on_open;
-        Some(SaveSnapshot::new(move |writer| {
-            database.block_if_stalled("save");
-            if has_store {
-                // The rows are in the other file, but a stream needs this one.
-                writer.write(jraft_core::snapshot::DATABASE_FILE, &[])?;
-            }
-            Ok(writer.write("rows", &bytes)?)
-        }))
+    fn export(&mut self) -> SaveSnapshot {
+        self.save_rows()
     }
 
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.database.block_if_stalled("load");
-        let mut contents = self.database.lock();
-        contents.rows = Rows::default();
-        contents.loads += 1;
-        if contents.fails_to_load {
-            return Err(ApplyError::new("injected load error"));
-        }
-        let bytes = snapshot.read("rows")?;
-        contents.rows.sum = i64::from_be_bytes(bytes[..8].try_into()?);
-        contents.rows.ticks = i64::from_be_bytes(bytes[8..].try_into()?);
-        if !contents.ignores_positions {
-            contents.rows.position = snapshot.position();
-        }
-        Ok(())
+    fn load(
+        &mut self,
+        snapshot: &SnapshotReader,
+        _: &ApplyContext,
+        position: Position,
+    ) -> Result<(), ApplyError> {
+        self.load_rows(snapshot, position)
     }
-}
 
-impl ForwardingStateMachine for Machine {
     fn wake_at(&self) -> Option<GroupTime> {
         self.database.lock().wake_at
     }
 
-    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
-        let is_in_memory = self.database.lock().lacks_on_open;
-        if is_in_memory { None } else { Some(self) }
-    }
-}
-
-impl Evaluator for Machine {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         Ok(Box::new(Round { sum: self.database.rows().sum }))
     }

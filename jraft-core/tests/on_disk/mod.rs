@@ -35,7 +35,7 @@ impl Machine for Database {
     type Handle = RawHandle;
 
     async fn start(&mut self, builder: RaftGroupBuilder) -> Started<RawHandle> {
-        builder.start_raw(self.machine()).await
+        self.start_member(builder).await
     }
 }
 

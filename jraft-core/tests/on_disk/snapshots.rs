@@ -89,7 +89,7 @@ fn requested_snapshot_of_state_in_memory_outlives_later_ones_until_next_request(
     in_virtual_time(async {
         let mut cluster = Cluster::stopped("sum");
         cluster.options.snapshot_interval_secs = 1;
-        ALL.iter().for_each(|&i| cluster.machine(i).set_in_memory(true));
+        ALL.iter().for_each(|&i| cluster.machine(i).lock().is_in_memory = true);
         cluster.start(&ALL).await;
         cluster.make_leader(A).await;
         cluster.add(A, 1).await;
@@ -163,7 +163,7 @@ fn groups_export_only_as_their_transfers_start() {
                 // A transfer then takes a few seconds.
                 options.raft.snapshot_bytes_per_sec = 100;
             });
-            builder.runtime(&runtime).start_raw(database.machine()).await.unwrap()
+            database.start_member(builder.runtime(&runtime)).await.unwrap()
         };
         let (databases, copies): ([Database; 8], [Database; 8]) = Default::default();
         let mut services = Vec::new();

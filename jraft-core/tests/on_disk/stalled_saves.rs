@@ -19,11 +19,11 @@ struct Member {
 
 async fn start(runtime: &Runtime, kind: Kind, i: usize, conf: &str) -> Member {
     let database = Database::default();
-    database.set_in_memory(kind == Kind::InMemory);
+    database.lock().is_in_memory = kind == Kind::InMemory;
     let builder = RaftGroupService::builder("sum", PEERS[i]).runtime(runtime).initial_conf(conf);
     let builder = builder.in_memory().configure(|options| options.raft.log_retention_bytes = 0);
     if kind == Kind::Streamed {
-        let service = builder.start_raw(database.machine()).await.unwrap();
+        let service = database.start_member(builder).await.unwrap();
         return Member { node: service.node().clone(), database, _service: Box::new(service) };
     }
     let service = builder.start(database.machine()).await.unwrap();

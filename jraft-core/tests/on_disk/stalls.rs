@@ -98,10 +98,10 @@ fn cancelled_start_excludes_second_instance_while_it_runs() {
         let database = Database::default();
         // The call never returns.
         std::mem::forget(database.stall("open"));
-        let mut start = Box::pin(builder().start_raw(database.machine()));
+        let mut start = Box::pin(database.start_member(builder()));
         assert!(poll_once(start.as_mut()).is_pending());
         drop(start);
-        let error = builder().start_raw(database.machine()).await.unwrap_err();
+        let error = database.start_member(builder()).await.unwrap_err();
         assert!(error.to_string().contains("has not stopped"), "{error}");
         let error = runtime.shutdown().await.unwrap_err();
         assert!(error.message().contains("is being started"), "{error}");

@@ -300,15 +300,15 @@ fn refuses_unsafe_setups() {
     in_virtual_time(async {
         let cluster = Cluster::stopped("sum");
         let builder = || cluster.builder_with_conf(B, PEERS[B]);
-        let machine = || cluster.machine(B).machine();
-        let service = builder().start_raw(machine()).await.unwrap();
+        let database = cluster.machine(B);
+        let service = database.start_member(builder()).await.unwrap();
         service.handle().propose(encode_number(1)).await.unwrap();
         service.shutdown().await.unwrap();
 
         let error = builder().start(Sum::default()).await.unwrap_err().to_string();
         assert!(error.contains("start it with `start_stored`"), "{error}");
         let without_sync = builder().configure(|options| options.raft.sync = false);
-        let error = without_sync.start_raw(machine()).await.unwrap_err().to_string();
+        let error = database.start_member(without_sync).await.unwrap_err().to_string();
         assert!(error.contains("needs the option `sync`"), "{error}");
     });
 }

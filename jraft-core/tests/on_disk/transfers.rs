@@ -64,7 +64,7 @@ impl Service {
 async fn assert_one_transfer_per_group(state: State, senders: usize, interval_secs: i64) {
     let start = async |runtime: &Runtime, group: usize, me: &str, conf: &str| {
         let database = Database::default();
-        database.set_in_memory(state == State::InMemory);
+        database.lock().is_in_memory = state == State::InMemory;
         let builder = RaftGroupService::builder(format!("g{group}"), me).runtime(runtime);
         let builder = builder.initial_conf(conf).in_memory().configure(move |options| {
             options.snapshot_interval_secs = interval_secs;
@@ -74,7 +74,7 @@ async fn assert_one_transfer_per_group(state: State, senders: usize, interval_se
         });
         let service = match state {
             State::InMemory => Service::InMemory(builder.start(database.machine()).await.unwrap()),
-            State::OnDisk => Service::OnDisk(builder.start_raw(database.machine()).await.unwrap()),
+            State::OnDisk => Service::OnDisk(database.start_member(builder).await.unwrap()),
         };
         (service, database)
     };

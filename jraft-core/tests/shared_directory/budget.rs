@@ -184,7 +184,7 @@ fn endless_database_sync_causes_backpressure() {
         let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &PipeNet::new(), &blocking_runtime())
             .with_options(limit_to_8_mib);
         let database = Database::default();
-        let leader = host.builder("g").start_raw(database.machine()).await.unwrap();
+        let leader = database.start_member(host.builder("g")).await.unwrap();
         assert!(leader.submit(vec![0; 8]).await);
         let stall = database.stall("sync");
         assert_backpressure(&leader, (&host, leader.node()), || drop(stall)).await;
@@ -225,12 +225,12 @@ fn follower_without_its_database_rejects_entries() {
         });
         let database = Database::default();
         database.lock().fails_to_save = true;
-        let leader = a.builder("g").start_raw(database.machine()).await.unwrap();
+        let leader = database.start_member(a.builder("g")).await.unwrap();
         assert!(leader.submit(vec![0; 8]).await);
         let start_follower = async || {
             let builder = b.builder("g");
             let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
-            builder.start_raw(Database::default().machine()).await.unwrap()
+            Database::default().start_member(builder).await.unwrap()
         };
         let follower = start_follower().await;
         let change = ConfigurationChange::add_learners([follower.node().id().clone()]);

@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jraft_core::env::BoxFuture;
 use jraft_core::sim::{
-    EntryWrites, Evaluator, ForwardingStateMachine, RawHandle, apply_standalone,
+    Database, EntryWrites, ForwardingStateMachine, Position, RawHandle, apply_standalone,
 };
-use jraft_core::{ApplyContext, GroupTime, LogIndex, Position};
+use jraft_core::{ApplyContext, GroupTime, LogIndex};
 use jraft_storage::sim_disk::SimDisk;
 use jraft_tripwire::exempt;
 use parking_lot::Mutex;
@@ -40,15 +40,14 @@ pub type ClientFn = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Se
 
 /// One instance of an application's state machine, with the invariants that its test defines.
 pub trait AppUnderTest: Send {
-    /// Returns the state machine.
-    fn machine(&mut self) -> &mut dyn ForwardingStateMachine;
+    /// Returns the state machine of an application in memory.
+    fn machine(&mut self) -> Option<&mut dyn ForwardingStateMachine> {
+        None
+    }
 
-    /// Returns the evaluator of a `StoredApp`.
-    ///
-    /// # Panics
-    /// Panics for any other application.
-    fn evaluator(&mut self) -> &mut dyn Evaluator {
-        self.machine().evaluator().expect("only a `StoredApp` may run in an evaluated group")
+    /// Returns the database of a `StoredApp`.
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        None
     }
 
     /// Returns the group time at which the state machine next asks to be woken. The group time is a
@@ -152,8 +151,8 @@ struct StepKey {
 pub enum Step {
     /// The group time advances.
     Time(ApplyContext),
-    /// A batch with one command, and the position that a state machine on disk stores with it.
-    Command(ApplyContext, Bytes, Position),
+    /// A batch with one command.
+    Command(ApplyContext, Bytes),
 }
 
 impl Step {
@@ -352,7 +351,8 @@ impl AppChecker {
     ) -> Result<u64, String> {
         let key = StepKey { index: entry.context.id.index, is_batch: true };
         let time = entry.context.time;
-        exempt(|| app.evaluator().replay(&[entry]))
+        let database = database_of(app)?;
+        exempt(|| database.replay(&[entry]))
             .map_err(|error| format!("state machine error: {error}"))?;
         let state = check_state(app)?;
 
@@ -380,17 +380,18 @@ impl AppChecker {
             .map_err(|error| format!("{error}, after loading the snapshot at index {last}"))
     }
 
-    /// Opens an instance that is on disk, and returns its position.
+    /// Opens the database of a `StoredApp`, and returns its position.
     ///
     /// # Errors
     /// Returns a description of the violation if its state differs from the reference state at that
     /// position.
     pub fn open_database(&self, app: &mut dyn AppUnderTest) -> Result<Position, String> {
-        let position = open(app)?.ok_or("state machine error: `on_open` returned `None`")?;
+        let position = database_of(app)?.open();
+        let position = position.map_err(|error| format!("state machine error: `open`: {error}"))?;
         self.check_state_at(app, position.id().index).map_err(|error| {
             format!(
-                "{error}, after `on_open` returned {position}; check that each batch stores its \
-                 changes and its position atomically"
+                "{error}, after the database was opened at {position}; check that the store \
+                 commits the data and the header atomically"
             )
         })?;
         Ok(position)
@@ -488,7 +489,7 @@ impl AppChecker {
             Step::Time(context) => {
                 format!("after the time update in entry {}", context.id.index)
             }
-            Step::Command(context, command, _) => {
+            Step::Command(context, command) => {
                 let command = (self.spec.display)(command);
                 format!("after entry {}: {command}", context.id.index)
             }
@@ -503,20 +504,19 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-fn open(app: &mut dyn AppUnderTest) -> Result<Option<Position>, String> {
-    app.machine().on_open().map_err(|error| format!("state machine error: `on_open`: {error}"))
+fn database_of(app: &mut dyn AppUnderTest) -> Result<&mut dyn Database, String> {
+    app.database().ok_or_else(|| "only a `StoredApp` may run in a plan with `on-disk`".to_owned())
 }
 
 /// Executes `step` on `app`, and checks the invariants.
 fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let wakeup = app.wake_at();
+    let machine = app.machine().ok_or("a `StoredApp` needs a plan with `on-disk`")?;
     // `apply_standalone` passes one command directly to the state machine, without a node.
     let result = catch_unwind(AssertUnwindSafe(|| match step {
-        Step::Command(context, command, position) => {
-            apply_standalone(app.machine(), *context, command.clone(), *position)
-        }
+        Step::Command(context, command) => apply_standalone(machine, *context, command.clone()),
         Step::Time(context) => {
-            app.machine().on_time(context);
+            machine.on_time(context);
             Ok(Bytes::new())
         }
     }));

@@ -1,20 +1,19 @@
-//! Runs an [`App`] in memory as usual, or as a state machine on disk that stores the encoded state
-//! with each transaction. Scenarios that define their own `App` can thus cover both kinds.
+//! Runs an [`App`] in memory as usual, or in a database that stores the encoded state with each
+//! transaction. Scenarios that define their own `App` can thus cover both kinds.
 //!
-//! On disk, the leader evaluates each command on a copy of the state, and the command itself serves
-//! as its writes. Such an `App` gets no wakeups.
+//! With a database, the leader evaluates each command on a copy of the state, and the command
+//! itself serves as its writes. Such an `App` gets no wakeups.
 
 use std::io;
 
 use bytes::Bytes;
 use jraft_core::sim::{
-    EntryWrites, Evaluation, EvaluationContext, Evaluator, ForwardingStateMachine, RawHandle,
+    Database, EntryWrites, Evaluation, EvaluationContext, PendingSync, Position, RawHandle,
     RoundEvaluator, StandaloneApp, apply_standalone, required_version,
 };
 use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Entries, Node, Position, RaftGroupBuilder,
-    RaftGroupService, StateMachine, SyncState,
+    App, AppHandle, ApplyContext, ApplyError, Node, RaftGroupBuilder, RaftGroupService,
 };
 
 use crate::storage::database::{Connection, Contents};
@@ -46,7 +45,7 @@ impl<A: App> AppService<A> {
         let new_handle = app.handle_factory();
         let machine = OnDiskApp { app, database, opened_at };
         let service =
-            builder.start_with_version(machine, A::VERSION, required_version::<A>).await?;
+            builder.start_with_database(machine, A::VERSION, required_version::<A>).await?;
         let handle = new_handle(service.handle().clone());
         Ok(Self::OnDisk(service, handle))
     }
@@ -83,42 +82,35 @@ impl<A: App> OnDiskApp<A> {
     }
 }
 
-impl<A: App> StateMachine for OnDiskApp<A> {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        Ok(Some(self.opened_at))
+impl<A: App> Database for OnDiskApp<A> {
+    fn open(&mut self) -> Result<Position, ApplyError> {
+        Ok(self.opened_at)
     }
 
-    fn on_sync(&mut self) -> SyncState {
+    fn sync(&mut self) -> PendingSync {
         self.database.sync()
     }
 
-    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
-        unreachable!("the entries of a state machine with an evaluator go to that evaluator")
-    }
-
-    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let save = self.app.machine().on_snapshot_save()?;
-        Some(SaveSnapshot::new(move |writer| {
+    fn export(&mut self) -> SaveSnapshot {
+        let save = self.app.machine().on_snapshot_save().expect("an `App` supports snapshots");
+        SaveSnapshot::new(move |writer| {
             // The state is in the other files, but a stream needs this one.
             writer.write(DATABASE_FILE, &[])?;
             save.run(writer)
-        }))
+        })
     }
 
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+    fn load(
+        &mut self,
+        snapshot: &SnapshotReader,
+        _: &ApplyContext,
+        position: Position,
+    ) -> Result<(), ApplyError> {
         self.database.clear();
         self.app.machine().on_snapshot_load(snapshot)?;
-        self.commit(snapshot.position())
+        self.commit(position)
     }
-}
 
-impl<A: App> ForwardingStateMachine for OnDiskApp<A> {
-    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
-        Some(self)
-    }
-}
-
-impl<A: App> Evaluator for OnDiskApp<A> {
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         let state = self.encode_state().map_err(|error| io::Error::other(error.to_string()))?;
         let copy: A = rmp_serde::from_slice(&state).map_err(io::Error::other)?;
@@ -127,13 +119,13 @@ impl<A: App> Evaluator for OnDiskApp<A> {
 
     fn import(&mut self, _: &mut dyn io::BufRead) -> io::Result<()> {
         self.database.clear();
-        self.database.sync().run().map_err(|error| io::Error::other(error.to_string()))
+        self.database.sync()().map_err(|error| io::Error::other(error.to_string()))
     }
 
     fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {
-        for EntryWrites { context, position, writes } in entries {
+        for EntryWrites { context, writes, .. } in entries {
             if writes[..] != MIGRATION_WRITES {
-                apply_standalone(self.app.machine(), *context, writes.clone(), *position)?;
+                apply_standalone(self.app.machine(), *context, writes.clone())?;
             }
         }
         self.commit(entries[entries.len() - 1].position)?;
@@ -146,13 +138,13 @@ struct AppRound<A: App>(StandaloneApp<A>);
 
 impl<A: App> RoundEvaluator for AppRound<A> {
     fn repeat(&mut self, context: &ApplyContext, writes: &Bytes) -> io::Result<()> {
-        let result = apply_standalone(self.0.machine(), *context, writes.clone(), Position::NONE);
+        let result = apply_standalone(self.0.machine(), *context, writes.clone());
         result.map(drop).map_err(|error| io::Error::other(error.to_string()))
     }
 
     fn command(&mut self, context: &EvaluationContext, command: &[u8]) -> io::Result<Evaluation> {
         let bytes = Bytes::copy_from_slice(command);
-        let reply = apply_standalone(self.0.machine(), context.entry, bytes, Position::NONE)
+        let reply = apply_standalone(self.0.machine(), context.entry, bytes)
             .map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Evaluation { writes: command.to_vec(), reply, ends_round: false })
     }

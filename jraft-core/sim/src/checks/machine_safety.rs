@@ -1,5 +1,5 @@
 //! Checks invariant `state_machine_safety`: all state machines apply the same entries in order and
-//! without gaps, and apply each entry at most once between restarts. A state machine on disk
+//! without gaps, and apply each entry at most once between restarts. A member with a database
 //! continues after the last entry that its database holds.
 //!
 //! State machines receive only user entries, so a gap in the applied indexes is not always an

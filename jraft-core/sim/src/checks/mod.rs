@@ -100,14 +100,14 @@ pub enum Observation<'a> {
         /// The node.
         node: usize,
     },
-    /// A node's state machine on disk has opened its database.
+    /// A node has opened its database.
     OpensDatabase {
         /// The node.
         node: usize,
         /// The last entry that the database holds.
         last: LogId,
     },
-    /// A node's state machine on disk commits a transaction.
+    /// The database of a node commits a transaction.
     Stores {
         /// The node.
         node: usize,

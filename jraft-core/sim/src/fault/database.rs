@@ -1,4 +1,4 @@
-//! Loses the database of a state machine on disk, while its data directory stays intact.
+//! Loses the database of a member, while its data directory stays intact.
 
 use jraft_core::sim::NodeView;
 

@@ -91,7 +91,7 @@ pub const SNAPSHOT_POINTS: [&str; 12] = [
     "snapshot written",
 ];
 
-/// The crash points of a checkpoint that only state machines on disk reach.
+/// The crash points of a checkpoint that only a member with a database reaches.
 pub const SYNC_POINTS: [&str; 2] = ["before database sync", "after database sync"];
 
 /// The crash points that only a leader that evaluates commands reaches.

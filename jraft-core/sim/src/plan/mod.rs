@@ -179,7 +179,7 @@ pub enum Action {
 /// Code of the application that the library calls on a worker thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callback {
-    /// `on_open`.
+    /// The opening of the database, or the load of a snapshot into memory at startup.
     Open,
     /// `on_apply` or the replay of writes, before it commits its transaction.
     Apply,
@@ -189,7 +189,7 @@ pub enum Callback {
     Save,
     /// `on_snapshot_load`.
     Load,
-    /// The closure that `on_sync` returns.
+    /// The closure that persists the database.
     Sync,
     /// The completion callback of a task.
     Completion,

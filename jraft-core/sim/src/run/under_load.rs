@@ -78,7 +78,7 @@ pub(super) fn run(world: &Arc<World>) {
     await_healing(world);
 }
 
-/// Stalls `callback` of the first group on `node`. A state machine on disk compacts its log after a
+/// Stalls `callback` of the first group on `node`. A member with a database compacts its log after a
 /// sync instead of a save, so that is stalled too.
 fn stall_first_group(world: &Arc<World>, node: usize, callback: Callback) {
     world.inject(&Action::StallCallback(node, 0, callback, Some(UNTIL_HEALED)));

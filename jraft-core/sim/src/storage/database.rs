@@ -1,10 +1,10 @@
-//! The database of a state machine on disk. It provides only what the library may assume: a crash
+//! The database of a simulated member. It provides only what the library may assume: a crash
 //! loses any suffix of the transactions that were not synced, independently of the log.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use jraft_core::{Position, SyncState};
+use jraft_core::sim::{PendingSync, Position};
 use parking_lot::Mutex;
 
 use crate::executor::{Executor, ProcessId};
@@ -227,11 +227,11 @@ impl<S: Clone + Default + Send + 'static> Connection<S> {
     }
 
     /// Returns a closure that persists the transactions so far, and no later one.
-    pub fn sync(&self) -> SyncState {
+    pub fn sync(&self) -> PendingSync {
         let storage = self.database.0.lock();
         let connection = self.clone();
         let count = storage.synced_count + storage.unsynced.len();
-        SyncState::new(move || {
+        Box::new(move || {
             connection.write(|storage| storage.sync(count));
             Ok(())
         })

@@ -1,21 +1,19 @@
 //! The state machine of simulated members, which optionally runs the application under test.
 
+mod database;
 mod evaluation;
-mod on_disk;
 mod replay;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
-use jraft_core::sim::{Evaluator, ForwardingStateMachine};
+use jraft_core::sim::ForwardingStateMachine;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::LogEntry;
 use jraft_core::{
-    ApplyContext, ApplyError, Entries, Entry, GroupTime, LogId, LogIndex, Position, StateMachine,
-    Status, SyncState, Term,
+    ApplyContext, ApplyError, Entries, Entry, GroupTime, LogId, LogIndex, StateMachine,
 };
-use jraft_tripwire::exempt;
 use parking_lot::Mutex;
 
 use super::command::{COMMAND_BYTES, Call, Command, Output};
@@ -38,7 +36,7 @@ pub struct SimStateMachine {
     machine_state: MachineState,
     /// This process's instance of the application under test.
     app: Option<Box<dyn AppUnderTest>>,
-    /// Present if the state is on disk.
+    /// Present in a plan with `on-disk`.
     database: Option<Connection<MachineState>>,
     /// Whether a sync of the database has failed in this process.
     has_sync_failed: Arc<AtomicBool>,
@@ -46,6 +44,8 @@ pub struct SimStateMachine {
     loaded_snapshot_index: Option<LogIndex>,
     /// Shared with the closures of this state machine, and dropped with the last of them.
     writer: Arc<()>,
+    /// Completed by [`Self::registration`].
+    is_registered: Arc<Once>,
     /// The faults scheduled for this node, which include failures of `on_apply`.
     armed_faults: Arc<Mutex<ArmedFaults>>,
 }
@@ -68,6 +68,7 @@ impl SimStateMachine {
             has_sync_failed: Arc::default(),
             loaded_snapshot_index: None,
             writer: Arc::default(),
+            is_registered: Arc::new(Once::new()),
             armed_faults,
         }
     }
@@ -79,6 +80,29 @@ impl SimStateMachine {
             Some(spec) => (spec.version, spec.required_version),
             None if self.group.has_database => (evaluation::VERSION, |_| Ok(1)),
             None => (1, |_| Ok(1)),
+        }
+    }
+
+    /// Returns whether the state is in a database.
+    pub const fn has_database(&self) -> bool {
+        self.database.is_some()
+    }
+
+    /// Returns a function that makes this the member's state machine, with an empty state, unless
+    /// that has been done. It must be called once the library has opened the node, and before the
+    /// state is first written (`single_writer`).
+    pub fn registration(&self) -> impl FnOnce() + Send + use<> {
+        let group = Arc::clone(&self.group);
+        let pid = self.pid;
+        let writer = Arc::downgrade(&self.writer);
+        let is_registered = Arc::clone(&self.is_registered);
+        move || {
+            is_registered.call_once(|| {
+                group.register_writer(pid, writer);
+                if group.executor.is_alive(pid) {
+                    *group.members[pid.node].machine_state.lock() = MachineState::default();
+                }
+            });
         }
     }
 
@@ -143,7 +167,7 @@ impl SimStateMachine {
             self.group.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
-        if let Step::Command(context, command, _) = step {
+        if let Step::Command(context, command) = step {
             let display = app_checker.spec().display;
             self.record_event(LineKind::Applied(context.id.index), || {
                 format!(
@@ -157,11 +181,6 @@ impl SimStateMachine {
         }
         self.machine_state.app_state.hash = app_state.hash;
         Ok(Some(app_reply))
-    }
-
-    /// Returns the application under test if it is a `StoredApp`.
-    fn stored_app(&mut self) -> Option<&mut Box<dyn AppUnderTest>> {
-        self.app.as_mut().filter(|_| self.group.has_database)
     }
 
     /// Fails or panics if the plan has scheduled that.
@@ -205,7 +224,7 @@ impl SimStateMachine {
         }
     }
 
-    fn apply_entry(&mut self, entry: Entry<'_>, position: Position) -> Result<(), ApplyError> {
+    fn apply_entry(&mut self, entry: Entry<'_>) -> Result<(), ApplyError> {
         let fingerprint =
             Fingerprint::from_entry(&LogEntry::data(entry.id(), entry.data().clone()));
         let command = Command::decode(entry.data())
@@ -215,7 +234,7 @@ impl SimStateMachine {
         let mut app_reply = None;
         if command.call == Call::App {
             let app_command = entry.data().slice(COMMAND_BYTES..);
-            app_reply = self.step_app(&Step::Command(context, app_command, position))?;
+            app_reply = self.step_app(&Step::Command(context, app_command))?;
         }
         let forwards_proposals = self.group.request_tracker.is_some();
         // In a plain group, the history learns the index of a command only from its output.
@@ -241,6 +260,63 @@ impl SimStateMachine {
         entry.reply(reply);
         Ok(())
     }
+
+    /// Captures the state. `app_snapshot` writes the files of the application under test.
+    fn capture(&self, app_snapshot: Option<SaveSnapshot>) -> SaveSnapshot {
+        let machine_state = self.machine_state.clone();
+        let stall = self.stall_point(Callback::Save);
+        SaveSnapshot::new(move |files| {
+            stall();
+            app_snapshot.map_or(Ok(()), |snapshot| snapshot.run(files))?;
+            Ok(machine_state.save(files)?)
+        })
+    }
+
+    /// Replaces the state with that of `snapshot`. `load_app` does so for the application under
+    /// test, if there is one.
+    fn load_state(
+        &mut self,
+        snapshot: &SnapshotReader,
+        load_app: impl FnOnce(&mut dyn AppUnderTest) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        self.group.block_if_stalled(self.pid, Callback::Load);
+        self.machine_state = MachineState::load(|name| snapshot.read(name))?;
+        self.loaded_snapshot_index = Some(snapshot.last().index);
+
+        if let Some((app, app_checker)) = self.app.as_mut().zip(self.group.app_checker.get()) {
+            load_app(&mut **app)?;
+            let last = snapshot.last().index;
+            let check_result = app_checker.check_snapshot(&mut **app, last);
+            self.record_event(LineKind::SnapshotLoaded(last), || {
+                format!("loads the snapshot up to entry {last}")
+            });
+            if let Err(error) = check_result {
+                self.record_event(LineKind::Violation, || {
+                    format!("violation after loading the snapshot at index {last}")
+                });
+                self.group.fail(format!("{error} ({})", self.describe()));
+            }
+        }
+
+        if self.group.executor.is_alive(self.pid) {
+            let node = self.pid.node;
+            let last = snapshot.last();
+            let state_hash = self.machine_state.hash();
+            self.group.observe(&Observation::LoadsSnapshot { node, last, state_hash });
+            if let Some(requests) = &self.group.request_tracker {
+                requests.record_snapshot_load(node, self.group.executor.now());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the group time at which the state changes without a command.
+    fn next_wakeup(&self) -> Option<GroupTime> {
+        if let Some(app) = &self.app {
+            return app.wake_at();
+        }
+        self.machine_state.alarm.is_set().then_some(GroupTime(self.machine_state.alarm.deadline))
+    }
 }
 
 /// Encodes the reply to the encoded `command`, which has the sequence number `number`. Appends
@@ -265,107 +341,34 @@ fn encode_reply(
 }
 
 impl StateMachine for SimStateMachine {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        self.group.register_writer(self.pid, &self.writer);
-        self.publish(&self.machine_state);
-        self.group.block_if_stalled(self.pid, Callback::Open);
-        self.open_database()
-    }
-
-    fn on_sync(&mut self) -> SyncState {
-        self.sync_database()
-    }
-
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         self.inject_fault()?;
-
-        let has_app_database = self.app.is_some() && self.database.is_some();
-        let is_on_disk = self.database.is_some();
-        let position = |entries: &mut Entries<'_>| {
-            if is_on_disk { entries.position() } else { Position::NONE }
-        };
-        while let Some(entry) = entries.next() {
-            self.apply_entry(entry, position(entries))?;
-            // The application commits a transaction for each entry.
-            if has_app_database && entries.len() > 0 {
-                self.commit(entries.position());
-            }
+        for entry in entries {
+            self.apply_entry(entry)?;
         }
         self.group.block_if_stalled(self.pid, Callback::Apply);
-        self.commit(position(entries));
+        self.publish(&self.machine_state);
         Ok(())
-    }
-
-    /// Only the leader's instance of a `StoredApp` asks for wakeups.
-    fn on_leader_start(&mut self, term: Term) {
-        if let Some(app) = self.stored_app() {
-            exempt(|| app.machine().on_leader_start(term));
-        }
-    }
-
-    fn on_leader_stop(&mut self, reason: &Status) {
-        if let Some(app) = self.stored_app() {
-            app.machine().on_leader_stop(reason);
-        }
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         self.group.block_if_stalled(self.pid, Callback::Capture);
-        let machine_state = self.machine_state.clone();
-        let stall = self.stall_point(Callback::Save);
-        let app_snapshot = match &mut self.app {
-            Some(app) => Some(app.machine().on_snapshot_save()?),
+        let app_snapshot = match self.app.as_mut().and_then(|app| app.machine()) {
+            Some(machine) => Some(machine.on_snapshot_save()?),
             None => None,
         };
-        if self.group.has_database {
-            let state_hash = machine_state.hash();
-            self.group.observe(&Observation::Captures { node: self.pid.node, state_hash });
-        }
-        let needs_database_file = self.group.has_database && app_snapshot.is_none();
-        Some(SaveSnapshot::new(move |files| {
-            stall();
-            if needs_database_file {
-                files.write(jraft_core::snapshot::DATABASE_FILE, &[0; 256])?;
-            }
-            machine_state.save(files)?;
-            app_snapshot.map_or(Ok(()), |snapshot| snapshot.run(files))
-        }))
+        Some(self.capture(app_snapshot))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        if let Some(database) = &self.database {
-            database.clear();
-            self.publish(&MachineState::default());
+        if !self.is_registered.is_completed() {
+            self.registration()();
+            self.group.block_if_stalled(self.pid, Callback::Open);
         }
-        self.group.block_if_stalled(self.pid, Callback::Load);
-        self.machine_state = MachineState::load(|name| snapshot.read(name))?;
-        self.loaded_snapshot_index = Some(snapshot.last().index);
-
-        if let Some((app, app_checker)) = self.app.as_mut().zip(self.group.app_checker.get()) {
-            app.machine().on_snapshot_load(snapshot)?;
-            let last = snapshot.last().index;
-            let check_result = app_checker.check_snapshot(&mut **app, last);
-            self.record_event(LineKind::SnapshotLoaded(last), || {
-                format!("loads the snapshot up to entry {last}")
-            });
-            if let Err(error) = check_result {
-                self.record_event(LineKind::Violation, || {
-                    format!("violation after loading the snapshot at index {last}")
-                });
-                self.group.fail(format!("{error} ({})", self.describe()));
-            }
-        }
-
-        if self.group.executor.is_alive(self.pid) {
-            let node = self.pid.node;
-            let last = snapshot.last();
-            let state_hash = self.machine_state.hash();
-            self.group.observe(&Observation::LoadsSnapshot { node, last, state_hash });
-            if let Some(requests) = &self.group.request_tracker {
-                requests.record_snapshot_load(node, self.group.executor.now());
-            }
-        }
-        self.commit(snapshot.position());
+        self.load_state(snapshot, |app| {
+            app.machine().map_or(Ok(()), |machine| machine.on_snapshot_load(snapshot))
+        })?;
+        self.publish(&self.machine_state);
         Ok(())
     }
 }
@@ -382,20 +385,7 @@ impl ForwardingStateMachine for SimStateMachine {
         self.publish(&self.machine_state);
     }
 
-    fn on_version(&mut self, context: &ApplyContext) {
-        if let Some(app) = &mut self.app {
-            app.machine().on_version(context);
-        }
-    }
-
-    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
-        if self.group.has_database { Some(self) } else { None }
-    }
-
     fn wake_at(&self) -> Option<GroupTime> {
-        if let Some(app) = &self.app {
-            return app.wake_at();
-        }
-        self.machine_state.alarm.is_set().then_some(GroupTime(self.machine_state.alarm.deadline))
+        self.next_wakeup()
     }
 }

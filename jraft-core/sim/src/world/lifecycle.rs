@@ -171,6 +171,7 @@ impl World {
             self.with_process(pid, |process| self.builder(pid, group, process))
         {
             let machine = self.state_machine(pid, group);
+            let builder = register_when_opened(builder, pid, group, &machine);
             match Service::start(builder, machine, self.plan.forwarding).await {
                 _ if !self.executor.is_alive(pid) => return,
                 Ok(service) => {
@@ -220,13 +221,7 @@ impl World {
             builder =
                 builder.snapshot_storage(SimSnapshots::new(context, group, &process.wal.dir()));
         }
-        // Register the node before it starts, because the only voter of a group elects itself and
-        // commits during startup. The `user_processor` factory is called early enough for that.
-        let group = Arc::clone(group);
-        builder.user_processor(move |node: &Node| {
-            group.register_node(pid, node.clone());
-            NoopProcessor(format!("nothing/{}", group.id))
-        })
+        builder
     }
 
     fn state_machine(&self, pid: ProcessId, group: &Arc<SimGroup>) -> SimStateMachine {
@@ -463,4 +458,22 @@ impl Wrappers for GroupWrappers<'_> {
         let server = Arc::clone(&world.nodes[pid.node].server);
         Arc::new(ObservedTransport { inner, process, server })
     }
+}
+
+/// Registers the node and its state machine before the node starts, because the only voter of a
+/// group elects itself and commits during startup. The `user_processor` factory is called early
+/// enough for that.
+fn register_when_opened(
+    builder: RaftGroupBuilder,
+    pid: ProcessId,
+    group: &Arc<SimGroup>,
+    machine: &SimStateMachine,
+) -> RaftGroupBuilder {
+    let group = Arc::clone(group);
+    let register_machine = machine.registration();
+    builder.user_processor(move |node: &Node| {
+        register_machine();
+        group.register_node(pid, node.clone());
+        NoopProcessor(format!("nothing/{}", group.id))
+    })
 }

@@ -44,7 +44,11 @@ impl Service {
         if is_forwarding {
             let (version, required_version) = machine.versions();
             let client_fn = machine.client_fn();
-            let service = builder.start_with_version(machine, version, required_version).await?;
+            let service = if machine.has_database() {
+                builder.start_with_database(machine, version, required_version).await?
+            } else {
+                builder.start_with_version(machine, version, required_version).await?
+            };
             return Ok(Self::Forwarding(service, client_fn));
         }
         builder.start(machine).await.map(Self::Plain)

@@ -38,7 +38,7 @@ options! {
         /// sends fewer, but at least three per leader lease (SOFAJRaft: 10).
         election_heartbeat_factor: u32 = 10, 1..=JAVA_INT_MAX;
         /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
-        /// lose acknowledged entries. A state machine on disk requires it (SOFAJRaft: true).
+        /// lose acknowledged entries. A `StoredApp` requires it (SOFAJRaft: true).
         sync: bool = true, Any;
         /// Pipelines replication: sends more entries before earlier ones are acknowledged
         /// (SOFAJRaft: true).
@@ -67,7 +67,7 @@ options! {
         step_down_when_vote_timedout: bool = true, Any;
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot
-        /// instead; 0 disables the trigger. For a state machine on disk, it triggers a checkpoint,
+        /// instead; 0 disables the trigger. For a `StoredApp`, it triggers a checkpoint,
         /// and values above 32 MiB count as 32 MiB (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
         /// Makes the leader transfer leadership to a higher-priority member once that member has

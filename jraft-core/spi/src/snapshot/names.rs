@@ -9,7 +9,7 @@ use crate::storage::StorageError;
 pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 
 /// The file that makes a snapshot a *checkpoint*: a snapshot without the application's files, for a
-/// state machine on disk. The file holds the position that the database has persisted.
+/// `StoredApp`. The file holds the position that the database has persisted.
 pub const CHECKPOINT_FILE: &str = "jraft.checkpoint";
 
 /// The file that a restore writes in place of the database, which is imported directly from the

@@ -9,7 +9,7 @@ use crate::command::{app_version_of, initial_library_state};
 use crate::service::backup_dir::{self, BackupWriter};
 use crate::state_machine::DATABASE_FILE;
 use crate::state_machine::log_file::LOG_FILE;
-use crate::state_machine::{FileReader, LIBRARY_STATE_FILE, Position, SnapshotReader};
+use crate::state_machine::{FileReader, LIBRARY_STATE_FILE, SnapshotReader};
 
 /// A snapshot must list a member. A restore replaces it with the initial configuration.
 const PLACEHOLDER_MEMBER: &str = "imported.invalid:1";
@@ -86,7 +86,7 @@ impl Backup {
             let message = "the backup holds no database: it is of an `App` or a `StateMachine`";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         };
-        let snapshot = SnapshotReader::new(files, Position::NONE);
+        let snapshot = SnapshotReader::new(files);
         if snapshot.has_file(LOG_FILE) {
             let message = "the backup is of a member that did not shut down cleanly, so a part of \
                            it is a log: restore it into a new group, and back up that group";

@@ -1,5 +1,5 @@
-//! Adapts a `StoredApp` to the `StateMachine` trait: opens its store, replays writes into it, and
-//! saves and loads its snapshots. [`evaluation`](super::evaluation) runs the application itself.
+//! Adapts a `StoredApp` to the `Database` trait: opens its store, replays writes into it, and
+//! exports and imports its data. [`evaluation`](super::evaluation) runs the application itself.
 //!
 //! Each transaction also writes the *header*: format u8, schema version u32, position.
 
@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Buf;
-use jraft_spi::{RaftError, Status, Term};
+use jraft_spi::{RaftError, Status};
 
 use super::backoff::AbortBackoff;
 use super::evaluation::{self, StoredRound};
@@ -19,9 +19,8 @@ use crate::command::wire::get_bytes;
 use crate::node::{AppPart, AppStatus, Node};
 use crate::service::Location;
 use crate::state_machine::{
-    ApplyContext, ApplyError, DATABASE_FILE, Entries, EntryWrites, Evaluator,
-    ForwardingStateMachine, GroupTime, Position, RoundEvaluator, SaveSnapshot, SnapshotReader,
-    SnapshotWriter, StateMachine, SyncState, can_retry,
+    ApplyContext, ApplyError, DATABASE_FILE, Database, EntryWrites, GroupTime, PendingSync,
+    Position, RoundEvaluator, SaveSnapshot, SnapshotReader, SnapshotWriter, can_retry,
 };
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::worker::fsm::shutdown_status;
@@ -30,20 +29,20 @@ use crate::worker::fsm::shutdown_status;
 const FORMAT: u8 = 2;
 /// The free space is measured once per this many bytes of an import.
 const IMPORT_BUFFER_BYTES: usize = 128 << 10;
-const OPENED_FIRST: &str = "`on_open` must be the first call";
+const OPENED_FIRST: &str = "`open` must be the first call";
 
 /// The store of `A`, or the simulator's wrapper around it.
 pub(super) type DynStore<A> = dyn Store<Transaction = TransactionOf<A>, View = ViewOf<A>>;
 pub(in crate::app) type OpenStore<A> =
     Box<dyn Fn(&Location) -> io::Result<Arc<DynStore<A>>> + Send>;
 
-pub(in crate::app) struct StoredMachine<A: StoredApp> {
+pub(in crate::app) struct StoredDatabase<A: StoredApp> {
     location: Location,
     open: OpenStore<A>,
     /// Unset during the start, in a test, and in a simulation.
     pub(super) node: Arc<OnceLock<Node>>,
     pub(super) status: Arc<AppStatus>,
-    /// Set by `on_open`.
+    /// Set by `open`.
     store: Option<Arc<DynStore<A>>>,
     /// The same store for handles, which must not keep it open after a shutdown.
     weak_store: Arc<OnceLock<Weak<DynStore<A>>>>,
@@ -53,11 +52,9 @@ pub(in crate::app) struct StoredMachine<A: StoredApp> {
     fault: Arc<OnceLock<String>>,
     /// The last migration that the database holds.
     schema_version: u32,
-    /// The time and version of the snapshot that is loaded next.
-    snapshot_context: Option<ApplyContext>,
-    /// Whether the store already has the data of that snapshot.
+    /// Whether the store already has the data of the snapshot that is loaded next.
     is_imported: bool,
-    /// The group time of the last writes, snapshot or checkpoint.
+    /// The group time of the last writes, or at the start of this leadership.
     time: GroupTime,
     is_leader: bool,
     /// The last result of `wake_at`. Only a leader has one.
@@ -73,7 +70,7 @@ enum ReplayError {
     Transaction(io::Error),
 }
 
-impl<A: StoredApp> StoredMachine<A> {
+impl<A: StoredApp> StoredDatabase<A> {
     pub(in crate::app) fn new(location: Location, open: OpenStore<A>) -> Self {
         Self {
             location,
@@ -85,7 +82,6 @@ impl<A: StoredApp> StoredMachine<A> {
             was_migrated: Arc::new(AtomicBool::new(false)),
             fault: Arc::default(),
             schema_version: 0,
-            snapshot_context: None,
             is_imported: false,
             time: GroupTime(0),
             is_leader: false,
@@ -95,7 +91,7 @@ impl<A: StoredApp> StoredMachine<A> {
         }
     }
 
-    /// Creates the state machine for the store that `A` opens.
+    /// Creates the adapter for the store that `A` opens.
     pub(super) fn at(location: Location) -> Self {
         let open: OpenStore<A> = Box::new(|location| {
             location.prepare()?;
@@ -194,7 +190,12 @@ impl<A: StoredApp> StoredMachine<A> {
     }
 
     /// Replaces the data with that of `snapshot`, whose version and time are in `context`.
-    fn try_load(&self, snapshot: &SnapshotReader, context: &ApplyContext) -> io::Result<()> {
+    fn try_load(
+        &self,
+        snapshot: &SnapshotReader,
+        context: &ApplyContext,
+        position: Position,
+    ) -> io::Result<()> {
         let store = self.store();
         let has_export = snapshot.has_file(DATABASE_FILE);
         let needs_conversion = !has_export && !self.is_imported;
@@ -207,7 +208,7 @@ impl<A: StoredApp> StoredMachine<A> {
         if needs_conversion {
             evaluation::convert::<A>(&**store, &transaction, snapshot, context)?;
         }
-        store.commit(transaction, &header(context.version, snapshot.position()))
+        store.commit(transaction, &header(context.version, position))
     }
 
     /// Durably replaces the data with an export, and deletes the header.
@@ -262,7 +263,23 @@ pub(super) fn replay_entry<A: StoredApp>(
     Ok(())
 }
 
-impl<A: StoredApp> Evaluator for StoredMachine<A> {
+impl<A: StoredApp> Database for StoredDatabase<A> {
+    fn open(&mut self) -> Result<Position, ApplyError> {
+        let name = format!("the database of {:?}", self.location);
+        let store = (self.open)(&self.location).map_err(|error| format!("{name}: {error}"))?;
+        self.weak_store.get_or_init(|| Arc::downgrade(&store));
+        self.store = Some(Arc::clone(&store));
+        let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
+        if let Some((version, position)) = header {
+            self.schema_version = version;
+            self.was_migrated.store(version > 0, Ordering::Relaxed);
+            return Ok(position);
+        }
+        // Any data is from an interrupted import, which is repeated.
+        store.clear()?;
+        Ok(Position::NONE)
+    }
+
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
         let store = self.store.as_deref().expect(OPENED_FIRST);
         Ok(Box::new(StoredRound::<A>::begin(store, &self.status, &mut self.on_time_backoff)?))
@@ -289,40 +306,51 @@ impl<A: StoredApp> Evaluator for StoredMachine<A> {
         Ok(entries.len())
     }
 
+    fn sync(&mut self) -> PendingSync {
+        let store = Arc::clone(self.store());
+        let mut retry = self.full_disk_retry();
+        Box::new(move || Ok(retry.run(|| store.sync())?))
+    }
+
+    fn export(&mut self) -> SaveSnapshot {
+        let view = self.store().view();
+        let fault = Arc::clone(&self.fault);
+        SaveSnapshot::new(move |writer| {
+            let result = view.and_then(|view| export::<A::Store>(&view, writer));
+            if let Err(error) = &result
+                && error.kind() == io::ErrorKind::InvalidData
+            {
+                fault.get_or_init(|| error.to_string());
+            }
+            Ok(result?)
+        })
+    }
+
     fn import(&mut self, input: &mut dyn BufRead) -> io::Result<()> {
         let result = self.replace_data(input);
         self.is_imported = result.is_ok();
         result
     }
-}
 
-impl<A: StoredApp> StateMachine for StoredMachine<A> {
-    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        let name = format!("the database of {:?}", self.location);
-        let store = (self.open)(&self.location).map_err(|error| format!("{name}: {error}"))?;
-        self.weak_store.get_or_init(|| Arc::downgrade(&store));
-        self.store = Some(Arc::clone(&store));
-        let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
-        if let Some((version, position)) = header {
-            self.schema_version = version;
-            self.was_migrated.store(version > 0, Ordering::Relaxed);
-            return Ok(Some(position));
-        }
-        // Any data is from an interrupted import, which is repeated.
-        store.clear()?;
-        Ok(Some(Position::NONE))
+    fn load(
+        &mut self,
+        snapshot: &SnapshotReader,
+        context: &ApplyContext,
+        position: Position,
+    ) -> Result<(), ApplyError> {
+        self.full_disk_retry().run(|| self.try_load(snapshot, context, position))?;
+        self.is_imported = false;
+        self.schema_version = context.version;
+        Ok(())
     }
 
-    fn on_apply(&mut self, _entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        unreachable!("the entries of a state machine with an evaluator go to that evaluator")
-    }
-
-    fn on_leader_start(&mut self, _term: Term) {
+    fn on_leader_start(&mut self, time: GroupTime) {
         self.is_leader = true;
+        self.time = time;
         self.update_wake_at_or_fail_later();
     }
 
-    fn on_leader_stop(&mut self, _reason: &Status) {
+    fn on_leader_stop(&mut self) {
         self.is_leader = false;
         self.wake_at = None;
         self.on_time_backoff = AbortBackoff::default();
@@ -331,47 +359,7 @@ impl<A: StoredApp> StateMachine for StoredMachine<A> {
         self.status.set_failure(AppPart::WakeAt, None);
     }
 
-    fn on_sync(&mut self) -> SyncState {
-        let store = Arc::clone(self.store());
-        let mut retry = self.full_disk_retry();
-        SyncState::new(move || Ok(retry.run(|| store.sync())?))
-    }
-
-    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let view = self.store().view();
-        let fault = Arc::clone(&self.fault);
-        Some(SaveSnapshot::new(move |writer| {
-            let result = view.and_then(|view| export::<A::Store>(&view, writer));
-            if let Err(error) = &result
-                && error.kind() == io::ErrorKind::InvalidData
-            {
-                fault.get_or_init(|| error.to_string());
-            }
-            Ok(result?)
-        }))
-    }
-
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let context = self.snapshot_context.take().expect("`on_version` must precede a snapshot");
-        self.full_disk_retry().run(|| self.try_load(snapshot, &context))?;
-        self.is_imported = false;
-        self.schema_version = context.version;
-        Ok(())
-    }
-}
-
-impl<A: StoredApp> ForwardingStateMachine for StoredMachine<A> {
-    fn on_version(&mut self, context: &ApplyContext) {
-        self.snapshot_context = Some(*context);
-        // A restart loads no snapshot into the database, but `wake_at` needs a recent time.
-        self.time = context.time;
-    }
-
     fn wake_at(&self) -> Option<GroupTime> {
         self.wake_at
-    }
-
-    fn evaluator(&mut self) -> Option<&mut dyn Evaluator> {
-        Some(self)
     }
 }

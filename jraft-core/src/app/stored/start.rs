@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use super::database::StoredMachine;
+use super::database::StoredDatabase;
 use super::{Store, Stored, StoredApp, StoredHandle};
 use crate::app::AppHandle;
 use crate::app::start::app_info;
-use crate::command::AppInfo;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {
@@ -25,10 +24,10 @@ impl RaftGroupBuilder {
         mut self,
     ) -> Result<RaftGroupService<StoredHandle<A>>, StartError> {
         let location = self.database_location()?;
-        let machine = StoredMachine::<A>::at(location.clone());
-        let node = Arc::clone(&machine.node);
-        let reader = machine.reader();
-        let maintain = machine.maintenance();
+        let database = StoredDatabase::<A>::at(location.clone());
+        let node = Arc::clone(&database.node);
+        let reader = database.reader();
+        let maintain = database.maintenance();
         let monitored = location.clone();
 
         let builder = self.on_open(move |opened| {
@@ -39,12 +38,9 @@ impl RaftGroupBuilder {
             location.destroy().and_then(|()| A::Store::on_destroyed(&location))
         });
 
-        let app_info = AppInfo {
-            has_store: true,
-            status: Arc::clone(&machine.status),
-            ..app_info::<Stored<A>>()
-        };
-        let service = builder.start_forwarding_node(Box::new(machine), app_info).await?;
+        let mut app_info = app_info::<Stored<A>>();
+        app_info.status = Arc::clone(&database.status);
+        let service = builder.start_stored_host(Box::new(database), app_info).await?;
         Ok(service.map(|raw| AppHandle::new(raw, reader)))
     }
 }

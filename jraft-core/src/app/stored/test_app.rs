@@ -8,15 +8,14 @@ use std::time::Duration;
 use jraft_consensus::Rejection;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
-use super::database::StoredMachine;
+use super::database::StoredDatabase;
 use super::{StoredApp, ViewOf};
 use crate::app::codec::{decode_reply, encode_command_into};
 use crate::error::Error;
 use crate::node::AppPart;
 use crate::service::Location;
 use crate::state_machine::{
-    ApplyContext, ApplyError, EntryWrites, EvaluationContext, Evaluator, ForwardingStateMachine,
-    GroupTime, Position, StateMachine,
+    ApplyContext, ApplyError, Database, EntryWrites, EvaluationContext, GroupTime, Position,
 };
 
 /// The group time at which a test starts: 2030-01-01 00:00:00 UTC.
@@ -32,10 +31,10 @@ const DATABASE_FAILED: &str = "the database of the test has failed";
 ///
 /// All methods panic if the database itself fails, for example on a full disk.
 pub struct TestApp<A: StoredApp> {
-    machine: StoredMachine<A>,
+    database: StoredDatabase<A>,
     /// The ID, time and version of the last entry.
     last: ApplyContext,
-    /// Dropped after `machine`, because it may delete the directory.
+    /// Dropped after `database`, because it may delete the directory.
     _dir: Box<dyn Any + Send>,
 }
 
@@ -46,11 +45,11 @@ impl<A: StoredApp> TestApp<A> {
     /// `tempfile::TempDir`.
     pub fn in_dir(dir: impl AsRef<Path> + Send + 'static) -> Self {
         let group = "test".parse().expect("the name is valid");
-        let mut machine = StoredMachine::at(Location::new(dir.as_ref(), group));
-        machine.on_open().expect(DATABASE_FAILED);
-        machine.on_leader_start(Term(1));
+        let mut database = StoredDatabase::at(Location::new(dir.as_ref(), group));
+        database.open().expect(DATABASE_FAILED);
+        database.on_leader_start(START_TIME);
         let id = LogId { term: Term(1), ..LogId::NONE };
-        Self { machine, last: ApplyContext::new(id, START_TIME, 0), _dir: Box::new(dir) }
+        Self { database, last: ApplyContext::new(id, START_TIME, 0), _dir: Box::new(dir) }
     }
 
     /// Runs the migrations up to `version`, as a group does after an upgrade.
@@ -68,7 +67,7 @@ impl<A: StoredApp> TestApp<A> {
         }
         let mut context = self.next_context();
         context.entry.version = version;
-        let mut round = self.machine.begin_round().expect(DATABASE_FAILED);
+        let mut round = self.database.begin_round().expect(DATABASE_FAILED);
         let writes = round.migrate(&context, current).expect(DATABASE_FAILED)?;
         drop(round);
         self.replay(context.entry, writes);
@@ -95,7 +94,7 @@ impl<A: StoredApp> TestApp<A> {
         encode_command_into(&mut encoded, &command).map_err(|error| invalid(error.to_string()))?;
 
         let context = self.next_context();
-        let mut round = self.machine.begin_round().expect(DATABASE_FAILED);
+        let mut round = self.database.begin_round().expect(DATABASE_FAILED);
         let evaluation = round.command(&context, &encoded).expect(DATABASE_FAILED);
         drop(round);
         self.replay(context.entry, evaluation.writes);
@@ -107,7 +106,7 @@ impl<A: StoredApp> TestApp<A> {
 
     /// Runs `f` on a view of the database.
     pub fn read<T>(&self, f: impl FnOnce(&ViewOf<A>) -> T) -> T {
-        f(&self.machine.store().view().expect(DATABASE_FAILED))
+        f(&self.database.store().view().expect(DATABASE_FAILED))
     }
 
     /// Advances the group time. Calls [`on_time`](StoredApp::on_time) once if the time that
@@ -117,9 +116,9 @@ impl<A: StoredApp> TestApp<A> {
     /// Fails if one of those functions fails. A group would show that in its status.
     pub fn advance(&mut self, duration: Duration) -> Result<(), ApplyError> {
         self.last.time = self.last.time + duration;
-        if self.machine.wake_at().is_some_and(|wake_at| wake_at <= self.last.time) {
+        if self.database.wake_at().is_some_and(|wake_at| wake_at <= self.last.time) {
             let context = self.next_context();
-            let mut round = self.machine.begin_round().expect(DATABASE_FAILED);
+            let mut round = self.database.begin_round().expect(DATABASE_FAILED);
             let evaluation = round.time(&context).expect(DATABASE_FAILED);
             drop(round);
             self.replay(context.entry, evaluation.writes);
@@ -133,7 +132,7 @@ impl<A: StoredApp> TestApp<A> {
     }
 
     fn check_timers(&self) -> Result<(), ApplyError> {
-        let status = &self.machine.status;
+        let status = &self.database.status;
         match status.failure(AppPart::OnTime).or_else(|| status.failure(AppPart::WakeAt)) {
             Some(failure) => Err(ApplyError::new(failure)),
             None => Ok(()),
@@ -157,7 +156,7 @@ impl<A: StoredApp> TestApp<A> {
         self.last = context;
         if !writes.is_empty() {
             let entry = EntryWrites { context, position: Position::NONE, writes: writes.into() };
-            self.machine.replay(&[entry]).expect(DATABASE_FAILED);
+            self.database.replay(&[entry]).expect(DATABASE_FAILED);
         }
     }
 }

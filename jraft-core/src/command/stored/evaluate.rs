@@ -13,9 +13,9 @@ use jraft_consensus::replication::rounds::Round;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
 
+use super::StoredHost;
 use super::entry::{self, EvaluatedEntry, Verdict};
 use super::round_keys::RoundKeys;
-use crate::command::apply::EnvelopeMachine;
 use crate::command::dedup::request_table::{Fingerprint, fingerprint};
 use crate::command::envelope::{Content, Envelope};
 use crate::command::member::Member;
@@ -30,9 +30,9 @@ const MAX_ROUND_BYTES: usize = 2 << 20;
 /// A round ends after this time, so that its first commands do not wait long for its last.
 const MAX_ROUND_TIME: Duration = Duration::from_millis(50);
 
-impl EnvelopeMachine {
+impl StoredHost {
     /// Returns the payloads and checksums of the entries for a prefix of `round`.
-    pub(crate) fn evaluate_round(
+    pub(super) fn evaluate_round(
         &mut self,
         round: &Round,
     ) -> io::Result<Vec<(Bytes, Option<u64>)>> {
@@ -47,12 +47,11 @@ impl EnvelopeMachine {
                 .rng
                 .stream(&format!("evaluations of {}", self.library.forwarding.tracker.origin()))
         });
-        let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
 
         let mut builder = RoundBuilder {
             leader: &member,
             node,
-            evaluator: evaluator.begin_round()?,
+            evaluator: self.database.begin_round()?,
             keys: RoundKeys::new(&self.library.dedup, &self.library.sessions, time),
             seeds,
             last_id: round.base,

@@ -1,6 +1,210 @@
-//! What only a `StoredApp` does with its commands.
+//! Hosts a `StoredApp`: only the leader runs its commands, and the log carries their writes.
+//!
+//! 1. The leader turns a *round* of proposals into entries ([`evaluate`]). It looks up their
+//!    request IDs ([`round_keys`]), runs them in a transaction, and rolls that back.
+//! 2. Each [`entry`] has the writes and the reply of one command.
+//! 3. Every member, the leader too, stores the writes of the committed entries ([`replay`]).
+//!
+//! This file has the rest of what the FSM worker asks of a database: checkpoints, exports and
+//! imports. The library state is not in the database. A checkpoint saves it, and after a restart
+//! the entries between the checkpoint and the position of the database update it again.
 
 pub(super) mod entry;
 mod evaluate;
 mod replay;
 mod round_keys;
+
+use std::io::{self, BufRead};
+
+use bytes::Bytes;
+use jraft_consensus::effect::FsmNotice;
+use jraft_consensus::replication::rounds::Round;
+use jraft_spi::message::StartMethod;
+use jraft_spi::snapshot::OMITTED_FILE;
+use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId, Term};
+
+use super::library_state::LibraryState;
+use crate::node::AppPart;
+use crate::state_machine::log_file::LogFile;
+use crate::state_machine::{
+    ApplyContext, ApplyError, DATABASE_FILE, Database, Entries, HostedMachine, LIBRARY_STATE_FILE,
+    PendingSync, Position, SaveSnapshot, SnapshotReader,
+};
+
+/// The database of a `StoredApp`, together with the library's state.
+pub(super) struct StoredHost {
+    library: LibraryState,
+    database: Box<dyn Database>,
+    /// The position that the database has stored last.
+    stored: Position,
+    /// The position before the first entry of this group, from which the others are derived.
+    origin: Position,
+    /// The history ID at the applied entries.
+    history_id: HistoryId,
+    /// The term of the leader whose migration has failed, while the status shows that failure.
+    failed_migration_term: Option<Term>,
+    /// Generates the seeds of evaluations. `None` until the first round.
+    seeds: Option<Box<dyn FnMut() -> u64 + Send>>,
+}
+
+impl HostedMachine for StoredHost {
+    fn start_method(&self) -> StartMethod {
+        StartMethod::Stored
+    }
+
+    fn open(&mut self, group: &GroupId) -> Result<Option<Position>, ApplyError> {
+        self.origin = Position::new(group, &ConfigurationEntry::default());
+        self.stored = self.database.open()?;
+        // A killed process may have left transactions that are not durable.
+        self.database.sync()()?;
+        Ok(Some(self.stored))
+    }
+
+    fn apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        while let remaining @ [_, ..] = entries.remaining() {
+            // After a restart, the database is usually ahead of the library state.
+            let stored_index = self.stored.id().index;
+            let result = match remaining.partition_point(|entry| entry.id.index <= stored_index) {
+                0 => self.replay_next(remaining, entries),
+                stored_len => self.record_next(&remaining[..stored_len], entries),
+            };
+            if let Err(error) = result {
+                return Err(self.library.fail_batch(entries, error));
+            }
+        }
+        self.library.finish_batch(entries, self.database.wake_at());
+        Ok(())
+    }
+
+    fn apply_configuration(&mut self, conf: &ConfigurationEntry) {
+        self.library.apply_configuration(conf);
+        self.history_id = conf.history_id;
+        // Each leader tries the migration again, possibly with a fixed binary.
+        if self.failed_migration_term.take_if(|term| *term < conf.id.term).is_some() {
+            self.library.forwarding.app_info.status.set_failure(AppPart::Migration, None);
+        }
+    }
+
+    fn notify(&mut self, notice: &FsmNotice) {
+        self.library.notify(notice);
+        match notice {
+            FsmNotice::LeaderStart(term) => {
+                self.database.on_leader_start(self.library.time);
+                self.library.start_leading(*term, self.database.wake_at());
+            }
+            FsmNotice::LeaderStop(_) => self.database.on_leader_stop(),
+            _ => {}
+        }
+    }
+
+    fn evaluate(&mut self, round: &Round) -> io::Result<Vec<(Bytes, Option<u64>)>> {
+        self.evaluate_round(round)
+    }
+
+    fn sync(&mut self) -> Option<PendingSync> {
+        Some(self.database.sync())
+    }
+
+    fn save_snapshot(&mut self) -> Option<SaveSnapshot> {
+        let position = self.stored;
+        let checkpoint =
+            SaveSnapshot::new(move |writer| Ok(writer.write_checkpoint_file(position)?));
+        Some(self.library.append_to(checkpoint))
+    }
+
+    fn export(&mut self) -> Option<SaveSnapshot> {
+        let export = self.library.forwarding.measure_snapshot_encoding(|| self.database.export());
+        Some(self.library.append_to(export))
+    }
+
+    fn import(&mut self, last: &ConfigurationEntry, input: &mut dyn BufRead) -> io::Result<()> {
+        self.check_replaceable(last).map_err(io::Error::other)?;
+        self.database.import(input)
+    }
+
+    fn load_snapshot(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.check_replaceable(snapshot.members())?;
+        let metadata = self.library.read(snapshot)?;
+        let version = metadata.versions.app_version;
+        self.load_database(snapshot, &ApplyContext::new(snapshot.last(), metadata.time, version))?;
+        self.library.restore(metadata, self.database.wake_at());
+        Ok(())
+    }
+
+    fn load_with_log(&mut self, snapshot: &SnapshotReader, log: LogFile) -> Result<(), ApplyError> {
+        self.check_replaceable(snapshot.members())?;
+        // A restore omits the export, and has already imported it from the backup. The export was
+        // copied if the restore began with another start method.
+        if snapshot.has_file(DATABASE_FILE) && snapshot.has_file(LIBRARY_STATE_FILE) {
+            self.database.import(&mut snapshot.open(DATABASE_FILE)?)?;
+        } else if !snapshot.has_file(OMITTED_FILE) {
+            return Err(ApplyError::new(
+                "the backup of a stopped member cannot be converted: restore it with the \
+                 application that wrote it, and back up that group",
+            ));
+        }
+        self.resume(snapshot)?;
+
+        self.history_id = snapshot.members().history_id;
+        let state_index = log.state_index();
+        log.for_each_entry(|index, entries| {
+            let entry = entries.remaining();
+            if index <= state_index {
+                self.record_next(entry, entries)?;
+            } else {
+                self.replay_next(entry, entries)?;
+            }
+            self.library.finish_batch(entries, self.database.wake_at());
+            Ok(())
+        })?;
+        let context = ApplyContext::new(snapshot.last(), self.library.time, self.library.version);
+        self.load_database(snapshot, &context)
+    }
+
+    fn resume(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let metadata = self.library.read(snapshot)?;
+        self.library.restore(metadata, self.database.wake_at());
+        Ok(())
+    }
+
+    fn shrink_tables(&mut self) {
+        self.library.charge_tables();
+    }
+}
+
+impl StoredHost {
+    pub(super) fn new(library: LibraryState, database: Box<dyn Database>) -> Self {
+        Self {
+            library,
+            database,
+            stored: Position::NONE,
+            origin: Position::NONE,
+            history_id: HistoryId::UNKNOWN,
+            failed_migration_term: None,
+            seeds: None,
+        }
+    }
+
+    /// Returns the position of the entry `id`, which follows the applied configuration.
+    const fn position_of(&self, id: LogId) -> Position {
+        self.origin.at(id, self.history_id)
+    }
+
+    /// Fails if the database has writes that the group lost in a recovery, before the snapshot that
+    /// ends at `last`. A node that has lost its log follows such a group without noticing.
+    fn check_replaceable(&self, last: &ConfigurationEntry) -> Result<(), String> {
+        self.stored.check_not_after_fork(last.history_id)
+    }
+
+    /// Makes the database hold the data and the position of `snapshot`.
+    fn load_database(
+        &mut self,
+        snapshot: &SnapshotReader,
+        context: &ApplyContext,
+    ) -> Result<(), ApplyError> {
+        let position = self.origin.at(snapshot.last(), snapshot.members().history_id);
+        self.database.load(snapshot, context, position)?;
+        self.stored = position;
+        Ok(())
+    }
+}

@@ -7,45 +7,71 @@
 
 use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
 
-use crate::command::apply::EnvelopeMachine;
+use super::StoredHost;
+use super::entry::{EvaluatedEntry, Verdict};
 use crate::command::envelope::{Content, RequestKey};
 use crate::command::library_state::{APPLIED_TOO_LATE, catch_panic};
 use crate::command::result::CommandResult;
-use crate::command::stored::entry::{EvaluatedEntry, Verdict};
 use crate::node::AppPart;
 use crate::state_machine::{ApplyContext, ApplyError, Entries, EntryWrites};
 
-impl EnvelopeMachine {
+impl StoredHost {
     /// Applies the next entries in one transaction. Advances `entries` only past the applied ones,
     /// so after an error the next entry is the one that failed.
-    pub(crate) fn replay_next(
+    pub(super) fn replay_next(
         &mut self,
         remaining: &[LogEntry],
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
         let mut batch = decode_batch(remaining)?;
-        let mut version = self.library.version;
-        if let Content::RaiseVersion(versions) = batch[0].envelope.content
-            && !matches!(batch[0].verdict, Verdict::Rejected(_))
-        {
-            self.library.check_supported(versions)?;
-            version = version.max(versions.app_version);
-        }
+        let version = self.version_after(&batch[0])?;
         if version > self.library.version
             && let Some(member) = self.library.forwarding.member()
         {
             member.node.inner().mark_call_as_migration();
         }
+        let stored_len = self.store_writes(&batch, remaining, version)?;
+        batch.truncate(stored_len);
 
-        if !self.is_in_database {
-            let stored_len = self.store_writes(&batch, remaining, version, entries)?;
-            batch.truncate(stored_len);
-        }
-        for (entry, log_entry) in batch.into_iter().zip(remaining) {
-            self.record_entry(entry, log_entry.id)?;
+        for (entry, &LogEntry { id, .. }) in batch.into_iter().zip(remaining) {
+            let is_rejected = matches!(entry.verdict, Verdict::Rejected(_));
+            match self.record_entry(entry, id) {
+                Content::HashCheck => self.start_hashing(id.index)?,
+                Content::RaiseVersion(_) if is_rejected => self.log_failed_migration(id.term),
+                _ => {}
+            }
             entries.skip_applied(1);
         }
         Ok(())
+    }
+
+    /// Like [`Self::replay_next`], for entries whose writes the database already holds. They update
+    /// only the library's state.
+    pub(super) fn record_next(
+        &mut self,
+        remaining: &[LogEntry],
+        entries: &mut Entries<'_>,
+    ) -> Result<(), ApplyError> {
+        let batch = decode_batch(remaining)?;
+        self.version_after(&batch[0])?;
+        for (entry, &LogEntry { id, .. }) in batch.into_iter().zip(remaining) {
+            if let Content::HashCheck = self.record_entry(entry, id) {
+                self.library.skip_hashing(id.index, APPLIED_TOO_LATE);
+            }
+            entries.skip_applied(1);
+        }
+        Ok(())
+    }
+
+    /// Returns the application version once `entry` is applied. Fails if this binary is older.
+    fn version_after(&self, entry: &EvaluatedEntry) -> Result<u32, ApplyError> {
+        if let Content::RaiseVersion(versions) = entry.envelope.content
+            && !matches!(entry.verdict, Verdict::Rejected(_))
+        {
+            self.library.check_supported(versions)?;
+            return Ok(self.library.version.max(versions.app_version));
+        }
+        Ok(self.library.version)
     }
 
     /// Replays the writes of `batch`. Returns how many of its entries the database holds
@@ -55,7 +81,6 @@ impl EnvelopeMachine {
         batch: &[EvaluatedEntry],
         log_entries: &[LogEntry],
         version: u32,
-        entries: &Entries<'_>,
     ) -> Result<usize, ApplyError> {
         let mut to_replay = Vec::with_capacity(batch.len());
         for (entry, &LogEntry { id, .. }) in batch.iter().zip(log_entries) {
@@ -63,7 +88,7 @@ impl EnvelopeMachine {
             let time = entry.envelope.time.unwrap_or(self.library.time);
             to_replay.push(EntryWrites {
                 context: ApplyContext::new(id, time, version),
-                position: entries.position_of(id),
+                position: self.position_of(id),
                 writes: writes.clone(),
             });
         }
@@ -71,17 +96,16 @@ impl EnvelopeMachine {
             return Ok(batch.len());
         }
 
-        let evaluator = self.inner.evaluator().expect("a stored group must have an evaluator");
-        let count = catch_panic("the store", || evaluator.replay(&to_replay))??;
-        entries.mark_stored(to_replay[count - 1].position);
+        let count = catch_panic("the store", || self.database.replay(&to_replay))??;
+        self.stored = to_replay[count - 1].position;
         Ok(match to_replay.get(count) {
             Some(failed) => (failed.context.id.index.0 - log_entries[0].id.index.0) as usize,
             None => batch.len(),
         })
     }
 
-    /// Updates the library's state for an entry that the database holds.
-    fn record_entry(&mut self, entry: EvaluatedEntry, id: LogId) -> Result<(), ApplyError> {
+    /// Updates the library's state for an entry that the database holds. Returns its kind.
+    fn record_entry(&mut self, entry: EvaluatedEntry, id: LogId) -> Content {
         let envelope = entry.envelope;
         if let Some(time) = envelope.time {
             self.library.advance_time(time);
@@ -93,19 +117,12 @@ impl EnvelopeMachine {
             }
             (content, _) => self.library.apply_control(content),
         }
-        if matches!(envelope.content, Content::HashCheck) {
-            self.start_hashing(id.index)?;
-        }
-        Ok(())
+        envelope.content
     }
 
     fn start_hashing(&mut self, index: LogIndex) -> Result<(), ApplyError> {
-        if self.is_in_database {
-            self.library.skip_hashing(index, APPLIED_TOO_LATE);
-            return Ok(());
-        }
         // A database does not depend on the binary, so members are comparable during an upgrade.
-        self.library.start_hashing(index, self.library.version, || self.inner.on_snapshot_save())
+        self.library.start_hashing(index, self.library.version, || Some(self.database.export()))
     }
 
     /// Records the key and the reply of a command, and collects the result for a local caller.
@@ -161,13 +178,19 @@ impl EnvelopeMachine {
              commands, and then restart the leader or transfer its leadership",
             failure.message()
         );
-        if let Some(member) = self.library.forwarding.member()
-            && !self.is_in_database
+        app_info.status.set_failure(AppPart::Migration, Some(message));
+        self.failed_migration_term = Some(term);
+    }
+
+    /// Logs the failure that the status shows for the migration of `term`, if any.
+    fn log_failed_migration(&self, term: Term) {
+        let forwarding = &self.library.forwarding;
+        if self.failed_migration_term == Some(term)
+            && let Some(message) = forwarding.app_info.status.failure(AppPart::Migration)
+            && let Some(member) = forwarding.member()
         {
             slog::error!(member.node.inner().env.log, "{message}");
         }
-        app_info.status.set_failure(AppPart::Migration, Some(message));
-        self.failed_migration_term = Some(term);
     }
 }
 

@@ -344,9 +344,8 @@ impl Node {
 
     /// Runs `f` as a linearizable read, between two calls of the state machine.
     ///
-    /// Like [`read_index`](Self::read_index), but `f` cannot observe a half-loaded snapshot, so use
-    /// this for a state machine [on disk](crate::StateMachine::on_open). No entries are applied
-    /// while `f` runs. For a long read, return a read transaction from `f`.
+    /// Like [`read_index`](Self::read_index), but `f` cannot observe a half-applied batch or a
+    /// half-loaded snapshot. No entries are applied while `f` runs, so keep it short.
     ///
     /// # Errors
     /// Returns the same [`Rejection`]s as `read_index`, including [`Rejection::Timeout`] if the

@@ -1,4 +1,4 @@
-//! Decides at startup how a state machine whose state is on disk continues.
+//! Decides at startup how a node whose state is in a database continues.
 //!
 //! The position that the database holds is compared with the latest checkpoint or snapshot, and
 //! with the log. The first matching row applies.
@@ -23,7 +23,7 @@ use jraft_consensus::snapshot::checkpoint::{DatabaseState, OpenedDatabase};
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
 use jraft_spi::storage::{RaftMeta, StorageError};
-use jraft_spi::{LogIndex, NodeId, NodeOptions};
+use jraft_spi::{GroupId, LogIndex, NodeId, NodeOptions};
 use tokio::sync::oneshot;
 
 use super::recovery::Stored;
@@ -31,7 +31,7 @@ use crate::state_machine::{ApplyError, HostedMachine, Position, SnapshotReader};
 
 const GUIDE: &str = "See docs/tasks/group/lost-database.md";
 
-/// A state machine whose `on_open` has returned.
+/// A state machine that has been opened.
 pub(crate) struct OpenedMachine {
     pub(crate) machine: Box<dyn HostedMachine>,
     /// What the database holds, or `None` if the state is in memory.
@@ -40,17 +40,18 @@ pub(crate) struct OpenedMachine {
     checkpoint: Option<Position>,
 }
 
-/// Calls `on_open` in the worker pool, because it may block. `newest` is the latest checkpoint or
+/// Opens `machine` in the worker pool, because that may block. `newest` is the latest checkpoint or
 /// snapshot.
 pub(crate) async fn open_machine(
     env: &Env,
+    group: GroupId,
     machine: Box<dyn HostedMachine>,
     newest: Option<Arc<dyn SnapshotFiles>>,
 ) -> Result<OpenedMachine, StorageError> {
     let (sender, receiver) = oneshot::channel();
     let task = async move {
-        let result = catch_unwind(AssertUnwindSafe(|| open_blocking(machine, newest)));
-        let on_panic = |panic: Box<_>| Err(ApplyError::from_panic("on_open", &*panic));
+        let result = catch_unwind(AssertUnwindSafe(|| open_blocking(&group, machine, newest)));
+        let on_panic = |panic: Box<_>| Err(ApplyError::from_panic("open", &*panic));
         drop(sender.send(result.unwrap_or_else(on_panic)));
     };
     env.spawn.spawn("fsm", &SpawnTarget::Pool, Box::pin(task));
@@ -59,17 +60,13 @@ pub(crate) async fn open_machine(
 }
 
 fn open_blocking(
+    group: &GroupId,
     mut machine: Box<dyn HostedMachine>,
     newest: Option<Arc<dyn SnapshotFiles>>,
 ) -> Result<OpenedMachine, ApplyError> {
-    let position = machine.on_open()?;
-    if position.is_some() {
-        // A missing `on_sync` would otherwise stop the node at its first checkpoint, hours later.
-        machine.on_sync().run()?;
-    }
-    let read_position = |files| {
-        Position::from_bytes(&SnapshotReader::new(files, Position::NONE).read(CHECKPOINT_FILE)?)
-    };
+    let position = machine.open(group)?;
+    let read_position =
+        |files| Position::from_bytes(&SnapshotReader::new(files).read(CHECKPOINT_FILE)?);
     let checkpoint_files = newest.filter(|files| files.table().is_checkpoint());
     let checkpoint = checkpoint_files.map(read_position).transpose()?;
     Ok(OpenedMachine { machine, position, checkpoint })
@@ -86,17 +83,9 @@ impl OpenedMachine {
         meta: &RaftMeta,
     ) -> Result<Option<OpenedDatabase>, StorageError> {
         let refuse = |text: &str| Err(StorageError::Other(format!("cannot start {id}: {text}")));
-        let Some(position) = self.position else {
-            return match self.checkpoint {
-                None => Ok(None),
-                Some(_) => refuse(
-                    "its data directory was written by a state machine on disk, and has no copy \
-                     of the state for one in memory",
-                ),
-            };
-        };
+        let Some(position) = self.position else { return Ok(None) };
         if !options.raft.sync {
-            return refuse("a state machine on disk needs the option `sync`, which is off");
+            return refuse("a `StoredApp` needs the option `sync`, which is off");
         }
 
         let state = match compare(id, position, self.checkpoint, stored, meta) {

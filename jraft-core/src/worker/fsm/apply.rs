@@ -109,7 +109,7 @@ impl FsmWorker {
         }
     }
 
-    /// Replays the entries that the application's database already holds, and applies the others.
+    /// Applies `entries`. Checks those that the database already holds against its position.
     fn apply_entries(
         &mut self,
         entries: &[LogEntry],
@@ -165,14 +165,9 @@ impl FsmWorker {
     }
 
     pub(super) fn set_configuration(&mut self, conf: ConfigurationEntry) {
-        // A configuration is stable if it is not a joint configuration.
-        if conf.is_stable() {
-            let method = "on_configuration_committed";
-            let result = self
-                .call(method, |machine| machine.on_configuration_committed(&conf.conf, conf.id));
-            self.log_if_panicked(result, method);
-        }
-        self.positions.set_conf(&conf);
+        let method = "on_configuration_committed";
+        let result = self.call(method, |machine| machine.apply_configuration(&conf));
+        self.log_if_panicked(result, method);
         self.applied_conf = conf;
     }
 
@@ -189,19 +184,10 @@ impl FsmWorker {
             host.set_applied(index);
         };
         let is_past_shutdown_deadline = || host.is_past_shutdown_deadline();
-        let is_replaying = self.is_replaying();
-        let positions = &self.positions;
-        let mut entries =
-            Entries::new(batch, &mut slots, positions, &mut publish, &is_past_shutdown_deadline);
+        let mut entries = Entries::new(batch, &mut slots, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
         let machine = &mut self.machine;
-        let result = watched_call(&*host, "on_apply", || {
-            if is_replaying {
-                machine.update_library_state(&mut entries)
-            } else {
-                machine.on_apply(&mut entries)
-            }
-        });
+        let result = watched_call(&*host, "on_apply", || machine.apply(&mut entries));
         sim_point!("after apply batch");
 
         // The state machine has consumed the entries up to index `yielded`. If it fails, its error
@@ -213,10 +199,9 @@ impl FsmWorker {
         let mut applied = yielded;
         let mut halted = None;
         if let Err(error) = result.and_then(|()| entries.check_consumed()) {
-            let rolled_back = entries.rolled_back(&error) as u64;
-            let cause = entries.describe(&error);
+            let rolled_back = error.rolled_back() as u64;
             applied = LogIndex(yielded.0.saturating_sub(rolled_back)).max(published);
-            halted = Some(Self::halted_at_entry(applied.next(), &cause));
+            halted = Some(Self::halted_at_entry(applied.next(), &error.to_string()));
         }
         self.publish_applied(applied);
 

@@ -1,16 +1,20 @@
-//! The FSM worker's part in running a state machine whose state is on disk: resuming at startup,
-//! and capturing checkpoints. `jraft_consensus::snapshot` describes checkpoints.
+//! The FSM worker's part in running a database: resuming at startup, and persisting it for a
+//! checkpoint. `jraft_consensus::snapshot` describes checkpoints.
 //!
 //! After a restart, the database is usually ahead of the latest checkpoint. The entries in between
-//! are *replayed*: they update the library state, but are not passed to the application again.
+//! are *replayed*: they update the library state, but their writes are not stored again.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use jraft_consensus::event::Event;
 use jraft_spi::{LogId, RaftError, Status, sim_point};
 
 use super::FsmWorker;
-use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
+use crate::state_machine::{ApplyError, HostedMachine, PendingSync, SaveSnapshot, SnapshotReader};
+
+/// The name of the call in the watchdog's messages.
+const SYNC_METHOD: &str = "sync";
 
 impl FsmWorker {
     /// Continues from the latest checkpoint or snapshot, without loading the application's files.
@@ -18,8 +22,8 @@ impl FsmWorker {
         let handle = self.snapshots.clone().expect("a node with a snapshot must have its storage");
         let snapshot = handle.newest().expect("a node must have a snapshot to resume from");
         let last = snapshot.table().last.clone();
-        let reader = SnapshotReader::new(snapshot, self.positions.of_snapshot(&last));
-        match self.try_call("on_open", |machine| machine.load_library_state(&reader)) {
+        let reader = SnapshotReader::new(snapshot);
+        match self.try_call("resume", |machine| machine.resume(&reader)) {
             Ok(()) => self.continue_after(last),
             Err(error) => {
                 let text = format!("cannot resume from the checkpoint at {}: {error}", last.id);
@@ -38,7 +42,7 @@ impl FsmWorker {
     /// database held at startup. That can happen only if the node has lost its log since.
     pub(super) fn check_replay(&mut self, id: LogId) -> Result<(), Status> {
         let expected = self.replay_until;
-        let actual = self.positions.of_entry(id);
+        let actual = expected.at(id, self.applied_conf.history_id);
         let is_consistent = match id.index {
             index if index < expected.id().index => id.term <= expected.id().term,
             index if index > self.applied => id == expected.id(),
@@ -59,32 +63,44 @@ impl FsmWorker {
         Err(reason)
     }
 
-    /// Captures a checkpoint. The returned closure persists the database before it writes a file.
-    pub(super) fn capture_checkpoint(&mut self) -> SaveSnapshot {
-        let sync = self.try_call("on_sync", |machine| Ok(machine.on_sync()));
-        let library_state = self.machine.save_library_state();
-        let position = self.positions.stored.get();
+    /// Returns a save that persists the database, if there is one, before `save` writes a file.
+    pub(super) fn after_sync(&mut self, save: SaveSnapshot) -> SaveSnapshot {
+        let Some(sync) = self.prepare_sync() else { return save };
         let inbox = Arc::clone(&self.inbox);
         SaveSnapshot::new(move |writer| {
             sim_point!("before database sync");
-            if let Err(error) = sync.and_then(SyncState::run) {
-                let status = sync_failure(&error);
+            if let Err(status) = run_sync(sync) {
                 inbox.send(Event::Failed(status.clone()));
                 return Err(ApplyError::new(status.message().to_owned()));
             }
             sim_point!("after database sync");
-            writer.write_checkpoint_file(position)?;
-            match library_state {
-                Some(save) => save.run(writer),
-                None => Ok(()),
-            }
+            save.run(writer)
         })
     }
+
+    /// Persists the database on this worker. An error must stop the node.
+    pub(super) fn sync_now(&mut self) -> Result<(), Status> {
+        let sync = |machine: &mut dyn HostedMachine| machine.sync().map_or(Ok(()), |sync| sync());
+        self.try_call(SYNC_METHOD, sync).map_err(|error| sync_failure(&error))
+    }
+
+    fn prepare_sync(&mut self) -> Option<PendingSync> {
+        match self.try_call(SYNC_METHOD, |machine| Ok(machine.sync())) {
+            Ok(sync) => sync,
+            Err(panic) => Some(Box::new(|| Err(panic))),
+        }
+    }
+}
+
+fn run_sync(sync: PendingSync) -> Result<(), Status> {
+    catch_unwind(AssertUnwindSafe(sync))
+        .unwrap_or_else(|panic| Err(ApplyError::from_panic(SYNC_METHOD, &*panic)))
+        .map_err(|error| sync_failure(&error))
 }
 
 /// Returns the error that stops the node after a failed sync. A retry is not safe: a second fsync
 /// may succeed although pages were lost.
-pub(super) fn sync_failure(error: &ApplyError) -> Status {
+fn sync_failure(error: &ApplyError) -> Status {
     let text = format!("the state machine failed to persist its database: {error}");
     Status::new(RaftError::ESTATEMACHINE, text)
 }

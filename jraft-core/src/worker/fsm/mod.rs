@@ -20,7 +20,7 @@ use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::event::Event;
 use jraft_consensus::health::applied_hashes::AppliedHasher;
 use jraft_consensus::reason::Reason;
-use jraft_consensus::{Halted, LeaderChange, Outcome, Rejection};
+use jraft_consensus::{Halted, Outcome, Rejection};
 use jraft_spi::env::{BoxFuture, ready};
 use jraft_spi::storage::LogReader;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, sim_point};
@@ -30,7 +30,7 @@ use super::fsm::orphans::Orphans;
 use super::fsm::queue::{FsmCommand, FsmThread};
 use super::snapshot::SnapshotThread;
 use super::thread::Worker;
-use crate::state_machine::{ApplyError, HostedMachine, Position, Positions};
+use crate::state_machine::{ApplyError, HostedMachine, Position};
 use crate::sync::atomic::Ordering;
 use crate::sync::panic_text;
 
@@ -64,8 +64,8 @@ pub(crate) trait FsmHost: Send + Sync {
 /// The worker that calls the state machine and completes tasks.
 pub(crate) struct FsmWorker {
     pub(super) machine: Box<dyn HostedMachine>,
-    pub(super) positions: Positions,
-    /// What the database held at startup. The application is not passed the entries up to here.
+    /// What the database held at startup. Until the applied index reaches it, the database is ahead
+    /// of the library state.
     pub(super) replay_until: Position,
     pub(super) host: Arc<dyn FsmHost>,
     /// The queue of the node's event loop, to which this worker sends events.
@@ -165,7 +165,7 @@ impl Worker for FsmWorker {
 impl FsmWorker {
     pub(crate) fn new(
         machine: Box<dyn HostedMachine>,
-        positions: Positions,
+        replay_until: Position,
         host: Arc<dyn FsmHost>,
         inbox: Arc<Inbox>,
         handle: Arc<FsmThread>,
@@ -174,8 +174,7 @@ impl FsmWorker {
     ) -> Self {
         Self {
             machine,
-            replay_until: positions.stored.get(),
-            positions,
+            replay_until,
             host,
             inbox,
             handle,
@@ -273,19 +272,7 @@ impl FsmWorker {
             _ => {}
         }
 
-        let result = self.call(notice.method(), |machine| match notice {
-            FsmNotice::LeaderStart(term) => machine.on_leader_start(*term),
-            FsmNotice::LeaderStop(reason) => machine.on_leader_stop(&reason.status()),
-            FsmNotice::StartFollowing { leader, term, reason } => {
-                let change = LeaderChange::new(leader.clone(), *term, reason.status());
-                machine.on_start_following(&change);
-            }
-            FsmNotice::StopFollowing { leader, term, reason } => {
-                let change = LeaderChange::new(leader.clone(), *term, reason.status());
-                machine.on_stop_following(&change);
-            }
-            FsmNotice::Error(reason) => machine.on_error(reason),
-        });
+        let result = self.call(notice.method(), |machine| machine.notify(notice));
         self.log_if_panicked(result, notice.method());
     }
 
@@ -359,7 +346,7 @@ impl FsmWorker {
     fn shut_down(&mut self) {
         self.error.get_or_insert_with(shutdown_status);
         self.resolve_orphans_and_applied_callbacks();
-        let result = self.call("on_shutdown", |machine| machine.on_shutdown());
+        let result = self.call("on_shutdown", |machine| machine.shut_down());
         self.log_if_panicked(result, "on_shutdown");
     }
 }

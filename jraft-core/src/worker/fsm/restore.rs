@@ -1,5 +1,4 @@
-//! Loads what only a restored snapshot has: a database that has remained in the backup, and the
-//! [log of a stopped member](crate::state_machine::log_file).
+//! Loads the snapshot at startup. After a restore, its database may have remained in the backup.
 
 use std::io::{self, BufReader, Read};
 use std::sync::Arc;
@@ -7,14 +6,9 @@ use std::sync::Arc;
 use bytes::Buf;
 use jraft_consensus::ids::JobId;
 use jraft_spi::snapshot::{FileChecksum, OMITTED_FILE, SnapshotFiles};
-use jraft_spi::{LogEntry, LogIndex};
 
 use super::FsmWorker;
-use crate::state_machine::log_file::{self, LOG_FILE};
-use crate::state_machine::{
-    ApplyError, DATABASE_FILE, Entries, HostedMachine, LIBRARY_STATE_FILE, OpenExport, Position,
-    Positions, Slot, SnapshotReader,
-};
+use crate::state_machine::{OpenExport, SnapshotReader};
 
 const BUFFER_BYTES: usize = 128 << 10;
 
@@ -34,7 +28,7 @@ impl FsmWorker {
         snapshot: Arc<dyn SnapshotFiles>,
         export: Option<OpenExport>,
     ) -> io::Result<()> {
-        let snapshot = SnapshotReader::new(snapshot, Position::NONE);
+        let snapshot = SnapshotReader::new(snapshot);
         if !snapshot.has_file(OMITTED_FILE) {
             return Ok(());
         }
@@ -64,56 +58,4 @@ impl Read for VerifiedFile {
         }
         Ok(len)
     }
-}
-
-/// Loads a snapshot that has a [`LOG_FILE`], and applies its entries.
-pub(super) fn load_with_log(
-    machine: &mut dyn HostedMachine,
-    positions: &Positions,
-    snapshot: &SnapshotReader,
-) -> Result<(), ApplyError> {
-    let mut log = snapshot.open(LOG_FILE)?;
-    let state_index = log_file::read_state_index(&mut log)?;
-    // The export was copied if the restore began with another start method.
-    let has_export = snapshot.has_file(DATABASE_FILE) && snapshot.has_file(LIBRARY_STATE_FILE);
-    if has_export {
-        machine.import(&mut snapshot.open(DATABASE_FILE)?)?;
-    }
-    let is_imported = has_export || snapshot.has_file(OMITTED_FILE);
-    if is_imported {
-        machine.load_library_state(snapshot)?;
-    } else if positions.is_on_disk {
-        return Err(ApplyError::new(
-            "the backup of a stopped member cannot be converted: restore it with the application \
-             that wrote it, and back up that group",
-        ));
-    } else if state_index > LogIndex::ZERO {
-        machine.on_snapshot_load(snapshot)?;
-    }
-
-    while let Some(entry) = log_file::read_entry(&mut log)? {
-        let index = entry.id.index;
-        apply_entry(machine, positions, entry, /* is_in_state */ index <= state_index)
-            .map_err(|error| format!("cannot apply entry {index} of the backup: {error}"))?;
-    }
-    // This stores the position of the snapshot.
-    if is_imported { machine.load_application_state(snapshot) } else { Ok(()) }
-}
-
-fn apply_entry(
-    machine: &mut dyn HostedMachine,
-    positions: &Positions,
-    entry: LogEntry,
-    is_in_state: bool,
-) -> Result<(), ApplyError> {
-    let batch = [entry];
-    let mut slots = [Slot::default()];
-    let mut publish = |_| {};
-    let mut entries = Entries::new(&batch, &mut slots, positions, &mut publish, &|| false);
-    if is_in_state {
-        machine.update_library_state(&mut entries)?;
-    } else {
-        machine.on_apply(&mut entries)?;
-    }
-    entries.check_consumed()
 }

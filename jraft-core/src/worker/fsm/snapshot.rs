@@ -14,10 +14,8 @@ use jraft_consensus::ids::JobId;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
-use super::database::sync_failure;
-use super::restore::load_with_log;
-use super::{FsmWorker, replaced_by_snapshot_status, watched_call};
-use crate::state_machine::log_file::LOG_FILE;
+use super::{FsmWorker, replaced_by_snapshot_status};
+use crate::state_machine::log_file::{LOG_FILE, LogFile};
 use crate::state_machine::{ApplyError, Position, SnapshotReader};
 use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;
@@ -36,11 +34,8 @@ impl FsmWorker {
         assert!(!self.is_database_discarded, "an incomplete database must not be saved");
         let last = self.last_applied();
         sim_point!("before snapshot capture");
-        let result = if self.positions.is_on_disk {
-            Ok(Some(self.capture_checkpoint()))
-        } else {
-            self.call("on_snapshot_save", |machine| machine.on_snapshot_save())
-        };
+        let result = self.call("on_snapshot_save", |machine| machine.save_snapshot());
+        let result = result.map(|save| save.map(|save| self.after_sync(save)));
 
         let failed = |text| SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text));
         let event = match (result, &self.snapshots) {
@@ -86,8 +81,7 @@ impl FsmWorker {
         // entry, and the configuration at that entry.
         let last = snapshot.table().last.clone();
         assert!(last.id.index > self.applied, "the snapshot must be newer than the applied state");
-        let position = self.positions.of_snapshot(&last);
-        let reader = SnapshotReader::new(snapshot, position);
+        let reader = SnapshotReader::new(snapshot);
         sim_point!("before snapshot load");
         let result = self.replace_state(&reader);
         self.log_replaced_by_snapshot = false;
@@ -97,16 +91,15 @@ impl FsmWorker {
         }
         // An imported database has no files from which a restart could load it again.
         if std::mem::take(&mut self.is_database_discarded)
-            && let Err(error) = self.try_call("on_sync", |machine| machine.on_sync().run())
+            && let Err(status) = self.sync_now()
         {
-            self.fail(sync_failure(&error));
+            self.fail(status);
             self.resolve_orphans_and_applied_callbacks();
             return;
         }
 
         // Complete the orphans that the snapshot covers, with an unknown outcome.
         self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
-        self.positions.stored.set(position);
         self.replay_until = Position::NONE;
         self.continue_after(last);
         sim_point!("after snapshot load");
@@ -115,24 +108,14 @@ impl FsmWorker {
     }
 
     fn replace_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let last = snapshot.members();
-        let stored = self.positions.stored.get();
-        // A node that has lost its log follows a recovered group, whatever its database holds.
-        stored.check_not_after_fork(last.history_id).map_err(ApplyError::new)?;
-        self.positions.set_conf(last);
-
-        let result = watched_call(&*self.host, "on_snapshot_load", || {
+        let result = self.call("on_snapshot_load", |machine| {
             if snapshot.has_file(LOG_FILE) {
-                load_with_log(&mut *self.machine, &self.positions, snapshot)
+                machine.load_with_log(snapshot, LogFile::open(snapshot)?)
             } else {
-                self.machine.on_snapshot_load(snapshot)
+                machine.load_snapshot(snapshot)
             }
         });
-        result.map_err(|panic| format!("panicked: {}", panic_text(&*panic)))??;
-        if self.positions.is_on_disk && !snapshot.was_position_read() {
-            return Err("on_snapshot_load did not call `snapshot.position()`".into());
-        }
-        Ok(())
+        result.map_err(|panic| format!("panicked: {}", panic_text(&*panic)))?
     }
 
     /// Fails the node or halts the state machine, which could not load the snapshot up to `last`.

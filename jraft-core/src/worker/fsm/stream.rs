@@ -25,7 +25,7 @@ impl FsmWorker {
         }
         sim_point!("before snapshot capture");
         let save = self.try_call("on_snapshot_save", |machine| {
-            machine.on_snapshot_save().ok_or_else(|| "snapshots are not supported".into())
+            machine.export().ok_or_else(|| "snapshots are not supported".into())
         });
         let save =
             save.map_err(|error| Status::new(RaftError::ESTATEMACHINE, error.to_string()))?;
@@ -71,11 +71,9 @@ impl FsmWorker {
         last: &ConfigurationEntry,
         input: &mut dyn BufRead,
     ) -> io::Result<()> {
-        let stored = self.positions.stored.get();
-        stored.check_not_after_fork(last.history_id).map_err(io::Error::other)?;
         self.is_database_discarded = true;
         // The watchdog is not notified, because the call lasts as long as the transfer.
-        catch_unwind(AssertUnwindSafe(|| self.machine.import(input)))
+        catch_unwind(AssertUnwindSafe(|| self.machine.import(last, input)))
             .map_err(|panic| io::Error::other(format!("panicked: {}", panic_text(&*panic))))?
     }
 }

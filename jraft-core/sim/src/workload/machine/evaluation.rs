@@ -1,5 +1,4 @@
-//! How the simulated state machine evaluates commands on the leader, in a plan with both
-//! `forwarding` and `on-disk`.
+//! How the simulated state machine evaluates commands on the leader, in a plan with `on-disk`.
 //!
 //! No two evaluations of a command have the same writes, because these include a random number.
 //! During the fault phase, that number also makes some commands fail and some rounds end or fail.

@@ -2,41 +2,24 @@
 //! [evaluated](super::evaluation). Each entry must meet exactly the state on which it was evaluated
 //! (`evaluated_state`).
 
-use std::io;
-
 use bytes::Bytes;
 use jraft_core::ApplyError;
-use jraft_core::sim::{EntryWrites, Evaluator, RoundEvaluator};
+use jraft_core::sim::EntryWrites;
 
 use super::SimStateMachine;
-use super::evaluation::{Change, Origin, SimRound, Writes};
+use super::evaluation::{Change, Origin, Writes};
 use crate::app::checker::hash_bytes;
 use crate::plan::Callback;
 use crate::rng::KeyedRng;
 use crate::timeline::columns::LineKind;
 use crate::workload::command::Output;
 
-impl Evaluator for SimStateMachine {
-    fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
-        self.inject_fault().map_err(|error| io::Error::other(error.to_string()))?;
-        let app = match &mut self.app {
-            Some(app) => Some(app.evaluator().begin_round()?),
-            None => None,
-        };
-        Ok(Box::new(SimRound::new(&self.group, self.pid, self.machine_state.clone(), app)))
-    }
-
-    fn import(&mut self, input: &mut dyn io::BufRead) -> io::Result<()> {
-        self.discard_database();
-        self.group.block_if_stalled(self.pid, Callback::Load);
-        match &mut self.app {
-            Some(app) => app.evaluator().import(input),
-            // The simulated rows are in the other files of the snapshot.
-            None => io::copy(input, &mut io::sink()).map(drop),
-        }
-    }
-
-    fn replay(&mut self, entries: &[EntryWrites]) -> Result<usize, ApplyError> {
+impl SimStateMachine {
+    /// Replays the first of `entries` in one transaction, and returns their number.
+    pub(super) fn replay_transaction(
+        &mut self,
+        entries: &[EntryWrites],
+    ) -> Result<usize, ApplyError> {
         self.inject_fault()?;
         self.group.block_if_stalled(self.pid, Callback::Apply);
         // A crashed process runs until its current poll returns, but must not affect the checks.
@@ -51,9 +34,7 @@ impl Evaluator for SimStateMachine {
         self.commit(entries[count - 1].position);
         Ok(count)
     }
-}
 
-impl SimStateMachine {
     /// Returns how many of `entries` the next transaction stores.
     fn transaction_len(&self, entries: &[EntryWrites]) -> usize {
         // The database of an application is compared after each entry.

@@ -12,7 +12,7 @@ use shuttle::future::block_on;
 use super::{id, unreachable_client};
 use crate::memory::MemoryLogEngine;
 use crate::node::{EventLoop, LimitSettings, Node, NodeImpl, NodeParts, ProcessLimits};
-use crate::state_machine::{ApplyError, Entries, StateMachine, hosted};
+use crate::state_machine::{ApplyError, Entries, PlainHost, StateMachine};
 use crate::sync::tests::support::{Call, SharedCounter, env, explore, run_concurrently};
 use crate::tasks::Task;
 use crate::worker::log::LogThread;
@@ -66,7 +66,7 @@ impl Fixture {
             log: Arc::clone(&log),
             reader: Arc::clone(&read_thread),
             file_reader: Arc::clone(&read_thread),
-            machine: hosted(Machine { shutdowns: shutdowns.clone() }),
+            machine: PlainHost::boxed(Machine { shutdowns: shutdowns.clone() }),
             snapshots: None,
             files: Arc::default(),
         };

@@ -1,6 +1,7 @@
 //! Tests the state machine's callbacks: their arguments, rollback and failures. The scenarios
 //! follow SOFAJRaft's `FSMCallerTest` and `IteratorTest`.
 
+use jraft_consensus::LeaderChange;
 use std::ops::RangeInclusive;
 
 use jraft_consensus::completion::AcceptedTask;
@@ -92,13 +93,14 @@ impl Fixture {
     fn new(on_apply: OnApply) -> Self {
         let calls = Calls::default();
         let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
-        let (machine, host) = (hosted(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
+        let (machine, host) =
+            (PlainHost::boxed(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
         let handle = Arc::new(FsmThread::new(/* max_completions */ 1));
         let (inbox, snapshots) = (Arc::default(), None);
         Self {
             worker: FsmWorker::new(
                 machine,
-                Positions::default(),
+                /* replay_until */ Position::NONE,
                 host,
                 inbox,
                 handle,

@@ -12,7 +12,7 @@ use jraft_spi::{Configuration, EntryPeers, LogEntry, LogId, Term};
 
 use super::*;
 use crate::memory::MemoryLogEngine;
-use crate::state_machine::{ApplyError, Entries, SaveSnapshot, StateMachine, hosted};
+use crate::state_machine::{ApplyError, Entries, PlainHost, SaveSnapshot, StateMachine};
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 
@@ -77,8 +77,8 @@ impl FsmHost for Recorder {
 fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     FsmWorker::new(
-        hosted(recorder.clone()),
-        Positions::default(),
+        PlainHost::boxed(recorder.clone()),
+        /* replay_until */ Position::NONE,
         Arc::new(recorder.clone()),
         /* inbox */ Arc::default(),
         Arc::new(FsmThread::new(/* max_completions */ 1)),
