@@ -437,6 +437,12 @@ fn free_address() -> String {
 }
 
 #[test]
+fn redb_store_keeps_contract_and_resumes() {
+    let lines = run_example("redb_store", &[&free_address()]);
+    assert_eq!(lines, "the store keeps its contract\nafter a restart, note 7 is \"buy milk\"\n");
+}
+
+#[test]
 fn custom_log_stores_entries() {
     let lines = run_example("custom_log", &[&free_address()]);
     assert!(lines.starts_with("one is line 1\ntwo is line 2\nthree is line 3\n"), "{lines}");

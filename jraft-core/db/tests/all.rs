@@ -8,7 +8,6 @@ mod failures;
 mod groups;
 mod notes;
 mod processes;
-mod redb_store;
 mod rows;
 mod simulation;
 mod sqlite;

@@ -10,8 +10,8 @@ use crate::state_machine::{ApplyError, GroupTime};
 /// The database of one group, in which a [`StoredApp`](crate::StoredApp) keeps its state.
 ///
 /// The crate `jraft-db` has stores for SQLite and for ordered rows. Implement this trait for
-/// another database, and test it with `jraft_db::contract`. `jraft-core/db/tests/redb_store.rs` is
-/// a short example.
+/// another database, and test it with `jraft_db::contract`. `jraft-example/examples/redb_store.rs`
+/// is a short example.
 ///
 /// A store holds the application's *data*, and the library's *header*: a byte string of less than
 /// 100 bytes, which the application cannot change.

@@ -1,19 +1,64 @@
-//! Runs the contract suite on a minimal redb store that uses only the public API.
+//! Keeps the state of a `StoredApp` in a database that `jraft-db` has no store for. This one is
+//! redb, with one table from numbers to bytes.
+//!
+//! ```sh
+//! cargo run --example redb_store      # checks the store, then writes a row and restarts
+//! ```
+//!
+//! The leader *records* the writes of each command, and every member *replays* them. The
+//! documentation of `Store` states what each method must guarantee, and `contract::check` tests it.
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::cell::{Cell, RefCell};
+use std::error::Error;
 use std::io::{self, BufRead, Write};
 
-use jraft_core::ApplyError;
 use jraft_core::store::{Call, Location, Recording, Store};
+use jraft_core::{ApplyContext, ApplyError, RaftGroupService, StoredApp};
 use jraft_db::contract::{self, Fixture};
 use redb::{Database, Durability, ReadOnlyTable, TableDefinition, WriteTransaction};
 use redb::{ReadableDatabase, ReadableTable};
 
-#[test]
-fn redb_store_satisfies_the_contract() {
-    contract::check::<Redb>(tempfile::tempdir().unwrap().path());
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    // In your own program, this is a test.
+    contract::check::<Redb>(tempfile::tempdir()?.path());
+    println!("the store keeps its contract");
+
+    let me = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8081".to_owned());
+    let dir = tempfile::tempdir()?;
+    let start = || {
+        let builder = RaftGroupService::builder("notes", me.as_str()).initial_conf(me.as_str());
+        builder.data_dir(dir.path()).start_stored::<Notes>()
+    };
+    let service = start().await?;
+    service.handle().propose((7, "buy milk".to_owned())).await?;
+    service.shutdown().await?;
+
+    // The node resumes from the database, and loads no snapshot.
+    let service = start().await?;
+    let note = service.handle().read(|view| Redb::get(view, 7)).await?;
+    println!("after a restart, note 7 is {:?}", note.unwrap_or_default());
+    service.shutdown().await?;
+    Ok(())
 }
 
+/// Stores numbered notes.
+struct Notes;
+
+impl StoredApp for Notes {
+    type Store = Redb;
+    type Command = (u32, String);
+    type Reply = ();
+
+    fn apply(db: &Transaction, _: &ApplyContext, note: (u32, String)) -> Result<(), ApplyError> {
+        let (number, text) = note;
+        db.put(number, text.as_bytes());
+        Ok(())
+    }
+}
+
+/// The database of one group.
 struct Redb(Database);
 
 /// Collects the writes of a call, and applies them when it succeeds. If the application could read,
@@ -125,6 +170,7 @@ impl Store for Redb {
     }
 }
 
+/// Lets `contract::check` write and read rows.
 impl Fixture for Redb {
     type Store = Self;
 
@@ -133,7 +179,8 @@ impl Fixture for Redb {
     }
 
     fn get(view: &<Self as Store>::View, key: u32) -> Option<String> {
-        Some(String::from_utf8(view.get(key).unwrap()?.value().to_vec()).unwrap())
+        let value = view.get(key).expect("the database must be readable")?;
+        Some(String::from_utf8_lossy(value.value()).into_owned())
     }
 }
 
