@@ -323,6 +323,21 @@ impl NodeState {
         }
     }
 
+    /// Commits up to the last entry that the leader has confirmed in the response to a batch.
+    /// Called in every step, because the response can overtake the entries.
+    pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
+        let confirmed = self.last_confirmed_batch;
+        // A log that ends in an entry of this term is a prefix of the log of this term's leader.
+        if confirmed.index > self.committed()
+            && self.role == Role::Follower
+            && self.leader.is_some()
+            && confirmed.term == self.term
+            && self.log.last().term == confirmed.term
+        {
+            self.commit_as_follower(confirmed.index, step);
+        }
+    }
+
     /// Responds to AppendEntries. A heartbeat response also carries this member's report.
     pub(crate) fn respond_to_append(
         &self,

@@ -1,5 +1,4 @@
-//! Appends batches of commands from the members of a forwarding group, and commits them on the
-//! member that sent them.
+//! Appends batches of commands from the members of a forwarding group.
 //!
 //! The leader responds to a batch once it is committed. The sender uses that response as a commit
 //! index, so it applies its commands without waiting for the next AppendEntries request.
@@ -9,13 +8,11 @@ use std::fmt;
 
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
-use jraft_spi::{HistoryId, LogEntry, LogId, PeerId, Status, Term};
+use jraft_spi::{HistoryId, LogId, PeerId, Status, Term};
 
 use crate::effect::{Effect, Step};
 use crate::leadership::LeaderOnly;
-use crate::log::BatchSizer;
 use crate::node_state::NodeState;
-use crate::node_status::Role;
 use crate::reason::Reason;
 
 /// The maximum number of origins that a leader tracks. Every restart of a member adds one.
@@ -180,26 +177,6 @@ impl NodeState {
         step.push(Effect::BatchAppended(AppendedBatch { last, len, queued_at, responder }));
     }
 
-    /// Appends one entry for each payload and its checksum.
-    pub(super) fn append_payloads(&mut self, payloads: Vec<(Bytes, Option<u64>)>, step: &mut Step) {
-        let limit = self.leadership.required().batch_limit();
-        let mut sizer = BatchSizer::new(limit);
-        let mut id = LogId::new(self.log.last().index, self.term);
-        let mut entries = Vec::with_capacity(payloads.len());
-        for (data, data_checksum) in payloads {
-            id.index = id.index.next();
-            let mut entry = LogEntry::data(id, data);
-            entry.checksum = data_checksum.map(|checksum| entry.checksum_with(checksum));
-            if !sizer.try_add(&entry) {
-                self.append_as_leader(std::mem::take(&mut entries), step);
-                sizer = BatchSizer::new(limit);
-                sizer.try_add(&entry);
-            }
-            entries.push(entry);
-        }
-        self.append_as_leader(entries, step);
-    }
-
     /// Checks that this node can append the batch. If so, records it as the last one of its origin.
     fn admit_batch(&mut self, header: &BatchHeader, step: &Step) -> Result<(), Reason> {
         if let Some(reason) = self.proposal_rejection_reason() {
@@ -231,21 +208,6 @@ impl NodeState {
             return Err(BatchError::CatchingUp(header.sender.clone()));
         }
         Ok(())
-    }
-
-    /// Commits up to the last entry that the leader has confirmed in the response to a batch.
-    /// Called in every step, because the response can overtake the entries.
-    pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
-        let confirmed = self.last_confirmed_batch;
-        // A log that ends in an entry of this term is a prefix of the log of this term's leader.
-        if confirmed.index > self.committed()
-            && self.role == Role::Follower
-            && self.leader.is_some()
-            && confirmed.term == self.term
-            && self.log.last().term == confirmed.term
-        {
-            self.commit_as_follower(confirmed.index, step);
-        }
     }
 }
 

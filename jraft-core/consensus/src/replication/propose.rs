@@ -1,5 +1,6 @@
 //! Appends proposals to the leader's log (`NodeImpl#executeApplyingTasks` in SOFAJRaft).
 
+use bytes::Bytes;
 use jraft_spi::message::EntryBatch;
 use jraft_spi::{LogEntry, LogId};
 
@@ -64,6 +65,26 @@ impl NodeState {
             self.append_as_leader(entries, step);
             step.push(Effect::Accepted(accepted_tasks));
         }
+    }
+
+    /// Appends one entry for each payload and its checksum.
+    pub(super) fn append_payloads(&mut self, payloads: Vec<(Bytes, Option<u64>)>, step: &mut Step) {
+        let limit = self.leadership.required().batch_limit();
+        let mut sizer = BatchSizer::new(limit);
+        let mut id = LogId::new(self.log.last().index, self.term);
+        let mut entries = Vec::with_capacity(payloads.len());
+        for (data, data_checksum) in payloads {
+            id.index = id.index.next();
+            let mut entry = LogEntry::data(id, data);
+            entry.checksum = data_checksum.map(|checksum| entry.checksum_with(checksum));
+            if !sizer.try_add(&entry) {
+                self.append_as_leader(std::mem::take(&mut entries), step);
+                sizer = BatchSizer::new(limit);
+                sizer.try_add(&entry);
+            }
+            entries.push(entry);
+        }
+        self.append_as_leader(entries, step);
     }
 
     /// Returns the reason why the node cannot accept proposals, or `None` if it can.
