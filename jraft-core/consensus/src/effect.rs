@@ -19,12 +19,12 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
+use super::admission::batch::{AppendedBatch, BatchResponder};
+use super::admission::rounds::Round;
 use super::ids::{JobId, Version, WriteId};
 use super::log::{EntrySlice, EntrySlices};
 use super::log_event::LogEvent;
 use super::reason::Reason;
-use super::replication::batch::{AppendedBatch, BatchResponder};
-use super::replication::rounds::Round;
 use super::snapshot::checkpoint::SnapshotKind;
 use crate::completion::{AcceptedTask, ProposedTask, Reader};
 use crate::setup::Timing;
@@ -194,7 +194,7 @@ pub enum Effect {
         /// Why this node did not accept it.
         reason: Reason,
     },
-    /// Holds a task while its payload waits for its [round](crate::replication::rounds).
+    /// Holds a task while its payload waits for its [round](crate::admission::rounds).
     TaskQueued(ProposedTask),
     /// Releases the oldest of those tasks, with the ID of its entry or the reason for its
     /// rejection.

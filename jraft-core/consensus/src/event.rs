@@ -15,14 +15,14 @@ use jraft_spi::{
     Term,
 };
 
+use super::admission::batch::CommandBatch;
+use super::admission::rounds::EvaluatedRound;
 use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
 };
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
-use super::replication::batch::CommandBatch;
-use super::replication::rounds::EvaluatedRound;
 use super::snapshot::SnapshotPurpose;
 use super::snapshot::activity::SaveActivity;
 use crate::node_status::Halted;
@@ -118,7 +118,7 @@ pub enum Event {
     SaveActivity(SaveActivity),
     /// The state machine could not write a streamed snapshot.
     ExportFailed(Status),
-    /// Starts the [hold](crate::replication::hold) of the backup with this ID, for this long. The
+    /// Starts the [hold](crate::admission::hold) of the backup with this ID, for this long. The
     /// response is the last entry of the log, once that is committed.
     Hold(u64, Duration, SnapshotResponder),
     /// Releases that hold. Fails if it has already ended.

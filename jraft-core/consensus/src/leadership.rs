@@ -14,6 +14,9 @@ use std::sync::Arc;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap, Term};
 
+use super::admission::batch::BatchOrder;
+use super::admission::hold::Hold;
+use super::admission::rounds::RoundQueue;
 use super::effect::{ChangeResponder, ReadResponder, Responder, Step};
 use super::health::log_hash_check::LogHashCheck;
 use super::health::{PeerHealth, PeerHealthSummary};
@@ -23,10 +26,7 @@ use super::membership::{is_member, list_members};
 use super::peer_reports::PeerReports;
 use super::recovery::incarnation::Incarnations;
 use super::replication::ballot_box::BallotBox;
-use super::replication::batch::BatchOrder;
-use super::replication::hold::Hold;
 use super::replication::replicator::Replicator;
-use super::replication::rounds::RoundQueue;
 use super::replication::sender::Sender;
 use super::setup::Setup;
 

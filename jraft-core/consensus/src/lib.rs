@@ -68,7 +68,7 @@
 //!   leader's process has exited.
 //! - [`replication`] also accepts batches of commands that other members forward to the leader. A
 //!   group that works this way is a *forwarding group*. In some of these, the leader evaluates the
-//!   commands and appends their writes ([`replication::rounds`]).
+//!   commands and appends their writes ([`admission::rounds`]).
 //! - [`health`] handles full and stalled disks, and state machines that have *halted* because they
 //!   cannot apply an entry. It also decides whether a member is ready.
 //! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and
@@ -90,6 +90,7 @@
 
 #![warn(missing_debug_implementations)]
 
+pub mod admission;
 pub mod completion;
 pub mod dispatch;
 pub mod effect;

@@ -14,8 +14,8 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
 
+use super::admission::batch::BatchError;
 use super::recovery::history_id::HistoryMismatch;
-use super::replication::batch::BatchError;
 use crate::node_status::Role;
 
 /// The error code for a request whose history ID differs from the receiver's. No other rejection of

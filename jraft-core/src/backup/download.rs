@@ -1,6 +1,6 @@
 //! Captures running groups at one instant, and downloads them from their leaders.
 //!
-//! `jraft_consensus::replication::hold` explains why there is such an instant, and
+//! `jraft_consensus::admission::hold` explains why there is such an instant, and
 //! `service::admin::backup` is the other end.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
-use jraft_consensus::replication::hold::MAX_HOLD_TIME;
+use jraft_consensus::admission::hold::MAX_HOLD_TIME;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{Configuration, Endpoint, GroupId, RaftError, Status};

@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jraft_consensus::LeaderChange;
+use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::peer_reports::versions::PROTOCOL_VERSION;
-use jraft_consensus::replication::rounds::Round;
 use jraft_spi::message::{StartMethod, SupportedVersions};
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 

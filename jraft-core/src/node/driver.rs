@@ -25,6 +25,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use jraft_consensus::Outcome;
+use jraft_consensus::admission::batch::{AppendedBatch, BatchOutcome};
 use jraft_consensus::completion::{AcceptedTask, Context, Done, ProposedTask};
 use jraft_consensus::effect::{Effect, SentRequest, SnapshotWork, Step, TimerAction, TimerKind};
 use jraft_consensus::event::Event;
@@ -33,7 +34,6 @@ use jraft_consensus::log::EntrySlices;
 use jraft_consensus::log_event::{Field, Level, LogEvent};
 use jraft_consensus::node_state::NodeState;
 use jraft_consensus::reason::Reason;
-use jraft_consensus::replication::batch::{AppendedBatch, BatchOutcome};
 use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::admission::batch::{BatchOutcome, CommandBatch};
 use jraft_consensus::event::Event;
-use jraft_consensus::replication::batch::{BatchOutcome, CommandBatch};
 use jraft_spi::LogId;
 use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;

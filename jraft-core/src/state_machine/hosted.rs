@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
-use jraft_consensus::replication::rounds::Round;
+use jraft_consensus::admission::rounds::Round;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::StartMethod;
 

@@ -58,18 +58,14 @@
 
 pub mod append;
 pub(crate) mod ballot_box;
-pub mod batch;
 pub(crate) mod commit_broadcast;
 pub(crate) mod contact;
 pub(crate) mod deferred;
 pub(crate) mod flow_control;
-pub mod hold;
-mod overlap;
 pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;
 pub(crate) mod responses;
-pub mod rounds;
 pub(crate) mod sender;
 
 use jraft_spi::LogIndex;

@@ -68,7 +68,7 @@ impl NodeState {
     }
 
     /// Appends one entry for each payload and its checksum.
-    pub(super) fn append_payloads(&mut self, payloads: Vec<(Bytes, Option<u64>)>, step: &mut Step) {
+    pub(crate) fn append_payloads(&mut self, payloads: Vec<(Bytes, Option<u64>)>, step: &mut Step) {
         let limit = self.leadership.required().batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
@@ -91,7 +91,7 @@ impl NodeState {
     ///
     /// The log is *full* if its in-memory entries exceed their size limit or the disk is full.
     /// Rejecting proposals then provides backpressure.
-    pub(super) fn proposal_rejection_reason(&self) -> Option<Reason> {
+    pub(crate) fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),

@@ -6,8 +6,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{HistoryId, LogId, NodeOptions};
 
 use super::support::{Group, peer};
+use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use crate::event::Event;
-use crate::replication::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 
 /// Submits a batch of node 1 to node 0. The receiver gets a value only if the batch is rejected.
 fn submit(group: &mut Group, history_id: HistoryId) -> Receiver<BatchOutcome> {

@@ -10,13 +10,13 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId};
 use super::net::{Packet, Payload};
 use super::snapshot_worker::Operation;
 use super::support::{Group, LogRead, Member};
+use crate::admission::batch::BatchOutcome;
 use crate::completion::{AcceptedTask, Done, ProposedTask};
 use crate::effect::{Effect, LogChange, SentRequest, SnapshotEvent, TimerAction, Write};
 use crate::log::EntrySlice;
 use crate::outcome::{Committed, Outcome, Reply};
 use crate::reason::Reason;
 use crate::rejection::Rejection;
-use crate::replication::batch::BatchOutcome;
 
 impl Group {
     pub(super) fn execute(&mut self, i: usize, effect: Effect) {

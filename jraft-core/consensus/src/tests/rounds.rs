@@ -17,11 +17,11 @@ use jraft_spi::{EntryType, LogEntry, LogId, LogIndex, RaftError, Status};
 
 use super::full_disk::fill_disk;
 use super::support::{Group, peer};
+use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
+use crate::admission::rounds::{EvaluatedRound, Round};
 use crate::event::Event;
 use crate::health::MIGRATION_METHOD;
 use crate::node_status::Role;
-use crate::replication::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
-use crate::replication::rounds::{EvaluatedRound, Round};
 
 /// Gets a value only if its batch fails.
 type Failure = Receiver<BatchOutcome>;

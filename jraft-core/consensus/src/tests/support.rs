@@ -26,13 +26,13 @@ use super::invariants::{InvariantChecker, StateBeforeStep};
 use super::net::{Packet, connection_lost, dispatch_request};
 use super::reads::PendingRead;
 use super::snapshot_worker::SnapshotWorker;
+use crate::admission::rounds::Round;
 use crate::completion::{AcceptedTask, Done, ProposedTask};
 use crate::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
 use crate::ids::Version;
 use crate::node_state::{NodeState, RecoveredState};
 use crate::node_status::Role;
 use crate::outcome::Outcome;
-use crate::replication::rounds::Round;
 use crate::setup::Setup;
 use crate::snapshot::OpenedSnapshot;
 

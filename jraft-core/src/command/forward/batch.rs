@@ -13,7 +13,7 @@
 //! [`wire`](super::wire) describes the fields.
 
 use bytes::{Buf, BufMut, Bytes};
-use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
+use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome};
 use jraft_spi::{GroupId, HistoryId, LogId, LogIndex, PeerId, Status, Term};
 use smol_str::ToSmolStr;
 

@@ -2,7 +2,7 @@
 //! batches take the same path as those of other members.
 
 use bytes::Bytes;
-use jraft_consensus::replication::batch::{BatchHeader, BatchResponder, CommandBatch};
+use jraft_consensus::admission::batch::{BatchHeader, BatchResponder, CommandBatch};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{LogEntry, RaftError, Status};

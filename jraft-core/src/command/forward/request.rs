@@ -7,9 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_consensus::replication::batch::{
-    BatchHeader, BatchOutcome, BatchResponder, CommandBatch,
-};
+use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use jraft_spi::env::MonoTime;
 use jraft_spi::rpc::{RpcError, UserMessage};
 use jraft_spi::{Endpoint, PeerId, RaftError, Status};

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
+use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome};
 use jraft_consensus::{NodeStatus, Rejection, Role};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{LogIndex, RaftError, Status};

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use jraft_consensus::replication::batch::BatchHeader;
+use jraft_consensus::admission::batch::BatchHeader;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, PeerId, Term};

@@ -2,14 +2,14 @@
 //!
 //! Evaluation changes no replicated state: the round may never be appended, and its entries may
 //! never commit. [`replay`](super::replay) makes all changes.
-//! `jraft_consensus::replication::rounds` describes when a round starts, and when it is appended.
+//! `jraft_consensus::admission::rounds` describes when a round starts, and when it is appended.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::log::EntrySlice;
-use jraft_consensus::replication::rounds::Round;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use jraft_consensus::Rejection;
-use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
+use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome};
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{ApplyTaskMode, RaftError, Status};
 

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use jraft_consensus::Role;
-use jraft_consensus::replication::batch::{BatchHeader, BatchOutcome};
+use jraft_consensus::admission::batch::{BatchHeader, BatchOutcome};
 use jraft_spi::Status;
 use jraft_spi::env::{BoxFuture, Clock, MonoTime};
 use jraft_spi::rpc::{RaftClientService, UserMessage};

@@ -55,7 +55,7 @@ impl Node {
     }
 
     /// Holds commands back for at most `time`, and captures the state that includes all others.
-    /// Returns the term of the hold. `jraft_consensus::replication::hold` describes the protocol.
+    /// Returns the term of the hold. `jraft_consensus::admission::hold` describes the protocol.
     ///
     /// The hold only fixes which entries the capture includes. It need not last while a slow state
     /// machine applies them, or encodes its state.

@@ -1,11 +1,11 @@
-//! Evaluates a round of proposals on the leader. `jraft_consensus::replication::rounds` describes
+//! Evaluates a round of proposals on the leader. `jraft_consensus::admission::rounds` describes
 //! rounds.
 
 use bytes::Bytes;
 use jraft_consensus::Halted;
+use jraft_consensus::admission::rounds::{EvaluatedRound, Round};
 use jraft_consensus::event::Event;
 use jraft_consensus::health::EVALUATION_METHOD;
-use jraft_consensus::replication::rounds::{EvaluatedRound, Round};
 use jraft_spi::{RaftError, Status, sim_point};
 
 use super::FsmWorker;

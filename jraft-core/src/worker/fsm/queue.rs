@@ -3,11 +3,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jraft_consensus::Outcome;
+use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::completion::{AcceptedTask, Callback, Context, Done, DoneQueue};
 use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::ids::JobId;
 use jraft_consensus::log::EntrySlices;
-use jraft_consensus::replication::rounds::Round;
 use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;

@@ -220,7 +220,7 @@ impl NodeState {
     }
 
     /// Returns whether new proposals wait in the queue, instead of being appended at once.
-    pub(super) fn queues_proposals(&self) -> bool {
+    pub(crate) fn queues_proposals(&self) -> bool {
         self.setup.evaluates_on_leader() || self.is_holding_commands()
     }
 
@@ -236,7 +236,7 @@ impl NodeState {
     }
 
     /// Queues the leader's own control entries.
-    pub(super) fn queue_tasks(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
+    pub(crate) fn queue_tasks(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
         for task in tasks.drain(..) {
             let admission = match task.expected_term {
                 Some(expected) if expected != self.term => {
