@@ -53,8 +53,6 @@ impl NodeState {
 
             // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}
-            Event::Batch(batch) => self.on_batch(*batch, step),
-            Event::Evaluated(round) => self.on_evaluated(round, step),
             Event::BatchConfirmed(last) => self.last_confirmed_batch = last,
 
             Event::Request { request, reply, arrived_at } => {
@@ -86,10 +84,6 @@ impl NodeState {
             Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
             Event::SaveActivity(activity) => self.on_save_activity(activity, step),
             Event::ExportFailed(status) => self.on_export_failed(status, step),
-            Event::Hold(id, time, responder) => self.on_hold(id, time, responder, step),
-            Event::ReleaseHold(id, responder) => {
-                responder.respond(self.on_release_hold(id, step), step)
-            }
 
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
@@ -193,10 +187,9 @@ impl NodeState {
     }
 
     /// Ends a step: persists and sends new entries, and advances membership changes, reads,
-    /// transfers, compaction and rounds. `applied` is the state machine's applied index.
+    /// transfers and compaction. `applied` is the state machine's applied index.
     pub fn after_events(&mut self, applied: LogIndex, step: &mut Step) {
         // These may append entries, so they precede the write.
-        self.advance_hold(step);
         self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
 
@@ -208,7 +201,6 @@ impl NodeState {
         self.advance_transfer(step);
         self.check_compaction(applied, step);
         self.release_memory(applied);
-        self.advance_rounds(step);
         self.update_progress(applied, step.now);
     }
 

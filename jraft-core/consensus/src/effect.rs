@@ -19,8 +19,6 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
-use super::admission::batch::{AppendedBatch, BatchResponder};
-use super::admission::rounds::Round;
 use super::ids::{JobId, Version, WriteId};
 use super::log::{EntrySlice, EntrySlices};
 use super::log_event::LogEvent;
@@ -141,9 +139,6 @@ pub enum Effect {
     },
     /// Invokes a state machine callback, after the entries of all earlier `Commit` effects.
     Fsm(FsmNotice),
-    /// Makes the state machine evaluate proposals, after the entries of all earlier `Commit`
-    /// effects. Completes with `Event::Evaluated`.
-    Evaluate(Round),
 
     // Snapshots.
     /// Makes the state machine save a snapshot, once the runtime has a slot for it. Slots limit how
@@ -192,27 +187,6 @@ pub enum Effect {
         /// The whole task, so that the application's destructors run outside the node lock.
         task: ProposedTask,
         /// Why this node did not accept it.
-        reason: Reason,
-    },
-    /// Holds a task while its payload waits for its [round](crate::admission::rounds).
-    TaskQueued(ProposedTask),
-    /// Releases the oldest of those tasks, with the ID of its entry or the reason for its
-    /// rejection.
-    TaskDequeued(Result<LogId, Reason>),
-    /// Registers a batch that was appended to the log. It gets its response when it commits.
-    BatchAppended(AppendedBatch),
-    /// Rejects a batch of which no entry was appended.
-    BatchRejected {
-        /// Passes the rejection to the member that sent the batch.
-        responder: BatchResponder,
-        /// Why this node did not accept it.
-        reason: Reason,
-    },
-    /// Reports an unknown outcome for a batch of which only the first entries were appended.
-    BatchInterrupted {
-        /// Passes the outcome to the member that sent the batch.
-        responder: BatchResponder,
-        /// Why this node does not append the rest.
         reason: Reason,
     },
     /// Reports that this node has stepped down. The pending tasks that are not known to be
@@ -293,13 +267,9 @@ impl Effect {
             Self::Compact { .. } => ("before compact", "after compact"),
             Self::Reply { .. } | Self::ReplyHeartbeat { .. } => ("before reply", "after reply"),
             Self::Commit { .. } => ("before commit", "after commit"),
-            Self::Evaluate(_) => ("before evaluate", "after evaluate"),
-            Self::TaskQueued(_) | Self::TaskDequeued(_) => ("before queue", "after queue"),
             Self::Fsm(_) => ("before fsm notice", "after fsm notice"),
-            Self::Accepted(_) | Self::BatchAppended(_) => ("before accepted", "after accepted"),
-            Self::Rejected { .. } | Self::BatchRejected { .. } | Self::BatchInterrupted { .. } => {
-                ("before rejected", "after rejected")
-            }
+            Self::Accepted(_) => ("before accepted", "after accepted"),
+            Self::Rejected { .. } => ("before rejected", "after rejected"),
             Self::OrphanPendingTasks { .. } => ("before orphan pending", "after orphan pending"),
             Self::DropUnexecutedEffects(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),

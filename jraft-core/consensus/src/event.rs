@@ -15,8 +15,6 @@ use jraft_spi::{
     Term,
 };
 
-use super::admission::batch::CommandBatch;
-use super::admission::rounds::EvaluatedRound;
 use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
@@ -48,10 +46,6 @@ pub enum Event {
     /// Wakes the node driver because it can take tasks from the proposal queue. The driver passes
     /// them to [`NodeState::on_proposals`](crate::node_state::NodeState::on_proposals).
     Tasks,
-    /// A batch of commands from a member of a forwarding group, which may be this node.
-    Batch(Box<CommandBatch>),
-    /// The result of `Effect::Evaluate`.
-    Evaluated(EvaluatedRound),
     /// The leader has committed a batch of this node, which ends with this entry.
     BatchConfirmed(LogId),
 
@@ -118,11 +112,6 @@ pub enum Event {
     SaveActivity(SaveActivity),
     /// The state machine could not write a streamed snapshot.
     ExportFailed(Status),
-    /// Starts the [hold](crate::admission::hold) of the backup with this ID, for this long. The
-    /// response is the last entry of the log, once that is committed.
-    Hold(u64, Duration, SnapshotResponder),
-    /// Releases that hold. Fails if it has already ended.
-    ReleaseHold(u64, Responder),
 
     // The state machine.
     /// The state machine has failed to apply an entry, and applies no more until a restart.
@@ -168,18 +157,4 @@ pub enum Event {
     CancelChange(Responder),
     /// A request to force a configuration without consensus, after the quorum was lost for good.
     ResetPeers(Configuration, Responder),
-}
-
-impl Event {
-    /// Merges `next` into this event if both are `Reads`. Otherwise returns `next`.
-    #[inline]
-    pub fn merge(&mut self, next: Self) -> Option<Self> {
-        match (self, next) {
-            (Self::Reads(responders), Self::Reads(more)) => {
-                responders.extend(more);
-                None
-            }
-            (_, next) => Some(next),
-        }
-    }
 }

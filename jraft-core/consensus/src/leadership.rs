@@ -14,9 +14,6 @@ use std::sync::Arc;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap, Term};
 
-use super::admission::batch::BatchOrder;
-use super::admission::hold::Hold;
-use super::admission::rounds::RoundQueue;
 use super::effect::{ChangeResponder, ReadResponder, Responder, Step};
 use super::health::log_hash_check::LogHashCheck;
 use super::health::{PeerHealth, PeerHealthSummary};
@@ -46,13 +43,8 @@ pub(crate) struct Leadership {
     last_replicator_version: u64,
     /// Counts acknowledgements to determine which entries are committed.
     pub(crate) ballot_box: BallotBox,
-    /// Keeps each member's batches of commands in order.
-    pub(crate) batch_order: BatchOrder,
-    /// The proposals that wait to be evaluated, or for the end of `hold`.
-    pub(crate) rounds: RoundQueue,
-    pub(crate) hold: Option<Hold>,
-    /// When a round first failed, unless one has been evaluated since.
-    pub(crate) rounds_failing_since: Option<MonoTime>,
+    /// Whether entries are being computed that a leadership transfer would discard.
+    pub(crate) is_preparing_entries: bool,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
     uncommitted_first_own_index: Option<LogIndex>,
@@ -122,10 +114,7 @@ impl Leadership {
             last_replicator_version: 0,
             ballot_box: BallotBox::new(last_index.next()),
             uncommitted_first_own_index: Some(last_index.next()),
-            batch_order: BatchOrder::default(),
-            rounds: RoundQueue::default(),
-            hold: None,
-            rounds_failing_since: None,
+            is_preparing_entries: false,
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,

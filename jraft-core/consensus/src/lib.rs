@@ -21,7 +21,8 @@
 //! ```
 //!
 //! The *node driver* in `jraft-core` works in *steps*. In each step it takes the node's lock,
-//! passes in all queued events and proposals, releases the lock, and executes the effects.
+//! passes in all queued events and proposals, releases the lock, and executes the effects. It
+//! calls the state through [`admission`], an extension that may delay proposals.
 //!
 //! A *handler* is a method of `NodeState` that processes one kind of event. A handler never waits:
 //! if it needs the disk or a peer, it emits an effect, and another handler continues when the
@@ -66,9 +67,9 @@
 //!
 //! - [`election`] also has SOFAJRaft's election priorities, and an early campaign after the
 //!   leader's process has exited.
-//! - [`replication`] also accepts batches of commands that other members forward to the leader. A
-//!   group that works this way is a *forwarding group*. In some of these, the leader evaluates the
-//!   commands and appends their writes ([`admission::rounds`]).
+//! - [`admission`] decides which commands the leader appends, and when. It keeps the commands that
+//!   other members forward in order, queues those that the leader must evaluate first, and pauses
+//!   them for a backup. It is a caller of `NodeState`, and no other module depends on it.
 //! - [`health`] handles full and stalled disks, and state machines that have *halted* because they
 //!   cannot apply an entry. It also decides whether a member is ready.
 //! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and

@@ -202,6 +202,10 @@ impl NodeState {
         &self.setup.id
     }
 
+    pub(super) fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
     pub(super) fn me(&self) -> &PeerId {
         self.setup.me()
     }

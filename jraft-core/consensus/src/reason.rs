@@ -14,7 +14,6 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
 
-use super::admission::batch::BatchError;
 use super::recovery::history_id::HistoryMismatch;
 use crate::node_status::Role;
 
@@ -158,8 +157,6 @@ pub enum Reason {
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
     TermMismatch { expected: Term, current: Term },
-    #[error("{0}")]
-    Batch(BatchError),
     /// Too many AppendEntries responses are deferred until their entries are durable.
     #[error("too many responses waiting for fsync (limit {0})")]
     TooManyDeferredResponses(usize),
@@ -238,10 +235,6 @@ pub enum Reason {
     InstallingNewerSnapshot,
     #[error("Interrupted by the retry InstallSnapshotRequest")]
     InstallRetried,
-    #[error("another backup is capturing the group")]
-    HeldForOtherBackup,
-    #[error("the backup could not capture all groups while their commands were held back")]
-    HoldExpired,
     #[error(
         "saving a snapshot has made no progress for {} s, so the log is not compacted and this \
          member cannot repair others. Its `SaveSnapshot`, `SyncState` or disk is blocked",
@@ -309,14 +302,12 @@ impl Reason {
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
             Self::ConditionFailed(_) => RaftError::ESTALE,
             Self::HistoryIdMismatch(..) => HISTORY_ID_MISMATCH,
-            Self::HeldForOtherBackup | Self::HoldExpired => RaftError::EBUSY,
             Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress
             | Self::TimeoutNowRejected(..)
             | Self::TransferDuringConfChange
             | Self::ChangeInProgress(_)
             | Self::LogFull(_)
-            | Self::Batch(_)
             | Self::DiskFull(_)
             | Self::TooManyDeferredResponses(_)
             | Self::SavingSnapshot

@@ -220,8 +220,7 @@ impl NodeState {
         self.role = Role::Error;
 
         let mut readers = self.read.pending.take_responders();
-        let mut leadership = self.leadership.take();
-        if let Some(leadership) = &mut leadership {
+        if let Some(mut leadership) = self.leadership.take() {
             readers.append(&mut leadership.take_responders());
         }
         self.leader = None;
@@ -234,9 +233,6 @@ impl NodeState {
         let abandoned_effects = std::mem::take(&mut step.effects);
         step.push(Effect::DropUnexecutedEffects(abandoned_effects));
         step.push(Effect::RespondReads { responders: readers, result: Err(reason.clone()) });
-        if let Some(leadership) = leadership {
-            leadership.rounds.reject(&reason, step);
-        }
 
         let status = reason.status();
         let to = (self.role, self.term);

@@ -61,8 +61,7 @@ impl Setup {
         matches!(self.start_method, StartMethod::Stored)
     }
 
-    /// Returns whether the leader evaluates commands in [rounds](crate::admission::rounds), and
-    /// appends their writes.
+    /// Returns whether the leader evaluates commands and appends their writes.
     pub(crate) const fn evaluates_on_leader(&self) -> bool {
         matches!(self.start_method, StartMethod::Stored)
     }

@@ -9,6 +9,9 @@
 //! 3. Release the lock and execute the effects in order. Nothing blocks under the lock. The test
 //!    `two_candidates_respond_to_each_other_while_their_own_requests_are_in_flight` checks this.
 //!
+//! The driver calls the state through its [`Admission`], which decides when the leader appends
+//! commands. The outputs of admission and the effects of the state form one ordered list.
+//!
 //! Handlers are given the current time and cannot read a clock. Invariants are checked after each
 //! handler, in every build. A violation drops the step's effects and moves the node to the
 //! `Error` role; the process keeps running.
@@ -26,6 +29,8 @@ use std::time::Duration;
 
 use jraft_consensus::Outcome;
 use jraft_consensus::admission::batch::{AppendedBatch, BatchOutcome};
+use jraft_consensus::admission::output::{AdmissionError, AdmissionStep, Output};
+use jraft_consensus::admission::{Admission, Input};
 use jraft_consensus::completion::{AcceptedTask, Context, Done, ProposedTask};
 use jraft_consensus::effect::{Effect, SentRequest, SnapshotWork, Step, TimerAction, TimerKind};
 use jraft_consensus::event::Event;
@@ -37,14 +42,15 @@ use jraft_consensus::reason::Reason;
 use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
-use jraft_spi::{Endpoint, LogId, LogIndex, PeerId, RaftError, Status, sim_point};
+use jraft_spi::{Endpoint, LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::limits::Charge;
 use super::metrics::node_metrics::{ProposalTracker, ProposedBatch};
 use super::node_impl::NodeImpl;
-use super::scheduler::{Buffers, Driver, Job};
+use super::scheduler::{Buffers, Driver, Job, StepBuffers};
 use super::snapshot::slots::{JobGuard, Reservation, ReservationRequest};
 use super::snapshot::transfer::Transfer;
+use crate::rejection;
 use crate::sync::{panic_text, thread};
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
 use crate::worker::log::LogWrites;
@@ -57,8 +63,8 @@ pub(super) struct NodeDriver {
     /// The proposals of the current step (a `Task` is one proposal, as in SOFAJRaft). Empty between
     /// steps, and kept only to reuse the allocation.
     tasks: Vec<ProposedTask>,
-    /// Tasks that wait to be evaluated, in the order of the leader's queue.
-    queued: VecDeque<ProposedTask>,
+    /// Holds the tasks and batches that are admitted but not yet appended.
+    admission: Admission,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
     /// Batches of a forwarding group that are appended but not yet committed, in log order.
@@ -79,21 +85,21 @@ pub(super) struct NodeDriver {
 
 impl Driver for NodeDriver {
     fn step(&mut self, waker: &Waker, buffers: &mut Buffers) -> bool {
-        let (mut events, is_open) = self.node.inbox.take_and_register(waker);
+        let (mut inputs, is_open) = self.node.inbox.take_and_register(waker);
         if self.is_first_step {
             self.is_first_step = false;
             *self.node.lifecycle.loop_thread.lock() = Some(thread::current().id());
         }
         if !is_open {
-            events.push(Event::Shutdown);
+            inputs.push(Event::Shutdown.into());
         }
-        if !events.is_empty() {
+        if !inputs.is_empty() {
             self.take_tasks(/* is_last_step */ !is_open);
-            // A panic must not leave this node's effects in the buffer for the next node.
-            let mut effects = mem::take(&mut buffers.effects);
-            self.handle_events(events, &mut effects);
-            self.execute_effects(&mut effects, &mut buffers.writes);
-            buffers.effects = effects;
+            // A panic must not leave this node's outputs in the buffers for the next node.
+            let mut step_buffers = mem::take(&mut buffers.step);
+            self.handle_inputs(inputs, &mut step_buffers);
+            self.execute_outputs(&mut step_buffers, &mut buffers.writes);
+            buffers.step = step_buffers;
         }
         is_open
     }
@@ -101,7 +107,7 @@ impl Driver for NodeDriver {
     fn close(mut self: Box<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.node.close().await;
-            self.update_state(&mut Vec::new(), |state, _| state.on_closed());
+            self.update_state(&mut StepBuffers::default(), |_, state, _| state.on_closed());
             sim_point!("node closed");
         })
     }
@@ -114,7 +120,7 @@ impl NodeDriver {
         let driver = Self {
             node: Arc::clone(node),
             tasks: Vec::new(),
-            queued: VecDeque::new(),
+            admission: Admission::default(),
             pending: VecDeque::new(),
             pending_batches: VecDeque::new(),
             is_first_step: true,
@@ -138,45 +144,53 @@ impl NodeDriver {
         }
     }
 
-    fn handle_events(&mut self, events: Vec<Event>, effects: &mut Vec<Effect>) {
+    fn handle_inputs(&mut self, inputs: Vec<Input>, buffers: &mut StepBuffers) {
         let mut tasks = mem::take(&mut self.tasks);
         let applied = self.node.view.applied();
-        self.update_state(effects, |state, step| {
-            for event in events {
-                run_handler(state, step, |state, step| state.handle_event(event, step));
+        self.update_state(buffers, |admission, state, step| {
+            for input in inputs {
+                run_handler(admission, state, step, |admission, state, step| {
+                    admission.handle_input(input, state, step);
+                });
             }
             if !tasks.is_empty() {
-                run_handler(state, step, |state, step| state.on_proposals(&mut tasks, step));
+                run_handler(admission, state, step, |admission, state, step| {
+                    admission.on_proposals(&mut tasks, state, step);
+                });
             }
-            run_handler(state, step, |state, step| state.after_events(applied, step));
+            run_handler(admission, state, step, |admission, state, step| {
+                admission.after_inputs(applied, state, step);
+            });
         });
         // Tasks remain only if a handler panicked. Dropping them runs their callbacks.
         tasks.clear();
         self.tasks = tasks;
     }
 
-    /// Runs `change` under the state lock and publishes the resulting view. The `Step` gives
-    /// `change` the current time and adds its effects to `effects`.
+    /// Runs `change` under the state lock and publishes the resulting view. The step gives `change`
+    /// the current time, and adds its outputs and effects to `buffers.outputs`.
     fn update_state(
         &mut self,
-        effects: &mut Vec<Effect>,
-        change: impl FnOnce(&mut NodeState, &mut Step),
+        buffers: &mut StepBuffers,
+        change: impl FnOnce(&mut Admission, &mut NodeState, &mut AdmissionStep),
     ) {
         let mut state = self.node.state.write();
         // Read the clock under the lock, so that time is monotonic across steps.
         let now = self.node.env.clock.now();
         let wall_ms = self.node.env.wall_ms();
-        let mut step = Step { now, wall_ms, effects: mem::take(effects) };
-        self.last_step_at = step.now;
-        state.record_wall_clock(&step);
+        let raft = Step { now, wall_ms, effects: mem::take(&mut buffers.effects) };
+        let mut step = AdmissionStep { raft, outputs: mem::take(&mut buffers.outputs) };
+        self.last_step_at = now;
+        state.record_wall_clock(&step.raft);
         let memory = &self.node.event_loop.limits.memory;
         state.set_memory_shares(memory.share(), memory.retention_share());
 
-        change(&mut state, &mut step);
+        change(&mut self.admission, &mut state, &mut step);
 
-        self.log_charge.set(state.bytes_in_memory() + state.queued_bytes());
+        self.log_charge.set(state.bytes_in_memory() + self.admission.queued_bytes());
         let ended_job = self.snapshot_job.take_if(|_| state.snapshot_progress().is_none());
-        *effects = step.effects;
+        step.collect_effects();
+        *buffers = StepBuffers { effects: step.raft.effects, outputs: step.outputs };
         #[cfg(feature = "sim")]
         self.node.iterations.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
         let wakers = self.node.view.publish(&state, self.last_step_at);
@@ -187,26 +201,27 @@ impl NodeDriver {
         wakers.wake();
     }
 
-    fn execute_effects(&mut self, effects: &mut Vec<Effect>, writes: &mut LogWrites) {
-        while let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.execute_all(effects, writes)))
+    fn execute_outputs(&mut self, buffers: &mut StepBuffers, writes: &mut LogWrites) {
+        while let Err(panic) =
+            catch_unwind(AssertUnwindSafe(|| self.execute_all(&mut buffers.outputs, writes)))
         {
-            // The panic dropped the remaining effects, but the state assumes that they were
+            // The panic dropped the remaining outputs, but the state assumes that they were
             // executed, so the node must stop.
-            self.update_state(effects, |state, step| {
+            self.update_state(buffers, |admission, state, step| {
                 if state.role().is_active() {
-                    state.on_invariant_violation(&panic_text(&*panic), step);
+                    admission.on_invariant_violation(&panic_text(&*panic), state, step);
                 }
             });
         }
     }
 
-    fn execute_all(&mut self, effects: &mut Vec<Effect>, writes: &mut LogWrites) {
-        for effect in effects.drain(..) {
+    fn execute_all(&mut self, outputs: &mut Vec<Output>, writes: &mut LogWrites) {
+        for output in outputs.drain(..) {
             #[cfg(feature = "sim")]
-            let (before, after) = effect.crash_points();
+            let (before, after) = output.crash_points();
             #[cfg(feature = "sim")]
             sim_point!(before);
-            self.execute(effect, writes);
+            self.execute(output, writes);
             #[cfg(feature = "sim")]
             sim_point!(after);
         }
@@ -242,7 +257,30 @@ impl NodeDriver {
         }
     }
 
-    fn execute(&mut self, effect: Effect, writes: &mut LogWrites) {
+    fn execute(&mut self, output: Output, writes: &mut LogWrites) {
+        match output {
+            Output::Raft(effect) => self.execute_effect(effect, writes),
+            Output::Evaluate(round) => self.send_to_fsm(FsmCommand::Evaluate(round)),
+            Output::BatchAppended(batch) => self.accept_batch(batch),
+            Output::BatchRejected { responder, error } => {
+                responder.send(BatchOutcome::Rejected(error.status()));
+            }
+            Output::BatchInterrupted { responder, error } => {
+                responder.send(BatchOutcome::Unknown(error.status()));
+            }
+            Output::TaskRejected { task, error } => self.reject_unadmitted(task, &error),
+            // Sending fails if the caller has stopped waiting, which is harmless.
+            Output::RespondHold { responder, result } => {
+                drop(responder.0.send(result.map_err(|error| error.status())));
+            }
+            Output::RespondRelease { responder, result } => {
+                drop(responder.0.send(result.map_err(|error| error.status())));
+            }
+            Output::DropUnexecuted(outputs) => drop(outputs),
+        }
+    }
+
+    fn execute_effect(&mut self, effect: Effect, writes: &mut LogWrites) {
         match effect {
             Effect::Write { write, write_id } => {
                 writes.add(&self.node.storage.log, self.node.storage.slot, write, write_id);
@@ -290,18 +328,8 @@ impl NodeDriver {
             }
             Effect::Commit { from_disk, slices, upto } => self.commit(from_disk, slices, upto),
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
-            Effect::Evaluate(round) => self.send_to_fsm(FsmCommand::Evaluate(round)),
             Effect::Accepted(tasks) => self.accept(tasks),
             Effect::Rejected { task, reason } => self.reject(task, &reason),
-            Effect::TaskQueued(task) => self.queued.push_back(task),
-            Effect::TaskDequeued(result) => self.dequeue(result),
-            Effect::BatchAppended(batch) => self.accept_batch(batch),
-            Effect::BatchRejected { responder, reason } => {
-                responder.send(BatchOutcome::Rejected(reason.status()));
-            }
-            Effect::BatchInterrupted { responder, reason } => {
-                responder.send(BatchOutcome::Unknown(reason.status()));
-            }
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
             Effect::DropUnexecutedEffects(effects) => drop(effects),
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
@@ -380,20 +408,19 @@ impl NodeDriver {
         self.pending.extend(tasks);
     }
 
-    fn dequeue(&mut self, result: Result<LogId, Reason>) {
-        // An invariant violation may have dropped the effect that held the task.
-        let Some(task) = self.queued.pop_front() else { return };
-        match result {
-            Ok(id) => {
-                self.accept(vec![AcceptedTask { id, done: task.done, context: task.context }])
-            }
-            Err(reason) => self.reject(task, &reason),
-        }
-    }
-
     fn reject(&self, task: ProposedTask, reason: &Reason) {
         self.node.metrics.iteration.record_rejection(reason);
         let rejection = self.node.rejection_for(reason);
+        self.complete(task.done, task.context, Outcome::Rejected(rejection));
+    }
+
+    fn reject_unadmitted(&self, task: ProposedTask, error: &AdmissionError) {
+        if let AdmissionError::Raft(reason) = error {
+            self.reject(task, reason);
+            return;
+        }
+        self.node.metrics.iteration.record_other_rejection();
+        let rejection = rejection::from_code(error.status());
         self.complete(task.done, task.context, Outcome::Rejected(rejection));
     }
 
@@ -435,8 +462,6 @@ impl NodeDriver {
     /// completes the remaining tasks with an unknown outcome.
     fn orphan_pending_tasks(&mut self, reason: Status) {
         self.proposal_tracker.clear();
-        // Tasks remain only after an invariant violation. Dropping them runs their callbacks.
-        self.queued.clear();
         for batch in self.pending_batches.drain(..) {
             batch.responder.send(BatchOutcome::Unknown(reason.clone()));
         }
@@ -510,16 +535,17 @@ impl slog::KV for LogFields<'_> {
 
 /// Runs one handler and checks the invariants. A panic stops the node.
 fn run_handler(
+    admission: &mut Admission,
     state: &mut NodeState,
-    step: &mut Step,
-    handler: impl FnOnce(&mut NodeState, &mut Step),
+    step: &mut AdmissionStep,
+    handler: impl FnOnce(&mut Admission, &mut NodeState, &mut AdmissionStep),
 ) {
     let result = catch_unwind(AssertUnwindSafe(|| {
-        handler(state, step);
-        state.finish_step(step);
+        handler(admission, state, step);
+        state.finish_step(&mut step.raft);
     }));
     if let Err(panic) = result {
-        state.on_invariant_violation(&panic_text(&*panic), step);
+        admission.on_invariant_violation(&panic_text(&*panic), state, step);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jraft_consensus::admission::Input;
 use jraft_consensus::admission::batch::{BatchOutcome, CommandBatch};
 use jraft_consensus::event::Event;
 use jraft_spi::LogId;
@@ -17,7 +18,7 @@ impl NodeImpl {
     /// Queues a batch for the node driver. The sender's queue and the transport's limit on requests
     /// in flight bound the number of queued batches.
     pub(crate) fn submit_batch(&self, batch: CommandBatch) {
-        if let Err(Event::Batch(batch)) = self.inbox.push(Event::Batch(Box::new(batch))) {
+        if let Err(Input::Batch(batch)) = self.inbox.push(Input::Batch(Box::new(batch))) {
             batch.responder.send(BatchOutcome::Rejected(rejection::shutting_down().into()));
         }
     }

@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
+use jraft_consensus::admission::output::Output;
 use jraft_consensus::effect::Effect;
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::sim::threshold;
@@ -42,8 +43,16 @@ pub(super) trait Driver: Send {
 pub(super) struct Buffers {
     /// Empty between steps, even after a panic. The test
     /// `group_does_not_execute_effects_of_group_that_panicked` checks this.
-    pub(super) effects: Vec<Effect>,
+    pub(super) step: StepBuffers,
     pub(super) writes: LogWrites,
+}
+
+/// The lists that one step of a node fills.
+#[derive(Default)]
+pub(super) struct StepBuffers {
+    /// Receives the effects of the Raft state, which move to `outputs` before the step ends.
+    pub(super) effects: Vec<Effect>,
+    pub(super) outputs: Vec<Output>,
 }
 
 pub(super) enum Job {

@@ -37,8 +37,8 @@ impl<T> WorkQueue<T> {
 
     /// Queues `work`, or drops it if the queue is closed. Dropping it also drops any reply channel
     /// that it holds, so a caller that waits for the reply sees the channel close.
-    pub(crate) fn send(&self, work: T) {
-        drop(self.push(work));
+    pub(crate) fn send(&self, work: impl Into<T>) {
+        drop(self.push(work.into()));
     }
 
     /// Queues `work` like [`Self::push`], but first lets `merge` combine it with the last queued

@@ -16,7 +16,7 @@ pub(crate) mod thread;
 
 use std::time::Duration;
 
-use jraft_consensus::event::Event;
+use jraft_consensus::admission::Input;
 use jraft_spi::storage::StorageError;
 use jraft_spi::{RaftError, Status};
 
@@ -25,7 +25,7 @@ use crate::sync::WorkQueue;
 /// The queue of events for the next iteration of a node's event loop. It needs no size limit,
 /// because its sources are already limited: each event is either the result of work that the node
 /// started, or a request, and each connection limits its requests in flight.
-pub(crate) type Inbox = WorkQueue<Event>;
+pub(crate) type Inbox = WorkQueue<Input>;
 
 /// The time after which a log read that returned [`StorageError::Full`] is retried.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -10,10 +10,9 @@ use bytes::Bytes;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{HistoryId, LogId, PeerId, Status, Term};
 
-use crate::effect::{Effect, Step};
-use crate::leadership::LeaderOnly;
+use super::Admission;
+use super::output::{AdmissionError, AdmissionStep, Output};
 use crate::node_state::NodeState;
-use crate::reason::Reason;
 
 /// The maximum number of origins that a leader tracks. Every restart of a member adds one.
 const MAX_ORIGINS: usize = 4096;
@@ -60,28 +59,8 @@ pub enum BatchOutcome {
     Unknown(Status),
 }
 
-/// Why a leader rejects a batch although it accepts proposals.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BatchError {
-    /// The batch does not directly follow the last one that the leader accepted from its origin.
-    #[error("an earlier batch of commands was lost or rejected")]
-    OutOfOrder,
-    /// The leader does not replicate to the sender, or the sender has another history ID.
-    #[error("{0} is not a member of the leader's group")]
-    NotMember(PeerId),
-    /// The sender lags so far that it would not apply the new entries soon.
-    #[error("{0} is catching up with the leader's log; retry later or on another member")]
-    CatchingUp(PeerId),
-    /// Too many commands wait for their [round](super::rounds).
-    #[error("the leader has too many commands to evaluate")]
-    QueueFull,
-    /// The state machine could not evaluate a round, for the given reason.
-    #[error("the leader cannot evaluate commands: {0}")]
-    CannotEvaluate(String),
-}
-
 /// Receives a [`BatchOutcome`] on the event loop. It runs transport code, so handlers must move it
-/// into an effect.
+/// into an output.
 pub struct BatchResponder(pub Box<dyn FnOnce(BatchOutcome) + Send + Sync>);
 
 impl BatchResponder {
@@ -113,7 +92,7 @@ pub struct AppendedBatch {
 
 /// The last batch that a leader accepted from each origin in its term.
 #[derive(Debug, Default)]
-pub(crate) struct BatchOrder(BTreeMap<u64, LastBatch>);
+pub(super) struct BatchOrder(BTreeMap<u64, LastBatch>);
 
 #[derive(Debug)]
 struct LastBatch {
@@ -125,7 +104,7 @@ struct LastBatch {
 
 impl BatchOrder {
     /// Accepts a batch if it directly follows the last one of its origin, or starts a later epoch.
-    pub(crate) fn try_accept(&mut self, header: &BatchHeader, now: MonoTime) -> bool {
+    fn try_accept(&mut self, header: &BatchHeader, now: MonoTime) -> bool {
         let BatchHeader { origin, epoch, sequence, .. } = *header;
         let is_next = match self.0.get(&origin) {
             Some(last) if epoch < last.epoch => false,
@@ -158,57 +137,61 @@ impl BatchOrder {
     }
 }
 
-impl NodeState {
-    /// Appends all entries of a batch, or none. A leader that evaluates commands queues the batch.
-    pub(crate) fn on_batch(&mut self, batch: CommandBatch, step: &mut Step) {
-        if let Err(reason) = self.admit_batch(&batch.header, step) {
-            step.push(Effect::BatchRejected { responder: batch.responder, reason });
+impl Admission {
+    /// Appends all entries of a batch, or none. Queues the batch instead if proposals must wait.
+    pub(super) fn on_batch(
+        &mut self,
+        batch: CommandBatch,
+        state: &mut NodeState,
+        step: &mut AdmissionStep,
+    ) {
+        if let Err(error) = self.admit_batch(&batch.header, state, step.raft.now) {
+            step.push(Output::BatchRejected { responder: batch.responder, error });
             return;
         }
-        if self.queues_proposals() {
-            self.leadership.required_mut().rounds.push_batch(batch);
+        if self.queues_proposals(state) {
+            self.queue.push_batch(batch);
             return;
         }
 
         let CommandBatch { payloads, queued_at, responder, .. } = batch;
         let len = payloads.len() as u64;
-        self.append_payloads(payloads, step);
-        let last = self.log.last();
-        step.push(Effect::BatchAppended(AppendedBatch { last, len, queued_at, responder }));
+        state.append_payloads(payloads, &mut step.raft);
+        let last = state.last_log();
+        step.push(Output::BatchAppended(AppendedBatch { last, len, queued_at, responder }));
     }
 
     /// Checks that this node can append the batch. If so, records it as the last one of its origin.
-    fn admit_batch(&mut self, header: &BatchHeader, step: &Step) -> Result<(), Reason> {
-        if let Some(reason) = self.proposal_rejection_reason() {
-            return Err(reason);
+    fn admit_batch(
+        &mut self,
+        header: &BatchHeader,
+        state: &NodeState,
+        now: MonoTime,
+    ) -> Result<(), AdmissionError> {
+        if let Some(reason) = state.proposal_rejection_reason() {
+            return Err(AdmissionError::Raft(reason));
         }
-        if header.term != self.term {
-            return Err(Reason::TermMismatch { expected: header.term, current: self.term });
+        state.check_expected_term(Some(header.term)).map_err(AdmissionError::Raft)?;
+        if header.sender != *state.me() {
+            check_batch_sender(header, state)?;
         }
-        if header.sender != *self.setup.me() {
-            self.check_batch_sender(header).map_err(Reason::Batch)?;
-        }
-        self.check_room_in_queue()?;
+        self.check_room_in_queue(state)?;
 
-        let leadership = self.leadership.required_mut();
-        let is_in_order = leadership.batch_order.try_accept(header, step.now);
-        if is_in_order { Ok(()) } else { Err(Reason::Batch(BatchError::OutOfOrder)) }
+        let is_in_order = self.batch_order.try_accept(header, now);
+        if is_in_order { Ok(()) } else { Err(AdmissionError::OutOfOrder) }
     }
+}
 
-    /// Rejects a sender that would not apply the new entries soon. Its callers then get a rejection
-    /// and can retry on another member, instead of an unknown outcome.
-    fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), BatchError> {
-        let leadership = self.leadership.required();
-        let is_same_group = !header.history_id.conflicts_with(leadership.outbound.history_id);
-        let replicator = match leadership.replicators.get(&header.sender) {
-            Some(replicator) if is_same_group => replicator,
-            _ => return Err(BatchError::NotMember(header.sender.clone())),
-        };
-        if replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index) {
-            return Err(BatchError::CatchingUp(header.sender.clone()));
-        }
-        Ok(())
+/// Rejects a sender that would not apply the new entries soon. Its callers then get a rejection and
+/// can retry on another member, instead of an unknown outcome.
+fn check_batch_sender(header: &BatchHeader, state: &NodeState) -> Result<(), AdmissionError> {
+    if !state.replicates_to(&header.sender, header.history_id) {
+        return Err(AdmissionError::NotMember(header.sender.clone()));
     }
+    if state.is_catching_up(&header.sender) {
+        return Err(AdmissionError::CatchingUp(header.sender.clone()));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-use crate::effect::{Effect, SnapshotResponder, Step};
-use crate::leadership::LeaderOnly;
+use super::Admission;
+use super::output::{AdmissionError, AdmissionStep, Output};
+use super::rounds::round_rejection_error;
+use crate::effect::SnapshotResponder;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
 
@@ -23,7 +25,7 @@ pub const MAX_HOLD_TIME: Duration = Duration::from_secs(2);
 
 /// A hold on a leader. While it exists, the leader starts to append no further command.
 #[derive(Debug)]
-pub(crate) struct Hold {
+pub(super) struct Hold {
     backup_id: u64,
     expires_at: MonoTime,
     /// `None` once the whole log is committed.
@@ -32,69 +34,72 @@ pub(crate) struct Hold {
 
 impl Hold {
     /// Ends the hold, and fails its request if that still waits.
-    pub(crate) fn end(self, reason: Reason, step: &mut Step) {
+    pub(super) fn end(self, error: AdmissionError, step: &mut AdmissionStep) {
         if let Some(responder) = self.responder {
-            step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
+            step.push(Output::RespondHold { responder, result: Err(error) });
         }
     }
 }
 
-impl NodeState {
-    pub(super) fn is_holding_commands(&self) -> bool {
-        self.leadership.as_ref().is_some_and(|leadership| leadership.hold.is_some())
+impl Admission {
+    pub(super) const fn is_holding_commands(&self) -> bool {
+        self.hold.is_some()
     }
 
-    pub(crate) fn on_hold(
+    pub(super) fn on_hold(
         &mut self,
         backup_id: u64,
         time: Duration,
         responder: SnapshotResponder,
-        step: &mut Step,
+        state: &NodeState,
+        step: &mut AdmissionStep,
     ) {
-        let expires_at = step.now + time.min(MAX_HOLD_TIME);
+        let expires_at = step.raft.now + time.min(MAX_HOLD_TIME);
         let hold = Hold { backup_id, expires_at, responder: Some(responder) };
-        match self.round_rejection_reason() {
-            Some(reason) => hold.end(reason, step),
-            None if self.is_holding_commands() => hold.end(Reason::HeldForOtherBackup, step),
-            None => self.leadership.required_mut().hold = Some(hold),
+        match round_rejection_error(state) {
+            Some(error) => hold.end(error, step),
+            None if self.is_holding_commands() => {
+                hold.end(AdmissionError::HeldForOtherBackup, step);
+            }
+            None => self.hold = Some(hold),
         }
     }
 
     /// Ends the hold of a backup. Succeeds if no command was appended since its response.
-    pub(crate) fn on_release_hold(
+    pub(super) fn release_hold(
         &mut self,
         backup_id: u64,
-        step: &mut Step,
-    ) -> Result<(), Reason> {
-        let leadership = self.leadership.as_ref().ok_or(Reason::NotLeader)?;
-        let hold = leadership.hold.as_ref().filter(|hold| hold.backup_id == backup_id);
-        let has_responded = hold.ok_or(Reason::HoldExpired)?.responder.is_none();
-        self.end_hold(step);
-        if has_responded { Ok(()) } else { Err(Reason::HoldExpired) }
+        state: &mut NodeState,
+        step: &mut AdmissionStep,
+    ) -> Result<(), AdmissionError> {
+        if state.leading_term().is_none() {
+            return Err(AdmissionError::Raft(Reason::NotLeader));
+        }
+        let hold = self.hold.as_ref().filter(|hold| hold.backup_id == backup_id);
+        let has_responded = hold.ok_or(AdmissionError::HoldExpired)?.responder.is_none();
+        self.end_hold(state, step);
+        if has_responded { Ok(()) } else { Err(AdmissionError::HoldExpired) }
     }
 
     /// Ends a hold that has expired, and otherwise responds once the whole log is committed.
-    pub(crate) fn advance_hold(&mut self, step: &mut Step) {
-        if !self.is_holding_commands() {
-            return;
-        }
-        let last = self.log.last();
+    pub(super) fn advance_hold(&mut self, state: &mut NodeState, step: &mut AdmissionStep) {
+        let Some(hold) = &mut self.hold else { return };
+        let last = state.last_log();
         // A running round is still appended, because it may be a migration that has taken hours.
-        let is_drained = self.committed() == last.index && !self.is_evaluating();
-        let Some(hold) = &mut self.leadership.required_mut().hold else { return };
-        if step.now >= hold.expires_at {
-            self.end_hold(step);
+        let is_drained = state.committed() == last.index && !self.queue.is_evaluating();
+        if step.raft.now >= hold.expires_at {
+            self.end_hold(state, step);
         } else if is_drained && let Some(responder) = hold.responder.take() {
-            step.push(Effect::RespondSnapshot { responder, result: Ok(last) });
+            step.push(Output::RespondHold { responder, result: Ok(last) });
         }
     }
 
-    fn end_hold(&mut self, step: &mut Step) {
-        if let Some(hold) = self.leadership.required_mut().hold.take() {
-            hold.end(Reason::HoldExpired, step);
+    fn end_hold(&mut self, state: &mut NodeState, step: &mut AdmissionStep) {
+        if let Some(hold) = self.hold.take() {
+            hold.end(AdmissionError::HoldExpired, step);
         }
-        if !self.setup.evaluates_on_leader() {
-            self.append_queue_unchanged(step);
+        if !state.setup().evaluates_on_leader() {
+            self.append_queue_unchanged(state, step);
         }
     }
 }

@@ -8,12 +8,12 @@
 //! 1. Admitted proposals wait in a queue. Fences and control entries wait in the same queue,
 //!    because a fence that overtook a batch would make its sender resend commands that are still to
 //!    come.
-//! 2. The leader passes the head of the queue to the state machine's worker ([`Effect::Evaluate`]).
-//!    The last entry of the log is the round's *base*. The worker handles effects in order, so it
+//! 2. The leader passes the head of the queue to the state machine's worker ([`Output::Evaluate`]).
+//!    The last entry of the log is the round's *base*. The worker handles outputs in order, so it
 //!    has applied exactly the committed entries. A round usually waits until those include its
 //!    base. Otherwise it carries the remaining ones, whose writes the worker repeats first.
 //! 3. The worker returns one payload for each proposal in a prefix of the round, and discards its
-//!    changes ([`Event::Evaluated`](crate::event::Event::Evaluated)).
+//!    changes ([`Input::Evaluated`](super::Input::Evaluated)).
 //! 4. The leader appends those payloads if its log still ends at the base. Otherwise, as after a
 //!    configuration entry, the proposals stay in the queue and are evaluated again.
 //!
@@ -31,11 +31,12 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{Cause, LogEntry, LogId, LogIndex, Status};
 
-use super::batch::{AppendedBatch, BatchError, BatchResponder, CommandBatch};
+use super::Admission;
+use super::batch::{AppendedBatch, BatchResponder, CommandBatch};
+use super::output::{AdmissionError, AdmissionStep, Output};
 use super::overlap::Overlap;
-use crate::completion::ProposedTask;
-use crate::effect::{Effect, Step};
-use crate::leadership::LeaderOnly;
+use crate::completion::{AcceptedTask, ProposedTask};
+use crate::effect::Effect;
 use crate::log::EntrySlices;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
@@ -74,7 +75,7 @@ pub struct EvaluatedRound {
 
 /// The proposals that a leader has admitted, but not appended.
 #[derive(Debug, Default)]
-pub(crate) struct RoundQueue {
+pub(super) struct RoundQueue {
     payloads: VecDeque<Bytes>,
     /// The callers, in the order of their payloads.
     callers: VecDeque<Caller>,
@@ -103,21 +104,24 @@ enum Evaluation {
 enum Caller {
     /// The sender of a batch with `len` payloads.
     Batch { len: u64, queued_at: MonoTime, responder: BatchResponder },
-    /// The leader itself, which has proposed one control entry. The node driver holds the task,
-    /// because its callback cannot be shared between the threads that read this state.
-    Task,
+    /// The leader itself, which has proposed one control entry.
+    Task(ProposedTask),
 }
 
 impl Caller {
     const fn len(&self) -> u64 {
         match self {
             Self::Batch { len, .. } => *len,
-            Self::Task => 1,
+            Self::Task(_) => 1,
         }
     }
 }
 
 impl RoundQueue {
+    pub(super) fn is_evaluating(&self) -> bool {
+        self.evaluation != Evaluation::Idle
+    }
+
     pub(super) fn push_batch(&mut self, batch: CommandBatch) {
         let CommandBatch { payloads, queued_at, responder, .. } = batch;
         let len = payloads.len() as u64;
@@ -127,10 +131,9 @@ impl RoundQueue {
         self.callers.push_back(Caller::Batch { len, queued_at, responder });
     }
 
-    fn push_task(&mut self, task: ProposedTask, step: &mut Step) {
+    fn push_task(&mut self, task: ProposedTask) {
         self.push_payload(task.data.clone());
-        self.callers.push_back(Caller::Task);
-        step.push(Effect::TaskQueued(task));
+        self.callers.push_back(Caller::Task(task));
     }
 
     fn push_payload(&mut self, payload: Bytes) {
@@ -140,7 +143,7 @@ impl RoundQueue {
 
     /// Returns how many of the first `limit` payloads precede the first control entry.
     fn len_before_control_entry(&self, limit: usize) -> usize {
-        let batches = self.callers.iter().take_while(|caller| !matches!(caller, Caller::Task));
+        let batches = self.callers.iter().take_while(|caller| !matches!(caller, Caller::Task(_)));
         let len: u64 = batches.take(limit).map(Caller::len).sum();
         limit.min((len - self.appended_of_first) as usize)
     }
@@ -148,7 +151,7 @@ impl RoundQueue {
     /// Returns the length of the round that can start on a log that ends at `last`, if any.
     fn next_round_len(&self, committed: LogIndex, last: LogIndex) -> Option<usize> {
         let max_len = threshold("proposals_per_round", MAX_ROUND_LEN).min(self.payloads.len());
-        if self.evaluation != Evaluation::Idle {
+        if self.is_evaluating() {
             return None;
         }
         if committed == last {
@@ -160,7 +163,7 @@ impl RoundQueue {
 
     /// Removes the `count` payloads whose entries follow `base`. Passes each caller whose last
     /// payload is among them to the node driver, which responds once that entry commits.
-    fn remove_appended(&mut self, base: LogId, count: usize, step: &mut Step) {
+    fn remove_appended(&mut self, base: LogId, count: usize, step: &mut AdmissionStep) {
         for payload in self.payloads.drain(..count) {
             self.bytes -= PROPOSAL_OVERHEAD_BYTES + payload.len();
         }
@@ -172,9 +175,11 @@ impl RoundQueue {
             last.index.0 += caller.len();
             step.push(match caller {
                 Caller::Batch { len, queued_at, responder } => {
-                    Effect::BatchAppended(AppendedBatch { last, len, queued_at, responder })
+                    Output::BatchAppended(AppendedBatch { last, len, queued_at, responder })
                 }
-                Caller::Task => Effect::TaskDequeued(Ok(last)),
+                Caller::Task(ProposedTask { done, context, .. }) => {
+                    Output::Raft(Effect::Accepted(vec![AcceptedTask { id: last, done, context }]))
+                }
             });
         }
         self.appended_of_first = appended;
@@ -192,102 +197,97 @@ impl RoundQueue {
     }
 
     /// Fails all callers. The outcome of a batch that is partly appended is unknown.
-    pub(crate) fn reject(self, reason: &Reason, step: &mut Step) {
+    pub(super) fn reject(self, error: &AdmissionError, step: &mut AdmissionStep) {
         let mut is_partly_appended = self.appended_of_first > 0;
         for caller in self.callers {
-            let reason = reason.clone();
+            let error = error.clone();
             step.push(match caller {
                 Caller::Batch { responder, .. } if is_partly_appended => {
-                    Effect::BatchInterrupted { responder, reason }
+                    Output::BatchInterrupted { responder, error }
                 }
-                Caller::Batch { responder, .. } => Effect::BatchRejected { responder, reason },
-                Caller::Task => Effect::TaskDequeued(Err(reason)),
+                Caller::Batch { responder, .. } => Output::BatchRejected { responder, error },
+                Caller::Task(task) => Output::TaskRejected { task, error },
             });
             is_partly_appended = false;
         }
     }
 }
 
-impl NodeState {
+impl Admission {
     /// Returns the estimated memory of the proposals that wait for their round.
     #[inline]
-    pub fn queued_bytes(&self) -> usize {
-        self.leadership.as_ref().map_or(0, |leadership| leadership.rounds.bytes)
+    pub const fn queued_bytes(&self) -> usize {
+        self.queue.bytes
     }
 
-    pub(crate) fn is_evaluating(&self) -> bool {
-        self.leadership.as_ref().is_some_and(|leader| leader.rounds.evaluation != Evaluation::Idle)
-    }
-
-    /// Returns whether new proposals wait in the queue, instead of being appended at once.
-    pub(crate) fn queues_proposals(&self) -> bool {
-        self.setup.evaluates_on_leader() || self.is_holding_commands()
-    }
-
-    /// Fails if this leader's queue has no room. Senders give up on a slow round and send new
-    /// batches, so their own limits do not bound the queue.
-    pub(super) fn check_room_in_queue(&self) -> Result<(), Reason> {
+    /// Fails if the queue has no room. Senders give up on a slow round and send new batches, so
+    /// their own limits do not bound the queue.
+    pub(super) fn check_room_in_queue(&self, state: &NodeState) -> Result<(), AdmissionError> {
         let limit = threshold("queued_proposal_bytes", MAX_QUEUED_BYTES);
-        let limit = self.health.memory_share.map_or(limit, |share| share.min(limit));
+        let limit = state.memory_share().map_or(limit, |share| share.min(limit));
         if self.queued_bytes() > limit {
-            return Err(Reason::Batch(BatchError::QueueFull));
+            return Err(AdmissionError::QueueFull);
         }
         Ok(())
     }
 
     /// Queues the leader's own control entries.
-    pub(crate) fn queue_tasks(&mut self, tasks: &mut Vec<ProposedTask>, step: &mut Step) {
+    pub(super) fn queue_tasks(
+        &mut self,
+        tasks: &mut Vec<ProposedTask>,
+        state: &NodeState,
+        step: &mut AdmissionStep,
+    ) {
         for task in tasks.drain(..) {
-            let admission = match task.expected_term {
-                Some(expected) if expected != self.term => {
-                    Err(Reason::TermMismatch { expected, current: self.term })
-                }
-                _ => self.check_room_in_queue(),
-            };
-            match admission {
-                Ok(()) => self.leadership.required_mut().rounds.push_task(task, step),
-                Err(reason) => step.push(Effect::Rejected { task, reason }),
+            match self.check_task(&task, state) {
+                Ok(()) => self.queue.push_task(task),
+                Err(error) => step.push(Output::TaskRejected { task, error }),
             }
         }
     }
 
+    fn check_task(&self, task: &ProposedTask, state: &NodeState) -> Result<(), AdmissionError> {
+        state.check_expected_term(task.expected_term).map_err(AdmissionError::Raft)?;
+        self.check_room_in_queue(state)
+    }
+
     /// Starts the next round if it is due, or rejects the queue if no round can be appended.
-    pub(crate) fn advance_rounds(&mut self, step: &mut Step) {
-        let committed = self.committed();
-        if let Some(leadership) = &mut self.leadership {
-            leadership.rounds.overlap.on_committed(committed, step.now);
-        }
+    pub(super) fn advance_rounds(&mut self, state: &mut NodeState, step: &mut AdmissionStep) {
+        let committed = state.committed();
+        self.queue.overlap.on_committed(committed, step.raft.now);
         if self.queued_bytes() == 0 {
             return;
         }
-        if let Some(reason) = self.round_rejection_reason() {
-            self.reject_queue(&reason, step);
+        if let Some(error) = round_rejection_error(state) {
+            self.reject_queue(&error, step);
             return;
         }
 
-        let base = self.log.last();
-        let can_append = !self.is_log_full() && !self.is_holding_commands();
-        let rounds = &mut self.leadership.required_mut().rounds;
-        if can_append && let Some(len) = rounds.next_round_len(committed, base.index) {
-            rounds.evaluation = Evaluation::Running(base);
-            rounds.overlap.on_round_started(step.now);
-            let payloads = rounds.payloads.iter().take(len).cloned().collect();
-            let is_in_memory = self.log.first_in_memory() <= committed.next();
-            assert!(is_in_memory, "a leader must keep its uncommitted entries in memory");
-            let uncommitted = self.log.slices(committed.next(), base.index);
-            step.push(Effect::Evaluate(Round { base, committed, uncommitted, payloads }));
+        let base = state.last_log();
+        let can_append = !state.is_log_full() && !self.is_holding_commands();
+        if can_append && let Some(len) = self.queue.next_round_len(committed, base.index) {
+            self.queue.evaluation = Evaluation::Running(base);
+            state.set_preparing_entries(true);
+            self.queue.overlap.on_round_started(step.raft.now);
+            let payloads = self.queue.payloads.iter().take(len).cloned().collect();
+            let uncommitted = state.uncommitted();
+            step.push(Output::Evaluate(Round { base, committed, uncommitted, payloads }));
         }
     }
 
     /// Appends an evaluated round, unless the log has changed since it started.
-    pub(crate) fn on_evaluated(&mut self, round: EvaluatedRound, step: &mut Step) {
+    pub(super) fn on_evaluated(
+        &mut self,
+        round: EvaluatedRound,
+        state: &mut NodeState,
+        step: &mut AdmissionStep,
+    ) {
         let EvaluatedRound { base, result } = round;
-        let Some(leadership) = &mut self.leadership else { return };
         // A base is an entry of its leader's term, so a round of an earlier term never matches.
-        let evaluation = &mut leadership.rounds.evaluation;
-        let is_current = *evaluation == Evaluation::Running(base);
-        if is_current || *evaluation == Evaluation::Obsolete(base) {
-            *evaluation = Evaluation::Idle;
+        let is_current = self.queue.evaluation == Evaluation::Running(base);
+        if is_current || self.queue.evaluation == Evaluation::Obsolete(base) {
+            self.queue.evaluation = Evaluation::Idle;
+            state.set_preparing_entries(false);
         }
         if !is_current {
             return;
@@ -296,72 +296,82 @@ impl NodeState {
         let payloads = match result {
             Ok(payloads) => payloads,
             Err(status) => {
-                self.on_evaluation_failed(&status, step);
+                self.on_evaluation_failed(&status, state, step);
                 return;
             }
         };
-        leadership.rounds_failing_since = None;
-        if self.log.last() != base || self.round_rejection_reason().is_some() {
+        self.rounds_failing_since = None;
+        if state.last_log() != base || round_rejection_error(state).is_some() {
             return;
         }
 
         let count = payloads.len();
         assert!(count > 0, "a round must evaluate at least one proposal");
-        let rounds = &mut self.leadership.required_mut().rounds;
-        let has_control_entry = rounds.len_before_control_entry(count) < count;
+        let has_control_entry = self.queue.len_before_control_entry(count) < count;
         let last = LogIndex(base.index.0 + count as u64);
-        rounds.overlap.on_round_appended(last, has_control_entry, step.now);
-        self.append_payloads(payloads, step);
-        self.leadership.required_mut().rounds.remove_appended(base, count, step);
+        self.queue.overlap.on_round_appended(last, has_control_entry, step.raft.now);
+        state.append_payloads(payloads, &mut step.raft);
+        self.queue.remove_appended(base, count, step);
     }
 
     /// Appends what has waited during a [hold](super::hold), in a group that has no rounds.
-    pub(super) fn append_queue_unchanged(&mut self, step: &mut Step) {
+    pub(super) fn append_queue_unchanged(
+        &mut self,
+        state: &mut NodeState,
+        step: &mut AdmissionStep,
+    ) {
         if self.queued_bytes() == 0 {
             return;
         }
-        if let Some(reason) = self.round_rejection_reason() {
-            self.reject_queue(&reason, step);
+        if let Some(error) = round_rejection_error(state) {
+            self.reject_queue(&error, step);
             return;
         }
 
-        let has_checksums = self.setup.options.raft.enable_log_entry_checksum;
+        let has_checksums = state.setup().options.raft.enable_log_entry_checksum;
         let with_checksum =
             |data: &Bytes| (data.clone(), has_checksums.then(|| LogEntry::data_checksum(data)));
-        let queued = &self.leadership.required().rounds.payloads;
+        let queued = &self.queue.payloads;
         let count = queued.len();
-        let base = self.log.last();
-        self.append_payloads(queued.iter().map(with_checksum).collect(), step);
-        self.leadership.required_mut().rounds.remove_appended(base, count, step);
+        let base = state.last_log();
+        state.append_payloads(queued.iter().map(with_checksum).collect(), &mut step.raft);
+        self.queue.remove_appended(base, count, step);
     }
 
     /// Rejects the queue. If rounds keep failing, as when another process has locked this member's
     /// database, also transfers the leadership.
-    fn on_evaluation_failed(&mut self, status: &Status, step: &mut Step) {
-        let error = BatchError::CannotEvaluate(status.message().to_owned());
-        self.reject_queue(&Reason::Batch(error), step);
+    fn on_evaluation_failed(
+        &mut self,
+        status: &Status,
+        state: &mut NodeState,
+        step: &mut AdmissionStep,
+    ) {
+        self.reject_queue(&AdmissionError::CannotEvaluate(status.message().to_owned()), step);
 
-        let since = *self.leadership.required_mut().rounds_failing_since.get_or_insert(step.now);
-        if step.now.since(since) >= MAX_FAILING_TIME {
-            self.transfer_to_best_successor(Cause::StateMachineFailed, step);
+        let now = step.raft.now;
+        let since = *self.rounds_failing_since.get_or_insert(now);
+        if now.since(since) >= MAX_FAILING_TIME {
+            state.transfer_to_best_successor(Cause::StateMachineFailed, &mut step.raft);
         }
-    }
-
-    /// Returns why this leader cannot append a round. A log that only fills its memory is no
-    /// reason, because it shrinks as soon as the last round is applied.
-    pub(super) fn round_rejection_reason(&self) -> Option<Reason> {
-        self.proposal_rejection_reason().filter(|reason| !matches!(reason, Reason::LogFull(_)))
     }
 
     /// Rejects the queued proposals, while this node remains the leader.
-    fn reject_queue(&mut self, reason: &Reason, step: &mut Step) {
-        let leadership = self.leadership.required_mut();
-        let rejected = std::mem::take(&mut leadership.rounds);
+    fn reject_queue(&mut self, error: &AdmissionError, step: &mut AdmissionStep) {
+        let rejected = std::mem::take(&mut self.queue);
         if let Evaluation::Running(base) | Evaluation::Obsolete(base) = rejected.evaluation {
-            leadership.rounds.evaluation = Evaluation::Obsolete(base);
+            self.queue.evaluation = Evaluation::Obsolete(base);
         }
-        rejected.reject(reason, step);
+        rejected.reject(error, step);
         // A batch that is still in transit must not be appended without those before it.
-        leadership.batch_order.end_epochs();
+        self.batch_order.end_epochs();
+    }
+}
+
+/// Returns why this node cannot append a round. A log that only fills its memory is no reason,
+/// because it shrinks as soon as the last round is applied.
+pub(super) fn round_rejection_error(state: &NodeState) -> Option<AdmissionError> {
+    match state.proposal_rejection_reason()? {
+        Reason::LogFull(_) => None,
+        reason => Some(AdmissionError::Raft(reason)),
     }
 }

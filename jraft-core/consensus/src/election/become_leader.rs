@@ -70,11 +70,7 @@ impl NodeState {
             self.send_timeout_now(successor, reason.cause(), step);
         }
 
-        let leadership = self.leadership.take().expect("the node must be the leader");
-        leadership.rounds.reject(&Reason::NotLeader, step);
-        if let Some(hold) = leadership.hold {
-            hold.end(Reason::NotLeader, step);
-        }
+        self.leadership = None;
         // Keep the common version that this leader computed until the next leader announces one.
         self.retain_common_version();
         // Tasks that are still uncommitted become orphans: their outcome depends on the next

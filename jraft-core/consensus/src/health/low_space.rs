@@ -77,11 +77,13 @@ impl NodeState {
 
     /// Transfers leadership if the group continues to fill this leader's disk.
     pub(crate) fn transfer_if_low_on_space(&mut self, step: &mut Step) {
+        let is_preparing_entries =
+            self.leadership.as_ref().is_some_and(|leader| leader.is_preparing_entries);
         // A snapshot takes space only until it is sent, and the next leader would save one too.
-        // The same holds for the writes of a round, which a transfer would discard.
+        // The same holds for the entries that are being prepared, which a transfer would discard.
         if self.health.disk.is_low_on_space
             && !self.snapshots.has_copy_for_peers()
-            && !self.is_evaluating()
+            && !is_preparing_entries
             && self.space_shortage(step.now).is_none()
             && let Some(successor) = self.best_successor(step.now)
             && !self.is_low_on_space(&successor.peer)

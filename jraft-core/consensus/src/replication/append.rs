@@ -308,6 +308,11 @@ impl NodeState {
         self.log.bytes_in_memory()
     }
 
+    /// Returns the limit for the entries in memory, if the process is short of memory.
+    pub(crate) const fn memory_share(&self) -> Option<usize> {
+        self.health.memory_share
+    }
+
     /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
     /// log, and the bytes that it keeps for lagging peers.
     pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {

@@ -2,8 +2,7 @@
 //!
 //! An entry takes this path (Raft thesis 3.5):
 //!
-//! 1. The leader appends a proposal to its in-memory log (`propose.rs`). The commands that another
-//!    member forwards are appended as a batch (`batch.rs`).
+//! 1. The leader appends a proposal to its in-memory log (`propose.rs`).
 //! 2. At the end of the step, the leader sends the new entries to its own disk (`persist.rs`) and,
 //!    in parallel, to its peers (`sender.rs`). A *replicator* tracks what each peer has and what is
 //!    in flight to it (`replicator.rs`), and when it last responded (`contact.rs`).
@@ -52,7 +51,7 @@
 //! - Proposals and entries are rejected while the in-memory log exceeds `max_logs_in_memory_bytes`,
 //!   or the disk is full (`is_log_full`). If a peer rejects entries, the leader retries with
 //!   exponential backoff.
-//! - A leader that evaluates commands queues at most 16 MiB of them (`rounds.rs`).
+//! - A leader that evaluates commands queues at most 16 MiB of them (`admission/rounds.rs`).
 //! - Each peer has a window of requests and bytes in flight (`flow_control.rs`).
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 

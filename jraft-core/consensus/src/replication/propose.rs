@@ -1,13 +1,15 @@
 //! Appends proposals to the leader's log (`NodeImpl#executeApplyingTasks` in SOFAJRaft).
+//!
+//! The last methods of this file are for a caller that decides itself what to append, and when.
 
 use bytes::Bytes;
 use jraft_spi::message::EntryBatch;
-use jraft_spi::{LogEntry, LogId};
+use jraft_spi::{HistoryId, LogEntry, LogId, PeerId, Term};
 
 use crate::completion::{AcceptedTask, ProposedTask};
 use crate::effect::{Effect, Step};
 use crate::leadership::LeaderOnly;
-use crate::log::{BatchSizer, EntrySlice};
+use crate::log::{BatchSizer, EntrySlice, EntrySlices};
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
@@ -20,10 +22,6 @@ impl NodeState {
             for task in tasks.drain(..) {
                 step.push(Effect::Rejected { task, reason: reason.clone() });
             }
-            return;
-        }
-        if self.queues_proposals() {
-            self.queue_tasks(tasks, step);
             return;
         }
 
@@ -40,10 +38,7 @@ impl NodeState {
                 step.push(Effect::Rejected { task, reason: Reason::clone(reason) });
                 continue;
             }
-            if let Some(expected) = task.expected_term
-                && expected != self.term
-            {
-                let reason = Reason::TermMismatch { expected, current: self.term };
+            if let Err(reason) = self.check_expected_term(task.expected_term) {
                 step.push(Effect::Rejected { task, reason });
                 continue;
             }
@@ -102,6 +97,16 @@ impl NodeState {
         }
     }
 
+    /// Fails if a proposal is valid only in a term other than the current one.
+    pub(crate) fn check_expected_term(&self, expected_term: Option<Term>) -> Result<(), Reason> {
+        match expected_term {
+            Some(expected) if expected != self.term => {
+                Err(Reason::TermMismatch { expected, current: self.term })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Appends new entries to the leader's log.
     pub(crate) fn append_as_leader(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
         assert!(self.leadership.is_some(), "only a leader may create entries");
@@ -123,5 +128,38 @@ impl NodeState {
         } else {
             entry
         }
+    }
+
+    /// Returns the current term if this node is its leader, even during a leadership transfer.
+    pub(crate) fn leading_term(&self) -> Option<Term> {
+        self.leadership.is_some().then_some(self.term)
+    }
+
+    /// Returns the entries of this leader's log that follow the commit index.
+    pub(crate) fn uncommitted(&self) -> EntrySlices {
+        let first = self.committed().next();
+        let is_in_memory = self.log.first_in_memory() <= first;
+        assert!(is_in_memory, "a leader must keep its uncommitted entries in memory");
+        self.log.slices(first, self.log.last().index)
+    }
+
+    /// Returns whether this leader replicates to `peer`, and `history_id` is of the same group.
+    pub(crate) fn replicates_to(&self, peer: &PeerId, history_id: HistoryId) -> bool {
+        let leadership = self.leadership.required();
+        !history_id.conflicts_with(leadership.outbound.history_id)
+            && leadership.replicators.contains_key(peer)
+    }
+
+    /// Returns whether a peer of this leader lags so far that new entries would not reach it soon.
+    pub(crate) fn is_catching_up(&self, peer: &PeerId) -> bool {
+        self.leadership.required().replicators.get(peer).is_some_and(|replicator| {
+            replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index)
+        })
+    }
+
+    /// Records whether the caller is computing entries for this leader. A leadership transfer would
+    /// discard that work, so one that is not urgent waits for it.
+    pub(crate) fn set_preparing_entries(&mut self, is_preparing: bool) {
+        self.leadership.required_mut().is_preparing_entries = is_preparing;
     }
 }

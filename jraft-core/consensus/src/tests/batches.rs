@@ -6,6 +6,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{HistoryId, LogId, NodeOptions};
 
 use super::support::{Group, peer};
+use crate::admission::Input;
 use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use crate::event::Event;
 
@@ -17,7 +18,7 @@ fn submit(group: &mut Group, history_id: HistoryId) -> Receiver<BatchOutcome> {
     let responder = BatchResponder(Box::new(move |outcome| sender.send(outcome).unwrap()));
     let (payloads, queued_at) = (vec![("command".into(), None)], MonoTime::ZERO);
     let batch = Box::new(CommandBatch { header, payloads, queued_at, responder });
-    group.act(0, |state, step| state.handle_event(Event::Batch(batch), step));
+    group.send_input(0, Input::Batch(batch));
     rejection
 }
 

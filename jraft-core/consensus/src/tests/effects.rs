@@ -5,21 +5,46 @@ use std::time::Duration;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::storage::ReadLimit;
-use jraft_spi::{ConfigurationEntry, LogId, LogIndex, PeerId};
+use jraft_spi::{ConfigurationEntry, LogIndex, PeerId};
 
 use super::net::{Packet, Payload};
 use super::snapshot_worker::Operation;
-use super::support::{Group, LogRead, Member};
+use super::support::{Group, LogRead};
 use crate::admission::batch::BatchOutcome;
-use crate::completion::{AcceptedTask, Done, ProposedTask};
+use crate::admission::output::Output;
+use crate::completion::{AcceptedTask, Done};
 use crate::effect::{Effect, LogChange, SentRequest, SnapshotEvent, TimerAction, Write};
 use crate::log::EntrySlice;
 use crate::outcome::{Committed, Outcome, Reply};
-use crate::reason::Reason;
 use crate::rejection::Rejection;
 
 impl Group {
-    pub(super) fn execute(&mut self, i: usize, effect: Effect) {
+    pub(super) fn execute(&mut self, i: usize, output: Output) {
+        let member = &mut self.members[i];
+        match output {
+            Output::Raft(effect) => self.execute_effect(i, effect),
+            Output::Evaluate(round) => member.rounds.push(round),
+            Output::BatchAppended(batch) => member.appended_batches.push((batch.last, batch.len)),
+            Output::BatchInterrupted { responder, error } => {
+                responder.send(BatchOutcome::Unknown(error.status()));
+            }
+            Output::BatchRejected { responder, error } => {
+                responder.send(BatchOutcome::Rejected(error.status()));
+            }
+            Output::TaskRejected { task, error } => {
+                complete_task(task.done, Outcome::Rejected(Rejection::Busy(error.status())));
+            }
+            Output::RespondHold { responder, result } => {
+                drop(responder.0.send(result.map_err(|error| error.status())));
+            }
+            Output::RespondRelease { responder, result } => {
+                drop(responder.0.send(result.map_err(|error| error.status())));
+            }
+            Output::DropUnexecuted(outputs) => drop(outputs),
+        }
+    }
+
+    fn execute_effect(&mut self, i: usize, effect: Effect) {
         let member = &mut self.members[i];
         match effect {
             Effect::Write { write, write_id } => {
@@ -48,16 +73,6 @@ impl Group {
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending_tasks.extend(tasks),
-            Effect::Evaluate(round) => member.rounds.push(round),
-            Effect::TaskQueued(task) => member.queued_tasks.push_back(task),
-            Effect::TaskDequeued(result) => member.dequeue_task(result),
-            Effect::BatchAppended(batch) => member.appended_batches.push((batch.last, batch.len)),
-            Effect::BatchInterrupted { responder, reason } => {
-                responder.send(BatchOutcome::Unknown(reason.status()));
-            }
-            Effect::BatchRejected { responder, reason } => {
-                responder.send(BatchOutcome::Rejected(reason.status()));
-            }
             Effect::Rejected { task, reason } => {
                 complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }
@@ -178,17 +193,6 @@ impl Group {
             complete_task(task.done, Outcome::Committed(committed));
         }
         assert_eq!(member.applied, upto, "everything committed must be applied");
-    }
-}
-
-impl Member {
-    fn dequeue_task(&mut self, result: Result<LogId, Reason>) {
-        let ProposedTask { done, context, .. } =
-            self.queued_tasks.pop_front().expect("a task must be queued");
-        match result {
-            Ok(id) => self.pending_tasks.push_back(AcceptedTask { id, done, context }),
-            Err(reason) => complete_task(done, Outcome::Rejected(Rejection::Busy(reason.status()))),
-        }
     }
 }
 

@@ -17,9 +17,10 @@ use jraft_spi::{EntryType, LogEntry, LogId, LogIndex, RaftError, Status};
 
 use super::full_disk::fill_disk;
 use super::support::{Group, peer};
+use crate::admission::Input;
 use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use crate::admission::rounds::{EvaluatedRound, Round};
-use crate::event::Event;
+use crate::completion::ProposedTask;
 use crate::health::MIGRATION_METHOD;
 use crate::node_status::Role;
 
@@ -49,7 +50,7 @@ fn submit_bytes(group: &mut Group, (epoch, sequence): (u64, u64), commands: Vec<
         queued_at: MonoTime::ZERO,
         responder: BatchResponder(Box::new(move |outcome| drop(sender.send(outcome)))),
     });
-    group.act(0, |state, step| state.handle_event(Event::Batch(batch), step));
+    group.send_input(0, Input::Batch(batch));
     failure
 }
 
@@ -58,8 +59,15 @@ fn propose_tick(group: &mut Group) -> u64 {
     group.task_count += 1;
     let mut task = group.task(group.task_count);
     task.data = "tick".into();
-    group.act(0, |state, step| state.on_proposals(&mut vec![task], step));
+    propose_task(group, task);
     group.task_count
+}
+
+fn propose_task(group: &mut Group, task: ProposedTask) {
+    group.step_admission(0, |admission, state, step| {
+        admission.on_proposals(&mut vec![task], state, step);
+    });
+    group.run_iteration_and_disk(0);
 }
 
 /// Asserts that the leader has started exactly one round, and returns it.
@@ -80,13 +88,13 @@ fn finish(group: &mut Group, round: &Round, payloads: &[&'static str]) {
     };
     let result = Ok(payloads.iter().map(with_checksum).collect());
     let evaluated = EvaluatedRound { base: round.base, result };
-    group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
+    group.send_input(0, Input::Evaluated(evaluated));
 }
 
 fn fail_round(group: &mut Group) {
     let base = start_of_round(group).base;
     let evaluated = EvaluatedRound { base, result: Err(Status::new(RaftError::ENOSPC, "no room")) };
-    group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
+    group.send_input(0, Input::Evaluated(evaluated));
 }
 
 /// Returns the payloads in the leader's log.
@@ -135,7 +143,7 @@ fn fences_and_tasks_do_not_overtake_batches() {
     group.settle();
     assert_eq!(appended(&group), ["A", "B", "FENCE", "TICK"]);
     assert_eq!(group.outcome(task), "committed");
-    assert_eq!(group.state(0).queued_bytes(), 0);
+    assert_eq!(group.members[0].admission.queued_bytes(), 0);
     assert_no_round(&group);
 }
 
@@ -370,7 +378,7 @@ fn task_for_other_term_is_not_queued() {
     let mut group = stored_group();
     let mut task = group.task(1);
     task.expected_term = Some(group.state(0).term().next());
-    group.act(0, |state, step| state.on_proposals(&mut vec![task], step));
+    propose_task(&mut group, task);
     assert_eq!(group.outcome(1), "rejected");
     assert_no_round(&group);
 }

@@ -26,7 +26,9 @@ use super::invariants::{InvariantChecker, StateBeforeStep};
 use super::net::{Packet, connection_lost, dispatch_request};
 use super::reads::PendingRead;
 use super::snapshot_worker::SnapshotWorker;
+use crate::admission::output::{AdmissionStep, Output};
 use crate::admission::rounds::Round;
+use crate::admission::{Admission, Input};
 use crate::completion::{AcceptedTask, Done, ProposedTask};
 use crate::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
 use crate::ids::Version;
@@ -62,7 +64,10 @@ pub(super) struct Member {
     pub(super) state: Option<NodeState>,
     pub(super) disk: Disk,
     pub(super) timers: BTreeMap<TimerKind, MonoTime>,
-    /// Effects that the node has produced and that have not been executed yet.
+    pub(super) admission: Admission,
+    /// Admission's outputs that have not been executed yet, with the effects that precede them.
+    pub(super) outputs: Vec<Output>,
+    /// The effects that follow `outputs`, and have not been executed yet either.
     pub(super) outbox: Vec<Effect>,
     pub(super) log_reads: VecDeque<LogRead>,
     pub(super) applied: LogIndex,
@@ -84,8 +89,6 @@ pub(super) struct Member {
     /// The numbers of the tasks that were proposed on the node since its last crash.
     pub(super) proposed_tasks: Vec<u64>,
     pub(super) pending_tasks: VecDeque<AcceptedTask>,
-    /// The tasks that wait for their round.
-    pub(super) queued_tasks: VecDeque<ProposedTask>,
     /// The rounds that the node has passed to its state machine. A test returns their results.
     pub(super) rounds: Vec<Round>,
     /// The last entry and the length of each batch that the node has appended.
@@ -282,29 +285,49 @@ impl Group {
         i: usize,
         handler: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
+        self.step_admission(i, |_, state, step| handler(state, &mut step.raft))
+    }
+
+    /// Like [`Self::step`], for a handler that needs the node's admission.
+    pub(super) fn step_admission<R>(
+        &mut self,
+        i: usize,
+        handler: impl FnOnce(&mut Admission, &mut NodeState, &mut AdmissionStep) -> R,
+    ) -> R {
         let member = &mut self.members[i];
         let wall_ms = member.wall_ms(self.now);
         let state = member.state.as_mut().expect("the node must be up");
-        let mut step = Step { now: self.now, wall_ms, effects: std::mem::take(&mut member.outbox) };
-        state.record_wall_clock(&step);
+        let raft = Step { now: self.now, wall_ms, effects: std::mem::take(&mut member.outbox) };
+        let mut step = AdmissionStep { raft, outputs: std::mem::take(&mut member.outputs) };
+        state.record_wall_clock(&step.raft);
         let before = StateBeforeStep::capture(state);
         IS_IN_STEP.set(true);
-        let result = handler(state, &mut step);
-        state.finish_step(&mut step);
+        let result = handler(&mut member.admission, state, &mut step);
+        state.finish_step(&mut step.raft);
         IS_IN_STEP.set(false);
-        member.outbox = step.effects;
+        member.outputs = step.outputs;
+        member.outbox = step.raft.effects;
         self.checker.after_step(i, self.now, &before, &self.members);
         result
     }
 
     /// Ends the current event loop iteration of node `i` and executes its effects.
     pub(super) fn run_iteration(&mut self, i: usize) {
+        for output in self.take_outputs(i) {
+            self.execute(i, output);
+        }
+    }
+
+    /// Ends the current event loop iteration of node `i`, and returns all that it must execute.
+    pub(super) fn take_outputs(&mut self, i: usize) -> Vec<Output> {
         let last_before_halt = self.state(i).halted().map(|halted| halted.index.prev());
         let applied = last_before_halt.unwrap_or(self.members[i].applied);
-        self.step(i, |state, step| state.after_events(applied, step));
-        for effect in std::mem::take(&mut self.members[i].outbox) {
-            self.execute(i, effect);
-        }
+        self.step_admission(i, |admission, state, step| {
+            admission.after_inputs(applied, state, step);
+        });
+        let member = &mut self.members[i];
+        member.outputs.extend(member.outbox.drain(..).map(Output::Raft));
+        std::mem::take(&mut member.outputs)
     }
 
     /// Runs one step, ends the iteration, and completes all disk operations unless the disk is
@@ -315,11 +338,22 @@ impl Group {
         handler: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
         let result = self.step(i, handler);
+        self.run_iteration_and_disk(i);
+        result
+    }
+
+    /// Like [`Self::act`], for the step that handles `input`.
+    pub(super) fn send_input(&mut self, i: usize, input: Input) {
+        self.step_admission(i, |admission, state, step| admission.handle_input(input, state, step));
+        self.run_iteration_and_disk(i);
+    }
+
+    /// Ends the iteration, and completes all disk operations unless the disk is paused.
+    pub(super) fn run_iteration_and_disk(&mut self, i: usize) {
         self.run_iteration(i);
         if !self.members[i].is_disk_paused {
             self.finish_disk_operations(i);
         }
-        result
     }
 
     pub(super) fn finish_disk_operations(&mut self, i: usize) {
@@ -378,10 +412,7 @@ impl Group {
     /// Proposes `count` tasks on node `i`. Returns the first task's number, for [`Self::outcome`].
     pub(super) fn propose(&mut self, i: usize, count: u64) -> u64 {
         let first = self.propose_within_iteration(i, count);
-        self.run_iteration(i);
-        if !self.members[i].is_disk_paused {
-            self.finish_disk_operations(i);
-        }
+        self.run_iteration_and_disk(i);
         first
     }
 
@@ -391,7 +422,9 @@ impl Group {
         self.task_count += count;
         self.members[i].proposed_tasks.extend(first..=self.task_count);
         let mut tasks = (first..=self.task_count).map(|number| self.task(number)).collect();
-        self.step(i, |state, step| state.on_proposals(&mut tasks, step));
+        self.step_admission(i, |admission, state, step| {
+            admission.on_proposals(&mut tasks, state, step);
+        });
         first
     }
 
@@ -466,6 +499,8 @@ impl Member {
             state: None,
             disk: Disk::from_image(image),
             timers: BTreeMap::new(),
+            admission: Admission::default(),
+            outputs: Vec::new(),
             outbox: Vec::new(),
             log_reads: VecDeque::new(),
             applied: LogIndex::ZERO,
@@ -480,7 +515,6 @@ impl Member {
             directory_id: 0,
             proposed_tasks: Vec::new(),
             pending_tasks: VecDeque::new(),
-            queued_tasks: VecDeque::new(),
             rounds: Vec::new(),
             appended_batches: Vec::new(),
             linearizable_reads: Vec::new(),

@@ -95,8 +95,7 @@ pub const SNAPSHOT_POINTS: [&str; 12] = [
 pub const SYNC_POINTS: [&str; 2] = ["before database sync", "after database sync"];
 
 /// The crash points that only a leader that evaluates commands reaches.
-pub const ROUND_POINTS: [&str; 5] =
-    ["before queue", "after queue", "before evaluate", "after evaluate", "after evaluation"];
+pub const ROUND_POINTS: [&str; 3] = ["before evaluate", "after evaluate", "after evaluation"];
 
 /// The crash point that follows the removal of a member's log, and precedes that of its snapshots.
 pub const REMOVAL_POINT: &str = "group removed";

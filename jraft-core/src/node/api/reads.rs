@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use jraft_consensus::Rejection;
+use jraft_consensus::admission::Input;
 use jraft_consensus::completion::{ReadResult, Reader};
 use jraft_consensus::effect::ReadResponder;
 use jraft_consensus::event::Event;
@@ -58,7 +59,7 @@ impl ReadIndex {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
                 // Concurrent reads are batched into one event, so they share one quorum check.
-                drop(node.inbox.push_or_merge(reads, Event::merge));
+                drop(node.inbox.push_or_merge(reads.into(), Input::merge));
             }
             Err(sender) => {
                 let status = Status::new(

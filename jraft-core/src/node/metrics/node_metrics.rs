@@ -238,6 +238,11 @@ impl IterationMetrics {
         *self.rejected.lock().entry(rejection_label(reason)).or_default() += 1;
     }
 
+    /// Counts a rejection that has no label of its own.
+    pub(in crate::node) fn record_other_rejection(&self) {
+        *self.rejected.lock().entry("other").or_default() += 1;
+    }
+
     /// Updates the election, step-down and snapshot counters from a log event.
     pub(in crate::node) fn record_event(&self, event: &LogEvent) {
         match event {

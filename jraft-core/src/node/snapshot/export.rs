@@ -4,8 +4,8 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::admission::Input;
 use jraft_consensus::effect::{Responder, SnapshotResponder};
-use jraft_consensus::event::Event;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{LogIndex, RaftError, Status, Term};
@@ -66,7 +66,7 @@ impl Node {
     ) -> Result<(Term, Arc<Export>), Status> {
         let node = self.inner();
         let (sender, receiver) = oneshot::channel();
-        node.inbox.send(Event::Hold(backup_id, time, SnapshotResponder(sender)));
+        node.inbox.send(Input::Hold(backup_id, time, SnapshotResponder(sender)));
         let last = receiver.await.map_err(|_| shutdown_status())??;
         Ok((last.term, node.export(node.capture(last.index))?))
     }
@@ -77,7 +77,7 @@ impl Node {
         backup_id: u64,
     ) -> impl Future<Output = Result<(), Status>> + use<> {
         let (sender, receiver) = oneshot::channel();
-        self.inner().inbox.send(Event::ReleaseHold(backup_id, Responder(sender)));
+        self.inner().inbox.send(Input::ReleaseHold(backup_id, Responder(sender)));
         async { receiver.await.map_err(|_| shutdown_status())? }
     }
 

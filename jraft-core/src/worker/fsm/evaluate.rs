@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use jraft_consensus::Halted;
+use jraft_consensus::admission::Input;
 use jraft_consensus::admission::rounds::{EvaluatedRound, Round};
-use jraft_consensus::event::Event;
 use jraft_consensus::health::EVALUATION_METHOD;
 use jraft_spi::{RaftError, Status, sim_point};
 
@@ -17,7 +17,7 @@ impl FsmWorker {
     pub(super) fn evaluate(&mut self, round: &Round) {
         let result = self.try_evaluate(round);
         sim_point!("after evaluation");
-        self.inbox.send(Event::Evaluated(EvaluatedRound { base: round.base, result }));
+        self.inbox.send(Input::Evaluated(EvaluatedRound { base: round.base, result }));
     }
 
     fn try_evaluate(&mut self, round: &Round) -> Result<Vec<(Bytes, Option<u64>)>, Status> {

@@ -3,18 +3,20 @@
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::effect::SnapshotResponder;
+use crate::effect::{Responder, SnapshotResponder};
 
 const TIME: Duration = Duration::from_millis(100);
 
 fn hold(group: &mut Group, backup_id: u64) -> oneshot::Receiver<Result<LogId, Status>> {
     let (sender, response) = oneshot::channel();
-    group.act(0, |state, step| state.on_hold(backup_id, TIME, SnapshotResponder(sender), step));
+    group.send_input(0, Input::Hold(backup_id, TIME, SnapshotResponder(sender)));
     response
 }
 
 fn release(group: &mut Group, backup_id: u64) -> bool {
-    group.act(0, |state, step| state.on_release_hold(backup_id, step)).is_ok()
+    let (sender, mut response) = oneshot::channel();
+    group.send_input(0, Input::ReleaseHold(backup_id, Responder(sender)));
+    response.try_recv().unwrap().is_ok()
 }
 
 fn group_without_rounds() -> Group {

@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 
+use jraft_consensus::admission::Input;
 use jraft_consensus::completion::AcceptedTask;
 use jraft_consensus::log::EntrySlice;
 use jraft_spi::LogEntry;
@@ -191,7 +192,7 @@ fn missing_committed_entry_fails_node() {
     }));
     let expected = Status::new(RaftError::EIO, "Corrupted entry at index=11, not found");
     let events = fixture.worker.inbox.close_and_drain();
-    assert!(matches!(&events[..], [Event::Failed(status)] if *status == expected));
+    assert!(matches!(&events[..], [Input::Raft(Event::Failed(status))] if *status == expected));
     assert_eq!(
         (fixture.worker.applied, fixture.calls.with_prefix("batch ")),
         (LogIndex(10), vec![])

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use jraft_consensus::admission::Input;
 use jraft_consensus::effect::LogChange;
 use jraft_consensus::log::EntrySlice;
 use jraft_spi::env::{BoxFuture, MonoTime, ready};
@@ -188,11 +189,16 @@ pub(super) struct ReportedEvents {
     pub(super) disk_full: Vec<WriteId>,
 }
 
+fn raft_event(input: &Input) -> &Event {
+    let Input::Raft(event) = input else { panic!("unexpected input: {input:?}") };
+    event
+}
+
 pub(super) fn reported_events(inbox: &Inbox) -> ReportedEvents {
     let mut reported = ReportedEvents::default();
-    inbox.inspect(|events| {
-        for event in events {
-            match event {
+    inbox.inspect(|inputs| {
+        for input in inputs {
+            match raft_event(input) {
                 Event::Durable(write_id) => reported.durable.push(*write_id),
                 Event::DiskFull(write_id, _) => reported.disk_full.push(*write_id),
                 Event::Failed(_) => reported.failures += 1,

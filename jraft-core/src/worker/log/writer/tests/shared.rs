@@ -126,7 +126,10 @@ fn corrupt_entry_is_reported_only_to_its_group() {
     engine.0.lock().corrupt_entries.push(("g1".parse().unwrap(), LogIndex(7)));
     execute(&mut worker, maintain_command());
     assert!(inboxes[0].is_empty());
-    assert!(inboxes[1].inspect(|events| matches!(events, [Event::LogCorrupt(LogIndex(7))])));
+    assert!(
+        inboxes[1]
+            .inspect(|events| matches!(events, [Input::Raft(Event::LogCorrupt(LogIndex(7)))]))
+    );
 }
 
 /// The budget is 100 MiB, and another 10 MiB for lagging peers.
@@ -140,7 +143,7 @@ fn reports_share_when_it_changes() {
         drop(state);
         execute(&mut worker, maintain_command());
     }
-    let describe = |event: &Event| match event {
+    let describe = |input: &Input| match raft_event(input) {
         Event::LogShare(share) => share.map(|share| (share.bytes >> 20, share.limits_peers)),
         event => panic!("unexpected event: {event:?}"),
     };
