@@ -23,7 +23,10 @@ impl Group {
         let member = &mut self.members[i];
         match output {
             Output::Raft(effect) => self.execute_effect(i, effect),
-            Output::Evaluate(round) => member.rounds.push(round),
+            Output::Evaluate(round) => {
+                assert_eq!(member.applied, round.committed, "a round must follow earlier commits");
+                member.rounds.push(round);
+            }
             Output::BatchAppended(batch) => member.appended_batches.push((batch.last, batch.len)),
             Output::BatchInterrupted { responder, error } => {
                 responder.send(BatchOutcome::Unknown(error.status()));

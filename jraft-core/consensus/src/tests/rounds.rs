@@ -4,6 +4,7 @@
 //! that the leader has started, and `finish` returns payloads for it, which are in upper case.
 
 mod holds;
+mod outputs;
 mod overlap;
 
 use std::sync::mpsc::{Receiver, channel};
@@ -40,7 +41,17 @@ fn submit(group: &mut Group, position: (u64, u64), commands: &[&'static str]) ->
     submit_bytes(group, position, commands.iter().map(|command| Bytes::from(*command)).collect())
 }
 
-fn submit_bytes(group: &mut Group, (epoch, sequence): (u64, u64), commands: Vec<Bytes>) -> Failure {
+fn submit_bytes(group: &mut Group, position: (u64, u64), commands: Vec<Bytes>) -> Failure {
+    let (batch, failure) = own_batch(group, position, commands);
+    group.send_input(0, batch);
+    failure
+}
+
+fn own_batch(
+    group: &Group,
+    (epoch, sequence): (u64, u64),
+    commands: Vec<Bytes>,
+) -> (Input, Failure) {
     let term = group.state(0).term();
     let history_id = group.state(0).history_id();
     let (sender, failure) = channel();
@@ -50,8 +61,7 @@ fn submit_bytes(group: &mut Group, (epoch, sequence): (u64, u64), commands: Vec<
         queued_at: MonoTime::ZERO,
         responder: BatchResponder(Box::new(move |outcome| drop(sender.send(outcome)))),
     });
-    group.send_input(0, Input::Batch(batch));
-    failure
+    (Input::Batch(batch), failure)
 }
 
 /// Proposes a control entry, and returns the number of its task.
