@@ -4,7 +4,7 @@
 //! Each test checks the repository, and then tests the check itself on sample files. The first
 //! argument of `assert_finds` is the expected number of findings.
 
-use super::source::{Source, has_word};
+use super::source::{Source, has_word, words};
 use super::{assert_clean, assert_finds, repository};
 
 /// The directory of the Raft core, which is deterministic and performs no I/O.
@@ -111,6 +111,60 @@ fn is_value_type(path: &str) -> bool {
             true => path.starts_with(value),
             false => path == *value,
         })
+}
+
+/// The directory of admission, which is a caller of the Raft state.
+const ADMISSION: &str = "jraft-core/consensus/src/admission/";
+
+/// Reports each place at which admission does more with `NodeState` than to call its methods.
+///
+/// Rust cannot enforce this, because the fields are visible in the whole crate. The type may only
+/// be that of a parameter named `state`, which excludes `impl NodeState`, and lets this check find
+/// every access.
+fn state_accesses_in_admission(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for file in raft_core_files(files).filter(|file| file.path.starts_with(ADMISSION)) {
+        let code = file.non_test_code();
+        for (offset, word) in words(code) {
+            let problem = match word {
+                "NodeState" if !is_import_or_state_parameter(&code[..offset]) => {
+                    "`NodeState` must only be the type of a parameter named `state`"
+                }
+                "state" if is_field_access(&code[offset + word.len()..]) => {
+                    "admission must not access a field of `NodeState`"
+                }
+                _ => continue,
+            };
+            findings.push(format!("{}:{}: {problem}", file.path, file.line_number(offset)));
+        }
+    }
+    findings
+}
+
+/// `before` is the code up to a mention of `NodeState`.
+fn is_import_or_state_parameter(before: &str) -> bool {
+    let allowed = ["use crate::node_state::", " state: &", " state: &mut ", "(state: &"];
+    allowed.iter().any(|context| before.ends_with(context))
+}
+
+/// `after` is the code that follows the name of a variable.
+fn is_field_access(after: &str) -> bool {
+    let Some(member) = after.trim_start().strip_prefix('.') else { return false };
+    !member
+        .trim_start_matches(|letter: char| letter.is_alphanumeric() || letter == '_')
+        .starts_with('(')
+}
+
+/// Reports the modules of the Raft core that depend on admission.
+fn dependencies_on_admission(files: &[Source]) -> Vec<String> {
+    let uses_admission = |file: &&Source| {
+        has_word(&file.non_test_code().replace("pub mod admission;", ""), "admission")
+    };
+    raft_core_files(files)
+        .filter(|file| !file.path.starts_with(ADMISSION))
+        .filter(uses_admission)
+        .map(|file| format!("{} must not depend on admission", file.path))
+        .collect()
 }
 
 /// Each rule consists of a restricted identifier, the directory in which the rule applies, and the
@@ -323,6 +377,38 @@ fn raft_core_imports_only_value_types() {
         "use tokio::sync::watch;",
         forbidden_uses_in_raft_core,
     );
+}
+
+#[test]
+fn admission_only_calls_methods_of_raft_state() {
+    assert_clean(&state_accesses_in_admission(repository()));
+    for (count, sample) in [
+        (1, "impl NodeState {}"),
+        (1, "fn f(raft: &NodeState) {}"),
+        (1, "fn f(state: &NodeState) { let NodeState { log, .. } = state; }"),
+        (1, "fn f(state: &NodeState) { state.log.last(); }"),
+        (1, "fn f(&self, state: &mut NodeState) { state\n.leadership = None; }"),
+        (
+            0,
+            "use crate::node_state::NodeState;\nfn f(state: &NodeState) { state.last_log().index; }",
+        ),
+    ] {
+        let path = "jraft-core/consensus/src/admission/hold.rs";
+        assert_finds(count, path, sample, state_accesses_in_admission);
+    }
+}
+
+#[test]
+fn raft_state_does_not_depend_on_admission() {
+    assert_clean(&dependencies_on_admission(repository()));
+    for (count, file, sample) in [
+        (1, "event.rs", "use super::admission::rounds::Round;"),
+        (1, "role.rs", "fn f(hold: crate::admission::hold::Hold) {}"),
+        (0, "lib.rs", "//! See admission.\npub mod admission;"),
+        (0, "admission/hold.rs", "use crate::admission::Admission;"),
+    ] {
+        assert_finds(count, &format!("{RAFT_CORE}{file}"), sample, dependencies_on_admission);
+    }
 }
 
 #[test]
