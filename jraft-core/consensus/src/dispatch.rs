@@ -250,7 +250,7 @@ impl NodeState {
         // commits. The follower therefore evicts its durable entries, which can be read back from
         // disk. A leader keeps its uncommitted entries in memory, so that a full budget applies
         // backpressure to proposals.
-        let is_idle = applied >= self.committed() || self.membership.lost_database.is_some();
+        let is_idle = applied >= self.committed() || self.data.lost_database.is_some();
         let waits_for_commit = is_idle && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
             self.log.evict_from_memory(self.log.durable());

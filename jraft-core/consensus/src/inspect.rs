@@ -66,7 +66,7 @@ pub trait NodeView {
 impl Inspector<'_> {
     /// Returns this member's incarnation, which changes when it loses data.
     pub const fn incarnation(&self) -> u64 {
-        self.0.membership.incarnation
+        self.0.data.incarnation
     }
 
     /// Returns the replication progress of each peer. Empty unless this node is the leader.
@@ -83,7 +83,7 @@ impl Inspector<'_> {
 
 impl NodeView for Inspector<'_> {
     fn has_lost_database(&self) -> bool {
-        self.0.membership.lost_database.is_some()
+        self.0.data.lost_database.is_some()
     }
 
     fn role(&self) -> Role {

@@ -23,8 +23,10 @@ use super::health::HealthState;
 use super::leadership::Leadership;
 use super::log::{EntrySlice, Log, Retention};
 use super::membership::MembershipState;
+use super::peer_reports::SharedState;
 use super::read::ReadState;
 use super::reason::Reason;
+use super::recovery::DataState;
 use super::replication::PersistState;
 use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
@@ -68,6 +70,8 @@ pub struct NodeState {
     /// Tracks writes to disk, and the messages that wait for them.
     pub(super) persist: PersistState,
     pub(super) membership: MembershipState,
+    pub(super) data: DataState,
+    pub(super) shared: SharedState,
     pub(super) read: ReadState,
     pub(super) snapshots: Snapshots,
     pub(super) health: HealthState,
@@ -99,7 +103,9 @@ impl NodeState {
         Self {
             election: ElectionState::new(&setup, &conf, now),
             persist,
-            membership: MembershipState::new(&meta, directory_id, initial_conf, lost_database),
+            membership: MembershipState { initial_conf, forced_conf: meta.forced_conf.clone() },
+            data: DataState::new(&meta, directory_id, lost_database),
+            shared: SharedState::default(),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
             health: HealthState::default(),
@@ -283,7 +289,7 @@ impl NodeState {
     /// entries that the log lacks, which could not be distinguished from a lost log. Without
     /// its database, a node has no state to which it could apply entries.
     pub(super) fn committable(&self, index: LogIndex) -> LogIndex {
-        if self.membership.lost_database.is_some() {
+        if self.data.lost_database.is_some() {
             return index.min(self.committed());
         }
         if self.is_state_on_disk() { index.min(self.log.durable()) } else { index }

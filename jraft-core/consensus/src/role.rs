@@ -98,7 +98,7 @@ impl NodeState {
         }
         // The configuration may record this node's data directory under another member's ID, for
         // example because two directories were swapped.
-        if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
+        if let Some(owner) = self.directory_owner(self.me(), self.data.incarnation) {
             step.record(LogEvent::ForeignDirectory(owner));
         }
     }

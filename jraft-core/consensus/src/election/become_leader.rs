@@ -35,7 +35,7 @@ impl NodeState {
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
         leadership.outbound.history_id = self.history_id_for_leader(step.now);
-        self.membership.leader_history_id = leadership.outbound.history_id;
+        self.data.leader_history_id = leadership.outbound.history_id;
         self.leadership = Some(Box::new(leadership));
 
         self.update_common_version();

@@ -64,7 +64,7 @@ impl NodeState {
         let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
             && !self.election.no_leader.has_vote_results();
         // This is `Some` if this node runs on a data directory that belongs to another member.
-        let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
+        let directory_owner = self.directory_owner(self.me(), self.data.incarnation);
         let is_member = is_member(&self.conf, self.me());
         let context = ElectionContext {
             me: self.me().clone(),
@@ -104,11 +104,11 @@ impl NodeState {
         let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
         let conditions = [
             // A leader has sent an entry that conflicts with one of this node's committed entries.
-            (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
+            (self.data.divergence.is_some(), CampaignBlocker::LogDiverged),
             // By forcing a configuration, the operator has accepted the most up-to-date log among
             // its members.
             (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
-            (self.membership.lost_database.is_some(), CampaignBlocker::DatabaseLost),
+            (self.data.lost_database.is_some(), CampaignBlocker::DatabaseLost),
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),

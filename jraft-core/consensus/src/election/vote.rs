@@ -74,7 +74,7 @@ impl NodeState {
 
     fn respond_to_vote(&self, reply: ReplyTo, rejection: Option<VoteRejection>, step: &mut Step) {
         let term = self.term;
-        let incarnation = self.membership.incarnation;
+        let incarnation = self.data.incarnation;
         let granted = rejection.is_none();
         let report = self.member_report(step);
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
@@ -162,7 +162,7 @@ impl NodeState {
         now: MonoTime,
     ) -> Option<VoteRejection> {
         let is_bootstrap = request.last_log == LogId::NONE;
-        let has_readmission = request.voter_incarnation == Some(self.membership.incarnation);
+        let has_readmission = request.voter_incarnation == Some(self.data.incarnation);
         let may_lack_lost_entries = self.is_barred_from_voting() && !has_readmission;
         if may_lack_lost_entries && (is_bootstrap || !request.needs_all_votes) {
             return Some(VoteRejection::DataLoss);

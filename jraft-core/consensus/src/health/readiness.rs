@@ -74,7 +74,7 @@ impl NodeState {
     /// its own.
     pub(super) fn is_removed(&self, now: MonoTime) -> bool {
         let me = self.me();
-        let incarnation = self.membership.incarnation;
+        let incarnation = self.data.incarnation;
         let has_intact_log = self.has_log() && !self.has_lost_data();
         if !self.role.is_active() || !has_intact_log || self.has_forced_conf() {
             return false;
@@ -109,7 +109,7 @@ impl NodeState {
         } else if !is_member(conf, me) {
             "node is waiting to be added to a group"
         } else if self.has_lost_data() {
-            if let Some(owner) = self.directory_owner(me, self.membership.incarnation) {
+            if let Some(owner) = self.directory_owner(me, self.data.incarnation) {
                 return Some(format!(
                     "node is excluded from the quorum because it has the data directory of \
                      {owner}"

@@ -89,11 +89,11 @@ impl NodeState {
         report.app_failures.extend(shortage.map(|error| error.message().to_owned()));
         report.open_exports = self.snapshots.activity.open_exports;
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
-        report.incarnation = self.membership.incarnation;
+        report.incarnation = self.data.incarnation;
         let recorded = self.conf.incarnations.iter().map(|(voter, id)| (voter.clone(), *id));
         report.recorded_incarnations = recorded.collect();
         report.lost_data = self.has_lost_data();
-        report.lost_database = self.membership.lost_database.is_some();
+        report.lost_database = self.data.lost_database.is_some();
         let database = self.snapshots.checkpoints.as_ref().map(|on_disk| on_disk.replay_until);
         report.database_ahead_of_log = database.filter(|last| *last > self.last_log());
         report.warnings.extend(report.database_ahead_of_log.map(|last| {

@@ -409,7 +409,7 @@ impl NodeState {
         match self.live_leader(step.now) {
             Some(leader) if !is_same => return Err(Reason::HasLeader(leader)),
             Some(_) => return Ok(()),
-            None if is_same && self.has_forced_conf() && self.membership.divergence.is_none() => {
+            None if is_same && self.has_forced_conf() && self.data.divergence.is_none() => {
                 return Ok(());
             }
             // Force the configuration even if the members are unchanged: some of them may have lost
@@ -420,7 +420,7 @@ impl NodeState {
         // Forcing a configuration clears `divergence`, the record of a conflict between this node's
         // committed log and a leader's log. Whether or not there was a conflict, `fork_history_id`
         // then gives the node a new history ID, which makes it reject the former members.
-        self.membership.divergence = None;
+        self.data.divergence = None;
         self.force_conf(conf, step);
         self.fork_history_id(step);
         Ok(())

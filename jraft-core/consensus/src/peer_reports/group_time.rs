@@ -33,13 +33,13 @@ impl NodeState {
     #[inline]
     pub fn record_wall_clock(&mut self, step: &Step) {
         if self.setup.has_group_time() {
-            self.membership.time.wall_offset = wall_clock_offset(step.wall_ms, step.now);
+            self.shared.time.wall_offset = wall_clock_offset(step.wall_ms, step.now);
         }
     }
 
     /// Returns this member's clock for the group time, if it has one.
     pub const fn group_clock(&self) -> Option<&GroupClock> {
-        self.membership.time.clock.as_ref()
+        self.shared.time.clock.as_ref()
     }
 
     /// Returns the estimate that this member sends with its votes and heartbeat responses.
@@ -52,7 +52,7 @@ impl NodeState {
         if request.kind == AppendKind::Entries || !self.setup.has_group_time() {
             return;
         }
-        let state = &mut self.membership.time;
+        let state = &mut self.shared.time;
         match (request.group_time_us, &mut state.clock) {
             // The leader has not initialized the group time yet.
             (None | Some(0), _) => {}
@@ -63,8 +63,8 @@ impl NodeState {
 
     /// Continues the group time on a new leader, if it or one of its voters has an estimate.
     pub(crate) fn take_over_group_time(&mut self, now: MonoTime) {
-        self.membership.time.elected_at = now;
-        self.membership.time.log_time = None;
+        self.shared.time.elected_at = now;
+        self.shared.time.log_time = None;
         self.set_leader_clock(self.clock_from_estimates(now));
     }
 
@@ -72,14 +72,14 @@ impl NodeState {
     /// is the highest time in them.
     pub(crate) fn on_log_time_known(&mut self, term: Term, time_ms: u64, step: &mut Step) {
         let time = time_ms.saturating_mul(1000);
-        let previous_clock = self.membership.time.clock;
-        if let Some(clock) = &mut self.membership.time.clock {
+        let previous_clock = self.shared.time.clock;
+        if let Some(clock) = &mut self.shared.time.clock {
             clock.raise_to(time, step.now);
         }
         if term == self.term {
-            self.membership.time.log_time = Some(time);
+            self.shared.time.log_time = Some(time);
         }
-        if previous_clock.is_none() || self.membership.time.clock != previous_clock {
+        if previous_clock.is_none() || self.shared.time.clock != previous_clock {
             // Initialize the clock if necessary, and send the new time to the followers at once.
             self.on_heartbeat_tick(step);
         }
@@ -92,7 +92,7 @@ impl NodeState {
             return;
         }
         let Some(wall_clocks) = self.wall_clocks() else { return };
-        let mut clock = self.membership.time.clock;
+        let mut clock = self.shared.time.clock;
         match &mut clock {
             Some(clock) => clock.slew(&wall_clocks, now),
             None => clock = self.initial_clock(&wall_clocks, now),
@@ -102,7 +102,7 @@ impl NodeState {
 
     /// Returns the clock for a leader whose voters had no estimate, or `None` if it must wait.
     fn initial_clock(&self, wall_clocks: &WallClocks, now: MonoTime) -> Option<GroupClock> {
-        let state = &self.membership.time;
+        let state = &self.shared.time;
         let log_time = state.log_time?;
         // Wait briefly for the remaining voters. One of them may have an estimate, and without
         // their reports a single wall clock that is behind could decide the result.
@@ -130,13 +130,13 @@ impl NodeState {
     /// Returns the voters' wall clocks, or `None` if this node is not the leader.
     fn wall_clocks(&self) -> Option<WallClocks> {
         let reports = &self.leadership.as_ref()?.reports;
-        let own_offset = Some(self.membership.time.wall_offset);
+        let own_offset = Some(self.shared.time.wall_offset);
         let offset = |peer| if peer == self.me() { own_offset } else { reports.wall_offset(peer) };
         Some(WallClocks::new(self.conf.conf.peers().iter().map(offset)))
     }
 
     fn set_leader_clock(&mut self, clock: Option<GroupClock>) {
-        self.membership.time.clock = clock;
+        self.shared.time.clock = clock;
         if let Some(leadership) = &mut self.leadership {
             leadership.outbound.group_clock = clock;
         }

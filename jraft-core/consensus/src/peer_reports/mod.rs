@@ -16,12 +16,26 @@ pub mod group_clock;
 pub(crate) mod group_time;
 pub mod versions;
 
+use std::sync::Arc;
+
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{MemberReport, SupportedVersions, TimeEstimate};
 use jraft_spi::{LogIndex, PeerId, PeerMap};
 
-use self::group_clock::{GroupClock, wall_clock_offset};
-use self::versions::CommonVersion;
+use self::group_clock::{GroupClock, GroupTimeState, wall_clock_offset};
+use self::versions::{AnnouncedVersion, CommonVersion};
+
+/// This node's copy of the values that the members share: the common version and the group time.
+#[derive(Debug, Default)]
+pub(super) struct SharedState {
+    /// The common version that the last leader announced. A common version consists of the
+    /// protocol and application versions that all members support.
+    pub(super) announced_version: AnnouncedVersion,
+    /// The common version, for other threads to read.
+    pub(super) common_version: Arc<CommonVersion>,
+    /// This node's estimate of the group time.
+    pub(super) time: GroupTimeState,
+}
 
 /// The latest report of each member. A member without one is assumed to support only the minimum
 /// versions.

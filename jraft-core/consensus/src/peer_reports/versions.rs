@@ -127,8 +127,8 @@ impl NodeState {
 
     /// Records the common version announced in a heartbeat.
     pub(crate) fn record_announced_common_version(&mut self, heartbeat: &AppendEntriesRequest) {
-        let has_changed = self.membership.announced_version.versions != heartbeat.versions;
-        self.membership.announced_version =
+        let has_changed = self.shared.announced_version.versions != heartbeat.versions;
+        self.shared.announced_version =
             AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
         if has_changed {
             self.update_common_version();
@@ -138,7 +138,7 @@ impl NodeState {
     /// Returns the reports that a new leader assumes for the members until they respond. The last
     /// announced common version applies only to the nodes that were members when it was announced.
     pub(crate) fn initial_peer_reports(&self) -> PeerReports {
-        let AnnouncedVersion { versions, committed } = self.membership.announced_version;
+        let AnnouncedVersion { versions, committed } = self.shared.announced_version;
         let members = list_members(self.log.conf_at(committed));
         PeerReports::inherited(members, versions)
     }
@@ -174,8 +174,8 @@ impl NodeState {
     /// Called when this leader steps down. Keeps the current common version in effect until the
     /// next leader announces one.
     pub(crate) fn retain_common_version(&mut self) {
-        self.membership.announced_version = AnnouncedVersion {
-            versions: self.membership.common_version.versions(),
+        self.shared.announced_version = AnnouncedVersion {
+            versions: self.shared.common_version.versions(),
             committed: self.committed(),
         };
         self.update_common_version();
@@ -185,7 +185,7 @@ impl NodeState {
     pub(crate) fn update_common_version(&mut self) {
         let own_versions = self.supported_versions();
         let mut version = CommonVersion::new(
-            self.membership.announced_version.versions.min(own_versions),
+            self.shared.announced_version.versions.min(own_versions),
             /* limiting_member */ None,
         );
         if let Some(leadership) = &mut self.leadership {
@@ -194,14 +194,14 @@ impl NodeState {
             // The leader announces these versions in its heartbeats.
             leadership.outbound.versions = version.versions();
         }
-        if *self.membership.common_version != version {
-            self.membership.common_version = Arc::new(version);
+        if *self.shared.common_version != version {
+            self.shared.common_version = Arc::new(version);
         }
     }
 
     /// Returns the versions that all members support, as far as this node knows. The `Arc` is
     /// replaced only when the value changes, so a pointer comparison detects a change.
     pub const fn common_version(&self) -> &Arc<CommonVersion> {
-        &self.membership.common_version
+        &self.shared.common_version
     }
 }

@@ -97,9 +97,9 @@ impl NodeState {
             server: self.me().clone(),
             peer: Some(leader.clone()),
             option: if allows_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
-            history_id: self.membership.leader_history_id,
+            history_id: self.data.leader_history_id,
             term: self.term,
-            incarnation: self.membership.incarnation,
+            incarnation: self.data.incarnation,
         });
         let sent = SentRequest { peer: leader.clone(), term: self.term, at: step.now, kind };
         let timeout = self.timing().read_timeout;
@@ -142,7 +142,7 @@ impl NodeState {
         }
         // The sender may still follow a leader of another history that ran at this address. This
         // node's read index says nothing about the entries of that history.
-        if self.membership.leader_history_id.conflicts_with(request.history_id) {
+        if self.data.leader_history_id.conflicts_with(request.history_id) {
             let reason = Reason::HistoryIdMismatch(self.id().clone(), HistoryMismatch::Unrelated);
             step.reject(reply, reason);
             return;

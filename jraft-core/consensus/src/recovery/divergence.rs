@@ -26,7 +26,7 @@ impl NodeState {
     ) {
         let divergence = LogDivergence { leader: leader.clone(), index };
         self.mark_meta_changed();
-        self.membership.divergence = Some(divergence.clone());
+        self.data.divergence = Some(divergence.clone());
         self.defer_until_persisted(
             self.persist.writes.meta_write_id(),
             Deferred::FailOnDivergence(divergence.clone()),
@@ -37,7 +37,7 @@ impl NodeState {
 
     /// Reports a persisted divergence at startup. Returns whether there is one.
     pub(crate) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
-        let Some(divergence) = &self.membership.divergence else { return false };
+        let Some(divergence) = &self.data.divergence else { return false };
         let reason = Reason::CommittedConflict(divergence.clone()).status();
         self.election.no_leader.set_diagnosis(&reason);
         step.record(LogEvent::NoLeader(reason, Cause::Unknown));

@@ -119,17 +119,17 @@ impl NodeState {
         step: &mut Step,
     ) -> Result<(), Reason> {
         self.check_active()?;
-        if self.membership.divergence.is_some() {
+        if self.data.divergence.is_some() {
             return Err(Reason::LogDiverged(self.id().clone()));
         }
-        if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
+        if !self.persist.writes.is_durable(self.data.incarnation_write_id) {
             return Err(Reason::RenewingIncarnation);
         }
 
         let Err(mismatch) = self.check_sender_history(sender_id) else { return Ok(()) };
-        self.membership.history_id_mismatches += 1;
+        self.data.history_id_mismatches += 1;
         // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
-        if self.membership.history_id_mismatches.is_power_of_two() {
+        if self.data.history_id_mismatches.is_power_of_two() {
             step.record(LogEvent::HistoryIdMismatch(sender.clone(), mismatch));
         }
         Err(Reason::HistoryIdMismatch(self.id().clone(), mismatch))
@@ -147,7 +147,7 @@ impl NodeState {
         if let Err(mismatch) = self.check_sender_history(sender_id)
             && self.role.is_active()
             && self.leadership.is_none()
-            && self.membership.divergence.is_none()
+            && self.data.divergence.is_none()
             && (self.leader.is_none() || !self.is_leader_alive(step.now))
         {
             // A learner has no election timer, so it would otherwise remember its leader forever.
@@ -161,7 +161,7 @@ impl NodeState {
     }
 
     fn check_sender_history(&self, sender_id: HistoryId) -> Result<(), HistoryMismatch> {
-        let leader_id = self.membership.leader_history_id;
+        let leader_id = self.data.leader_history_id;
         // Keep accepting the current leader. While a new member catches up, the latest ID in its
         // log may be that of any ancestor of the leader's history.
         if leader_id.current != 0 && leader_id.current == sender_id.current {
@@ -177,7 +177,7 @@ impl NodeState {
 
     /// Records that this node follows a leader with the history ID `leader_id`.
     pub(crate) fn follow_history(&mut self, leader_id: HistoryId) {
-        self.membership.leader_history_id = leader_id;
+        self.data.leader_history_id = leader_id;
         // A node that catches up receives configurations from before the fork. They must not end
         // its forced configuration, or it could campaign with the members of the old history.
         if self.has_forced_conf()
@@ -192,14 +192,14 @@ impl NodeState {
     /// Returns the history ID against which this node checks incoming requests.
     pub(crate) fn history_id(&self) -> HistoryId {
         let logged = self.log.last_conf().history_id;
-        let stored = self.membership.history_id;
+        let stored = self.data.history_id;
         if supersedes(logged, stored) {
             return logged;
         }
         // If the forced configuration has ended without a new ID, the entry that ended it came from
         // a SOFAJRaft leader. A data loss also ends a forced configuration, but leaves the history
         // unchanged.
-        let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
+        let is_stripped = !self.has_forced_conf() && !self.data.lost_data;
         if stored.current == 0 && is_stripped { HistoryId::UNKNOWN } else { stored }
     }
 
@@ -224,7 +224,7 @@ impl NodeState {
         let may_generate_id = !self.has_log() || known_id.parent != 0;
         // Incarnation 0 means that there is no data directory. Such a group does not outlive its
         // processes, and needs no ID.
-        if !may_generate_id || self.membership.incarnation == 0 {
+        if !may_generate_id || self.data.incarnation == 0 {
             return HistoryId::UNKNOWN;
         }
         HistoryId { current: self.generate_id(now), parent: known_id.parent, fork: self.log.last() }
@@ -243,10 +243,10 @@ impl NodeState {
             self.persist.membership_changed = true;
         }
 
-        let stored = self.membership.history_id;
+        let stored = self.data.history_id;
         if committed_id != stored && supersedes(committed_id, stored) {
             self.persist.membership_changed = true;
-            self.membership.history_id = committed_id;
+            self.data.history_id = committed_id;
         }
     }
 
@@ -254,8 +254,8 @@ impl NodeState {
     /// rejects them from now on.
     pub(crate) fn fork_history_id(&mut self, step: &mut Step) {
         self.mark_meta_changed();
-        self.membership.history_id = self.history_id().child(self.log.last());
-        self.membership.leader_history_id = HistoryId::UNKNOWN;
+        self.data.history_id = self.history_id().child(self.log.last());
+        self.data.leader_history_id = HistoryId::UNKNOWN;
         self.step_down(self.term.next(), Reason::ResetPeers, step);
     }
 
@@ -272,7 +272,7 @@ impl NodeState {
 
     /// Generates a non-zero pseudorandom ID from the incarnation, the term and the time.
     pub(crate) fn generate_id(&self, now: MonoTime) -> u64 {
-        mix(self.membership.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
+        mix(self.data.incarnation ^ mix(self.term.0 ^ mix(now.as_nanos()))).max(1)
     }
 }
 

@@ -58,26 +58,26 @@ impl NodeState {
         // Configurations do not record the incarnations of learners, and a learner is not part of
         // any quorum. It keeps the flag until it is promoted.
         (self.is_barred_from_voting() && !self.conf.is_learner(self.me()))
-            || !self.conf.matches_incarnation(self.me(), self.membership.incarnation)
+            || !self.conf.matches_incarnation(self.me(), self.data.incarnation)
     }
 
     /// Returns whether this node knows that it has lost data, and its latest configuration does not
     /// record its new incarnation.
     pub(crate) fn is_barred_from_voting(&self) -> bool {
-        self.membership.lost_data && !self.is_recorded_in(&self.conf)
+        self.data.lost_data && !self.is_recorded_in(&self.conf)
     }
 
     /// Clears `lost_data` if the committed configuration records this node's incarnation.
     pub(crate) fn clear_lost_data_if_readmitted(&mut self, step: &mut Step) {
-        if self.membership.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
-            self.membership.lost_data = false;
+        if self.data.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
+            self.data.lost_data = false;
             self.persist.membership_changed = true;
             step.record(LogEvent::Readmitted);
         }
     }
 
     fn is_recorded_in(&self, conf: &ConfigurationEntry) -> bool {
-        conf.incarnation(self.me()) == Some(self.membership.incarnation)
+        conf.incarnation(self.me()) == Some(self.data.incarnation)
     }
 
     /// Looks up `incarnation` in the configuration, and returns the member that it belongs to,
@@ -116,8 +116,8 @@ impl NodeState {
     /// incarnation is persisted.
     pub(crate) fn renew_incarnation(&mut self, step: &Step) {
         self.mark_meta_changed();
-        self.membership.incarnation = self.generate_id(step.now);
-        self.membership.lost_data = true;
-        self.membership.incarnation_write_id = self.persist.writes.meta_write_id();
+        self.data.incarnation = self.generate_id(step.now);
+        self.data.lost_data = true;
+        self.data.incarnation_write_id = self.persist.writes.meta_write_id();
     }
 }

@@ -27,12 +27,12 @@ use crate::reason::Reason;
 impl NodeState {
     /// Returns why this node has no state, if it waits for a leader to repair its database.
     pub(crate) fn lost_database_reason(&self) -> Option<Reason> {
-        self.membership.lost_database.clone().map(Reason::DatabaseLost)
+        self.data.lost_database.clone().map(Reason::DatabaseLost)
     }
 
     /// If this node waits for a repair, returns the index after which the snapshot must end.
     pub(crate) fn lost_checkpoint(&self) -> Option<LogIndex> {
-        let is_lost = self.membership.lost_database.is_some();
+        let is_lost = self.data.lost_database.is_some();
         is_lost.then(|| self.snapshots.last.index.max(self.committed()))
     }
 

@@ -25,3 +25,55 @@ pub(crate) mod history_id;
 pub(crate) mod incarnation;
 pub(crate) mod lost_database;
 pub(crate) mod readmission;
+
+use jraft_spi::HistoryId;
+use jraft_spi::storage::{LogDivergence, RaftMeta};
+
+use self::readmission::DataLossHistory;
+use super::ids::WriteId;
+
+/// The identity of a node's data, and what the node knows to be wrong with that data.
+#[derive(Debug)]
+pub(super) struct DataState {
+    /// The random ID of the data directory, or 0 if the node has none.
+    pub(super) directory_id: u64,
+    /// The ID by which other members detect that this node has lost data. It equals `directory_id`,
+    /// unless the node generated a new incarnation after finding that it has lost data.
+    pub(super) incarnation: u64,
+    /// Whether the node has lost data, and no committed configuration records `incarnation` yet.
+    pub(super) lost_data: bool,
+    /// The write that persists a newly generated `incarnation`. The node rejects requests until
+    /// that write is durable.
+    pub(super) incarnation_write_id: WriteId,
+    /// The history ID in the metadata: the committed one, or its child after a recovery.
+    pub(super) history_id: HistoryId,
+    /// The history ID of the last leader, which may be this node. Unknown after a restart and after
+    /// a configuration is forced.
+    pub(super) leader_history_id: HistoryId,
+    /// The number of requests rejected because of their history ID.
+    pub(super) history_id_mismatches: u64,
+    /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
+    /// stays inactive until an operator resolves the conflict.
+    pub(super) divergence: Option<LogDivergence>,
+    /// Describes the lost database, until a snapshot from a leader has arrived to replace it.
+    pub(super) lost_database: Option<String>,
+    /// The number of times that each member was readmitted to the quorum after it lost its data.
+    pub(super) data_losses: DataLossHistory,
+}
+
+impl DataState {
+    pub(super) fn new(meta: &RaftMeta, directory_id: u64, lost_database: Option<String>) -> Self {
+        Self {
+            directory_id,
+            incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },
+            lost_data: meta.lost_data,
+            incarnation_write_id: WriteId::default(),
+            history_id: meta.history_id,
+            leader_history_id: HistoryId::UNKNOWN,
+            history_id_mismatches: 0,
+            divergence: meta.divergence.clone(),
+            lost_database,
+            data_losses: DataLossHistory::default(),
+        }
+    }
+}

@@ -172,7 +172,7 @@ impl NodeState {
         leadership.earliest_readmission_at = step.now + self.setup.timing.election_timeout;
         leadership.incarnations.record(&peer, incarnation);
         leadership.log_hash_check.forget(&peer);
-        self.membership.data_losses.record_readmission(&peer, step.now);
+        self.data.data_losses.record_readmission(&peer, step.now);
 
         let conf = self.conf.conf.clone();
         let learners = self.conf.conf.learners().to_vec();
@@ -207,7 +207,7 @@ impl NodeState {
         let timing = self.timing();
         // An operator who replaces the member with itself does not wait for the backoff.
         let is_requested = !self.leadership.required().readmission_waiters.is_empty();
-        let data_losses = &self.membership.data_losses;
+        let data_losses = &self.data.data_losses;
         replicator.is_awaiting_readmission()
             && self.can_commit_without(&replicator.peer)
             && !self.lacks_database(replicator)
@@ -248,7 +248,7 @@ impl NodeState {
 
     /// Completes the readmissions in the configuration that has just committed.
     pub(crate) fn finish_readmissions(&mut self, step: &mut Step) {
-        self.membership.data_losses.retain(|peer| self.conf.contains(peer));
+        self.data.data_losses.retain(|peer| self.conf.contains(peer));
         let leadership = self.leadership.required_mut();
         let replicators = &leadership.replicators;
         leadership
@@ -264,7 +264,7 @@ impl NodeState {
     /// Records the history ID and all known incarnations in `entry`.
     pub(crate) fn record_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
-        entry.record_incarnation(self.me(), self.membership.incarnation);
+        entry.record_incarnation(self.me(), self.data.incarnation);
         let leadership = self.leadership.required();
         entry.history_id = leadership.outbound.history_id;
         for peer in entry.list_peers() {

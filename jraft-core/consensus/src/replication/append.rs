@@ -162,7 +162,7 @@ impl NodeState {
             term: self.term,
             success: false,
             last_log_index,
-            incarnation: self.membership.incarnation,
+            incarnation: self.data.incarnation,
             // This field echoes the number of an accepted lease request. 0 means none.
             lease: 0,
             report: MemberReport::default(),

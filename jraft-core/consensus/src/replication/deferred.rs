@@ -235,7 +235,7 @@ impl NodeState {
             term: self.term,
             success,
             last_log_index: if success { ack.last_log_index } else { None },
-            incarnation: self.membership.incarnation,
+            incarnation: self.data.incarnation,
             // On the wire, 0 means that no lease request is confirmed.
             lease: ack.lease.unwrap_or(0),
             report: MemberReport::default(),

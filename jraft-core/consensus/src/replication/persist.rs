@@ -66,17 +66,17 @@ impl NodeState {
     /// Returns everything that this node persists besides its log and its snapshots.
     fn current_meta(&self) -> RaftMeta {
         // The incarnation is stored as 0 if it equals the ID of the data directory.
-        let is_directory_id = self.membership.incarnation == self.membership.directory_id;
+        let is_directory_id = self.data.incarnation == self.data.directory_id;
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
         meta.longest_lease_ms = self.read.persisted_lease_ms;
-        meta.history_id = self.membership.history_id;
+        meta.history_id = self.data.history_id;
         meta.forced_conf = self.membership.forced_conf.clone();
-        meta.incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
-        meta.lost_data = self.membership.lost_data;
+        meta.incarnation = if is_directory_id { 0 } else { self.data.incarnation };
+        meta.lost_data = self.data.lost_data;
         // Once the log is reset, it starts after the snapshot, so a lost snapshot leaves a gap.
         meta.min_last_index = self.persist.pending_log_reset.map_or(LogIndex::ZERO, LogIndex::prev);
         meta.start_method = Some(self.setup.start_method);
-        meta.divergence = self.membership.divergence.clone();
+        meta.divergence = self.data.divergence.clone();
         meta
     }
 

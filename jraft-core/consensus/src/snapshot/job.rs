@@ -172,7 +172,7 @@ impl NodeState {
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
                 checkpoints.replay_until = LogId::NONE;
             }
-            self.membership.lost_database = None;
+            self.data.lost_database = None;
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);

@@ -42,8 +42,8 @@ impl NodeState {
 
     /// Returns whether this node must install a snapshot that ends at `last`.
     pub(super) fn needs_snapshot_at(&self, last: LogId) -> bool {
-        let can_apply_log = self.log.term_at(last.index) == Some(last.term)
-            && self.membership.lost_database.is_none();
+        let can_apply_log =
+            self.log.term_at(last.index) == Some(last.term) && self.data.lost_database.is_none();
         last.index > self.committed() && !(self.streams_snapshots() && can_apply_log)
     }
 
@@ -53,7 +53,7 @@ impl NodeState {
         let install = install.expect("only an install imports a database");
         let follows_sender = self.role == Role::Follower && install.term == self.term;
         if follows_sender && self.needs_snapshot_at(install.last) {
-            self.membership.lost_database = Some(DISCARDED.to_owned());
+            self.data.lost_database = Some(DISCARDED.to_owned());
             step.push(Effect::ImportDatabase(job_id));
         } else {
             step.push(Effect::CancelSnapshot(job_id));
@@ -62,11 +62,11 @@ impl NodeState {
 
     /// Records why a node without a database still has none.
     pub(super) fn on_install_failed(&mut self, status: &Status, now: MonoTime) {
-        if self.membership.lost_database.as_deref() != Some(DISCARDED) {
+        if self.data.lost_database.as_deref() != Some(DISCARDED) {
             return;
         }
         let message = status.message();
-        self.membership.lost_database = Some(format!("{DISCARDED}, which has failed: {message}"));
+        self.data.lost_database = Some(format!("{DISCARDED}, which has failed: {message}"));
         if status.is(RaftError::ENOSPC) {
             self.snapshots.no_install_before = now + FULL_DISK_RETRY_DELAY;
         }

@@ -242,8 +242,8 @@ fn member_with_other_history_id_lowers_tolerance_at_once() {
     group.act(2, |state, _| {
         // The member has been restored from a backup of another group.
         let fork = state.last_log();
-        state.membership.history_id = HistoryId { current: 99, parent: 98, fork };
-        state.membership.leader_history_id = HistoryId::UNKNOWN;
+        state.data.history_id = HistoryId { current: 99, parent: 98, fork };
+        state.data.leader_history_id = HistoryId::UNKNOWN;
     });
     group.run_rounds(1, |_| true);
     assert_eq!(group.health().1, 0);

@@ -76,7 +76,7 @@ fn leader_of_child_history_must_match_at_commit_index() {
 fn leader_rejects_read_index_request_for_other_history() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_round(0);
-    group.step(1, |state, _| state.membership.leader_history_id = HistoryId::new(9));
+    group.step(1, |state, _| state.data.leader_history_id = HistoryId::new(9));
     let (rejected, accepted) = (group.read_index(1), group.read_index(2));
     group.settle();
     let error = Group::read_result(&rejected).unwrap().unwrap_err();
@@ -148,7 +148,7 @@ fn forced_member_still_rejects_other_group_after_data_loss() {
     group.force_all_members_on_node_1();
     let last = group.state(1).last_log();
     group.step(1, |state, _| {
-        (state.membership.forced_conf, state.membership.lost_data) = (None, true);
+        (state.membership.forced_conf, state.data.lost_data) = (None, true);
     });
     let response = group.append_with_id(HistoryId::new(9), last, &[]).get();
     assert_eq!(response.unwrap().unwrap_err().error(), RaftError::ESTALE);

@@ -245,7 +245,7 @@ impl InvariantChecker {
     fn begin_fork(&mut self, leader: &NodeState, committed: LogIndex) {
         let id_at = |index| self.id_at(leader, LogIndex(index)).expect("the entry is committed");
         let inherited = (1..=committed.0).map(|index| (id_at(index), leader.term())).collect();
-        let history_id = leader.membership.leader_history_id.current;
+        let history_id = leader.data.leader_history_id.current;
         let original_id = leader.log.conf_at(LogIndex(1)).history_id.current;
         assert_ne!(history_id, original_id, "a forced configuration must begin a new history");
         self.committed_in_forks.entry(history_id).or_insert(inherited);
@@ -253,7 +253,7 @@ impl InvariantChecker {
 
     /// Returns the history that a node leads or follows.
     fn fork_of(&self, state: &NodeState) -> Fork {
-        let history_id = state.membership.leader_history_id.current;
+        let history_id = state.data.leader_history_id.current;
         self.committed_in_forks.contains_key(&history_id).then_some(history_id)
     }
 

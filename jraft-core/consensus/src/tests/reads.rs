@@ -155,7 +155,7 @@ fn request_of_follower_confirms_leader_only_if_it_completes_quorum() {
             option: ReadOnlyOption::Safe,
             history_id: Default::default(),
             term: state.term(),
-            incarnation: state.membership.incarnation,
+            incarnation: state.data.incarnation,
         };
         change(&mut request);
         group.request(0, RaftRequest::ReadIndex(request)).get().is_some()

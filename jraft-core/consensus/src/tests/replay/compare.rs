@@ -145,7 +145,7 @@ impl Replay<'_> {
     fn number_new_ids(&mut self, member: Address) {
         let state = &self.nodes[member].state;
         let incarnation = self.model.members[member].disk.incarnation;
-        self.ids.0.entry(state.membership.incarnation).or_insert(incarnation);
+        self.ids.0.entry(state.data.incarnation).or_insert(incarnation);
         let next_history = self.model.leaderships.len() as u8 + 1;
         self.ids.0.entry(state.conf().history_id.current).or_insert(next_history);
     }
@@ -160,7 +160,7 @@ impl Replay<'_> {
             term: disk.meta.term.0 as Term,
             voted_for: disk.meta.voted_for.as_ref().map(address_of),
             committed: state.committed().0 as Index,
-            incarnation: self.ids.number(state.membership.incarnation),
+            incarnation: self.ids.number(state.data.incarnation),
             lost_data: disk.meta.lost_data,
             lacks_database: disk.lacks_database,
             history: self.ids.history(state.history_id()),

@@ -178,7 +178,7 @@ impl Replay<'_> {
 
     fn deliver_append(&mut self, append: &Append) -> Response {
         let Append { to: member, from, .. } = *append;
-        let incarnation = self.nodes[member].state.membership.incarnation;
+        let incarnation = self.nodes[member].state.data.incarnation;
         let response = self.call(member, RaftRequest::AppendEntries(append.request.clone()));
         if self.has_recognized_leader(member) {
             self.take(Action::Heartbeat { member, from });
@@ -186,7 +186,7 @@ impl Replay<'_> {
         if append.is_acknowledged_by(&response) {
             self.take(Action::Append { member, from, last: append.last() });
         }
-        if self.nodes[member].state.membership.incarnation != incarnation {
+        if self.nodes[member].state.data.incarnation != incarnation {
             self.take(Action::RenewIncarnation { member });
         }
         let last = self.nodes[member].state.committed().0 as Index;
