@@ -68,7 +68,7 @@ impl NodeState {
 
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
-            Event::LogShare(share) => self.snapshots.log_share = share,
+            Event::LogShare(share) => self.health.shares.log = share,
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
@@ -263,6 +263,6 @@ impl NodeState {
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
         let limit = (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
-        self.health.retention_share.map_or(limit, |share| share.min(limit))
+        self.health.shares.retention.map_or(limit, |share| share.min(limit))
     }
 }

@@ -59,7 +59,7 @@ impl NodeState {
     pub(crate) fn enforce_log_share(&mut self, applied: LogIndex, step: &mut Step) {
         let was_rejecting = self.health.disk.over_share.is_some();
         // The compactions of other groups do not end the backpressure while the log is over budget.
-        let share = self.snapshots.log_share.filter(|share| share.is_exhausted || was_rejecting);
+        let share = self.health.shares.log.filter(|share| share.is_exhausted || was_rejecting);
         let max_bytes = share.map(|share| share.max_bytes_after_snapshot(self.snapshots.bytes));
         match max_bytes.filter(|max_bytes| self.bytes_awaiting_snapshot(applied) > *max_bytes) {
             Some(max_bytes) if !was_rejecting => {

@@ -68,16 +68,14 @@ use self::applied_hashes::AppliedHashes;
 use self::disk_watchdog::DiskWatchdog;
 use self::halt::Halt;
 use self::progress::{Progress, Target};
+use super::log::LogShare;
 
 /// The health of the local disk and state machine.
 #[derive(Debug, Default)]
 pub(super) struct HealthState {
     pub(super) disk: DiskWatchdog,
     pub(super) fsm: FsmWatchdog,
-    /// This node's share of the memory for log entries, while the process has exhausted it.
-    pub(super) memory_share: Option<usize>,
-    /// Its share of the memory for entries that only a lagging peer needs, likewise.
-    pub(super) retention_share: Option<usize>,
+    pub(super) shares: Shares,
     /// Set when the state machine has halted.
     pub(super) halt: Option<Halt>,
     pub(super) applied_hashes: AppliedHashes,
@@ -91,6 +89,18 @@ pub(super) struct HealthState {
     pub(super) leader_commit: Option<Target>,
     /// The leader's view of this node.
     pub(super) reported: ReportedHealth,
+}
+
+/// The limits that apply to this node while the groups of its process compete for a resource. Each
+/// is `None` while there is enough of that resource.
+#[derive(Debug, Default)]
+pub(super) struct Shares {
+    /// The bytes of entries in memory.
+    pub(super) memory: Option<usize>,
+    /// The bytes of entries in memory that only a lagging peer needs.
+    pub(super) retention: Option<usize>,
+    /// The space in the log that this group shares with others.
+    pub(super) log: Option<LogShare>,
 }
 
 /// What a leader last reported about this node in a heartbeat. A leader counts itself as healthy.

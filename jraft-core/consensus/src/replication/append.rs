@@ -298,7 +298,7 @@ impl NodeState {
         // A negative budget means that there is no limit.
         let budget = usize::try_from(self.setup.options.raft.max_logs_in_memory_bytes);
         let exceeds_budget = budget.is_ok_and(|budget| bytes > budget);
-        let exceeds_share = self.health.memory_share.is_some_and(|share| bytes > share);
+        let exceeds_share = self.health.shares.memory.is_some_and(|share| bytes > share);
         exceeds_budget || exceeds_share || self.disk_full_status().is_some()
     }
 
@@ -310,14 +310,14 @@ impl NodeState {
 
     /// Returns the limit for the entries in memory, if the process is short of memory.
     pub(crate) const fn memory_share(&self) -> Option<usize> {
-        self.health.memory_share
+        self.health.shares.memory
     }
 
     /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
     /// log, and the bytes that it keeps for lagging peers.
     pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
-        self.health.memory_share = log;
-        self.health.retention_share = retained;
+        self.health.shares.memory = log;
+        self.health.shares.retention = retained;
     }
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.

@@ -79,7 +79,7 @@ impl NodeState {
 
     fn retention_limit(&self) -> RetentionLimit {
         let raft = &self.setup.options.raft;
-        let max_bytes = self.snapshots.log_share.map_or(u64::MAX, LogShare::retention_bytes);
+        let max_bytes = self.health.shares.log.map_or(u64::MAX, LogShare::retention_bytes);
         let max_bytes = max_bytes.min(self.max_log_bytes_for_space());
         RetentionLimit { bytes: raft.log_retention_bytes.min(max_bytes), age: MAX_RETENTION_AGE }
     }
@@ -150,7 +150,7 @@ impl NodeState {
             bytes = bytes.min(CHECKPOINT_LOG_BYTES);
         }
         bytes = bytes.min(self.max_log_bytes_for_space());
-        match self.snapshots.log_share {
+        match self.health.shares.log {
             None => bytes,
             Some(share) if bytes == 0 => share.snapshot_log_bytes(),
             Some(share) => bytes.min(share.snapshot_log_bytes()),
@@ -233,7 +233,7 @@ impl NodeState {
     fn max_bytes_for_peer(&self) -> u64 {
         let configured = self.setup.options.raft.log_retention_for_peer_bytes;
         let max_bytes = configured.max(self.snapshots.full_bytes());
-        let share = self.snapshots.log_share.filter(|share| share.limits_peers);
+        let share = self.health.shares.log.filter(|share| share.limits_peers);
         share.map_or(max_bytes, |share| max_bytes.min(share.bytes))
     }
 }

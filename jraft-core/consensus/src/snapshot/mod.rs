@@ -87,7 +87,7 @@ use self::activity::SaveActivity;
 use self::checkpoint::{Checkpoints, Database, DatabaseState, KeptSnapshot, SnapshotKind};
 use super::effect::{ReplyTo, SentRequest, SnapshotEvent, SnapshotResponder};
 use super::ids::JobId;
-use super::log::{LogShare, Retention};
+use super::log::Retention;
 use crate::node_status::SnapshotProgress;
 
 /// What the snapshot storage contained at startup.
@@ -166,8 +166,6 @@ pub(crate) struct Snapshots {
     /// Tracks the size and age of the log's entries. Compaction uses both to decide which entries
     /// to keep.
     pub(crate) retention: Retention,
-    /// Set while the log that this group shares with others is over budget.
-    pub(crate) log_share: Option<LogShare>,
     /// The last entry that the log engine has reported as corrupt.
     pub(crate) corrupt_entry: Option<LogIndex>,
     /// When to check next whether a snapshot or a compaction is due.
@@ -281,7 +279,6 @@ impl Snapshots {
             save_duration: None,
             install_duration: None,
             retention,
-            log_share: None,
             corrupt_entry: None,
             next_check: now,
             interrupted_install,
