@@ -27,6 +27,7 @@ use super::peer_reports::SharedState;
 use super::read::ReadState;
 use super::reason::Reason;
 use super::recovery::DataState;
+use super::recovery::lost_database::LostDatabase;
 use super::replication::PersistState;
 use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
@@ -83,7 +84,7 @@ impl NodeState {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
-        let lost_database = snapshot.lost_database();
+        let lost_database = snapshot.lost_database().map(LostDatabase::AtStartup);
 
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);

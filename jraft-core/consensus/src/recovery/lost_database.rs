@@ -24,10 +24,24 @@ use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
 
+/// Why a node has no database.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LostDatabase {
+    /// The database was missing or stale when the node started. Holds a description.
+    #[error("{0}")]
+    AtStartup(String),
+    /// The node has discarded its database, and imports the leader's.
+    #[error("the database is being replaced with the leader's")]
+    Importing,
+    /// That import has failed, with this message.
+    #[error("the database is being replaced with the leader's, which has failed: {0}")]
+    ImportFailed(String),
+}
+
 impl NodeState {
     /// Returns why this node has no state, if it waits for a leader to repair its database.
     pub(crate) fn lost_database_reason(&self) -> Option<Reason> {
-        self.data.lost_database.clone().map(Reason::DatabaseLost)
+        self.data.lost_database.as_ref().map(|lost| Reason::DatabaseLost(lost.to_string()))
     }
 
     /// If this node waits for a repair, returns the index after which the snapshot must end.

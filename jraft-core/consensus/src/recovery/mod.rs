@@ -29,6 +29,7 @@ pub(crate) mod readmission;
 use jraft_spi::HistoryId;
 use jraft_spi::storage::{LogDivergence, RaftMeta};
 
+use self::lost_database::LostDatabase;
 use self::readmission::DataLossHistory;
 use super::ids::WriteId;
 
@@ -55,14 +56,18 @@ pub(super) struct DataState {
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
     /// stays inactive until an operator resolves the conflict.
     pub(super) divergence: Option<LogDivergence>,
-    /// Describes the lost database, until a snapshot from a leader has arrived to replace it.
-    pub(super) lost_database: Option<String>,
+    /// Set if the database is lost, until a snapshot from a leader has arrived to replace it.
+    pub(super) lost_database: Option<LostDatabase>,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(super) data_losses: DataLossHistory,
 }
 
 impl DataState {
-    pub(super) fn new(meta: &RaftMeta, directory_id: u64, lost_database: Option<String>) -> Self {
+    pub(super) fn new(
+        meta: &RaftMeta,
+        directory_id: u64,
+        lost_database: Option<LostDatabase>,
+    ) -> Self {
         Self {
             directory_id,
             incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },

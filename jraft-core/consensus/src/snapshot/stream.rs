@@ -29,8 +29,8 @@ use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
+use crate::recovery::lost_database::LostDatabase;
 
-const DISCARDED: &str = "the database is being replaced with the leader's";
 /// The delay after an import that did not fit. Each attempt fills the disk again.
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_secs(20);
 
@@ -53,7 +53,7 @@ impl NodeState {
         let install = install.expect("only an install imports a database");
         let follows_sender = self.role == Role::Follower && install.term == self.term;
         if follows_sender && self.needs_snapshot_at(install.last) {
-            self.data.lost_database = Some(DISCARDED.to_owned());
+            self.data.lost_database = Some(LostDatabase::Importing);
             step.push(Effect::ImportDatabase(job_id));
         } else {
             step.push(Effect::CancelSnapshot(job_id));
@@ -62,11 +62,10 @@ impl NodeState {
 
     /// Records why a node without a database still has none.
     pub(super) fn on_install_failed(&mut self, status: &Status, now: MonoTime) {
-        if self.data.lost_database.as_deref() != Some(DISCARDED) {
+        if !matches!(self.data.lost_database, Some(LostDatabase::Importing)) {
             return;
         }
-        let message = status.message();
-        self.data.lost_database = Some(format!("{DISCARDED}, which has failed: {message}"));
+        self.data.lost_database = Some(LostDatabase::ImportFailed(status.message().to_owned()));
         if status.is(RaftError::ENOSPC) {
             self.snapshots.no_install_before = now + FULL_DISK_RETRY_DELAY;
         }
