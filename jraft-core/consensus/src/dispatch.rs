@@ -20,8 +20,6 @@
 //! | linearizable reads | [`read`](crate::read) |
 //! | full disks and low space | [`health`](crate::health) |
 
-use std::time::Duration;
-
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -29,7 +27,6 @@ use jraft_spi::rpc::RpcError;
 
 use super::effect::{Effect, ReplyTo, RequestKind, SentRequest, Step, TimerKind};
 use super::event::Event;
-use super::log_event::LogEvent;
 use super::node_state::NodeState;
 use super::replication::replicator::Replicator;
 
@@ -104,12 +101,6 @@ impl NodeState {
             Event::ResetPeers(conf, responder) => {
                 responder.respond(self.on_reset_peers(conf, step), step)
             }
-        }
-    }
-
-    fn on_stuck_call(&mut self, method: &'static str, elapsed: Duration, step: &mut Step) {
-        if self.on_long_state_machine_call(method, elapsed, step) {
-            step.record(LogEvent::StuckCall(method, elapsed));
         }
     }
 

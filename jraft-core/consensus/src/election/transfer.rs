@@ -48,7 +48,7 @@ impl NodeState {
     }
 
     /// Checks that a transfer can start now, and returns its target.
-    pub(super) fn resolve_transfer_target(
+    pub(crate) fn resolve_transfer_target(
         &self,
         target: Option<PeerId>,
         now: MonoTime,
@@ -76,6 +76,13 @@ impl NodeState {
     pub(crate) fn start_own_transfer(&mut self, target: PeerId, cause: Cause, step: &mut Step) {
         let timeout = self.timing().election_timeout;
         self.start_transfer(target, timeout, cause, /* responder */ None, step);
+    }
+
+    /// Starts a leadership transfer, if this node is the leader and another member can lead.
+    pub(crate) fn transfer_to_best_successor(&mut self, cause: Cause, step: &mut Step) {
+        if let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) {
+            self.start_own_transfer(successor, cause, step);
+        }
     }
 
     fn start_transfer(

@@ -6,9 +6,12 @@
 
 use std::time::Duration;
 
-use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
+use jraft_spi::{Cause, PeerId};
 
+use crate::effect::Step;
+use crate::log_event::LogEvent;
+use crate::node_state::NodeState;
 use crate::node_status::Halted;
 
 /// The interval between transfer attempts, in election timeouts.
@@ -50,5 +53,43 @@ impl Halt {
 
     pub(crate) fn was_transfer_rejected_by(&self, peer: &PeerId) -> bool {
         self.rejecting_peers.contains(peer)
+    }
+}
+
+impl NodeState {
+    /// Records that the state machine has halted. Only a restart clears this.
+    pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
+        step.record(LogEvent::Halted(halted.clone()));
+        self.health.halt = Some(Halt::new(halted, step.now));
+        self.transfer_if_halted(step);
+    }
+
+    /// Starts a leadership transfer if the state machine has halted and the next attempt is due. A
+    /// halted leader cannot apply commands, so it remains leader only if no other member can lead.
+    pub(crate) fn transfer_if_halted(&mut self, step: &mut Step) {
+        if let Some(halt) = &mut self.health.halt
+            && halt.begin_attempt_if_due(step.now)
+        {
+            self.attempt_transfer_after_halt(step);
+        }
+    }
+
+    /// Makes one attempt to transfer leadership away from this halted leader.
+    fn attempt_transfer_after_halt(&mut self, step: &mut Step) {
+        let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) else {
+            return;
+        };
+        let Some(halt) = &mut self.health.halt else { return };
+        halt.record_attempt(step.now, self.setup.timing.election_timeout);
+        self.start_own_transfer(successor, Cause::StateMachineFailed, step);
+    }
+
+    /// Tries the next successor after `peer` rejected a transfer from this halted leader. The
+    /// peer's state machine has most likely halted too.
+    pub(crate) fn try_next_successor_if_halted(&mut self, peer: PeerId, step: &mut Step) {
+        if let Some(halt) = &mut self.health.halt {
+            halt.record_rejection(peer);
+            self.attempt_transfer_after_halt(step);
+        }
     }
 }

@@ -7,9 +7,9 @@
 //! | file | topic |
 //! | --- | --- |
 //! | `readiness.rs`, `progress.rs` | when a member counts as healthy, and how far it may lag |
-//! | `disk_watchdog.rs` | a slow or stalled disk |
+//! | `disk_watchdog.rs`, `stalled_leader.rs` | a slow or stalled disk, and a leader that has one |
 //! | `full_disk.rs`, `low_space.rs` | a disk that is full, or almost full |
-//! | `halt.rs` | a halted state machine |
+//! | `halt.rs`, `fsm_watchdog.rs` | a state machine that has halted, or is stuck in a call |
 //! | `applied_hashes.rs`, `log_hash_check.rs` | members that have applied different entries |
 //! | `report.rs` | the node's report and metrics |
 //!
@@ -50,6 +50,7 @@
 
 pub mod applied_hashes;
 pub(crate) mod disk_watchdog;
+mod fsm_watchdog;
 pub(crate) mod full_disk;
 pub(crate) mod halt;
 pub(crate) mod log_hash_check;
@@ -57,6 +58,7 @@ mod low_space;
 pub(crate) mod progress;
 pub(crate) mod readiness;
 pub mod report;
+mod stalled_leader;
 
 use std::time::Duration;
 
@@ -66,6 +68,8 @@ use jraft_spi::{LogIndex, PeerId, Term};
 
 use self::applied_hashes::AppliedHashes;
 use self::disk_watchdog::DiskWatchdog;
+use self::fsm_watchdog::FsmWatchdog;
+pub use self::fsm_watchdog::{EVALUATION_METHOD, LONG_CALL_THRESHOLD, MIGRATION_METHOD};
 use self::halt::Halt;
 use self::progress::{Progress, Target};
 use super::log::LogShare;
@@ -114,45 +118,6 @@ pub(super) enum ReportedHealth {
         at: MonoTime,
     },
     Unhealthy,
-}
-
-/// How long a call may run before the first warning. A further warning is due each time the elapsed
-/// time doubles.
-pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
-
-/// The name under which the watchdog reports a round of a `StoredApp`.
-pub const EVALUATION_METHOD: &str = "apply";
-
-/// The name under which the watchdog reports a migration, which may take any time.
-pub const MIGRATION_METHOD: &str = "migrate";
-
-/// Counts the warnings about the current state machine call.
-///
-/// Committing entries does not depend on the state machine. Without this watchdog, a leader whose
-/// state machine is stuck would stay leader, although its proposals never complete.
-#[derive(Debug, Default)]
-pub(crate) struct FsmWatchdog {
-    warnings: u32,
-}
-
-impl FsmWatchdog {
-    pub(crate) const fn is_stuck(&self) -> bool {
-        self.warnings > 0
-    }
-
-    /// Records that the current call has run for `elapsed`. If a warning about it is now due,
-    /// returns the number of that warning, starting at 1.
-    pub(crate) fn observe(&mut self, elapsed: Duration) -> Option<u32> {
-        if elapsed < LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
-            return None;
-        }
-        self.warnings += 1;
-        Some(self.warnings)
-    }
-
-    pub(crate) const fn on_call_returned(&mut self) {
-        self.warnings = 0;
-    }
 }
 
 /// What a leader knew about its peers when it stepped down, for the flight recorder.
