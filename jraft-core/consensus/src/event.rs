@@ -19,6 +19,7 @@ use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
 };
+use super::health::FsmMethod;
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
 use super::snapshot::SnapshotPurpose;
@@ -119,9 +120,9 @@ pub enum Event {
     /// The state machine worker reports a running hash of the applied entries. The leader compares
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
-    /// The watchdog reports that the named state machine method has been running for the given
+    /// The watchdog reports that this state machine method has been running for the given
     /// duration, which is at least [`LONG_CALL_THRESHOLD`](crate::health::LONG_CALL_THRESHOLD).
-    StuckCall(&'static str, Duration),
+    StuckCall(FsmMethod, Duration),
     /// The call that `StuckCall` reported has returned.
     CallReturned,
     /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jraft_consensus::NodeReport;
-use jraft_consensus::health::{EVALUATION_METHOD, LONG_CALL_THRESHOLD, MIGRATION_METHOD};
+use jraft_consensus::health::{FsmMethod, LONG_CALL_THRESHOLD};
 use jraft_spi::env::{Env, MonoTime};
 
 use crate::sync::Mutex;
@@ -80,20 +80,21 @@ impl AppStatus {
     pub(super) fn add_to_report(
         &self,
         report: &mut NodeReport,
-        running_call: Option<(&str, Duration)>,
+        running_call: Option<(FsmMethod, Duration)>,
         now: MonoTime,
     ) {
         report.active_app_version = self.active_version();
         report.has_version_limit = self.has_version_limit.load(Ordering::Relaxed);
-        report.is_migrating = matches!(running_call, Some((MIGRATION_METHOD, _)));
+        report.is_migrating = matches!(running_call, Some((FsmMethod::Migrate, _)));
         report.app_failures.extend(self.failures.lock().values().cloned());
         report.are_commands_blocked =
             report.active_app_version == 0 && self.failure(AppPart::Migration).is_some();
 
         // Commands that wait for their round are not in the log, so no member appears to lag.
-        if let Some((method @ (EVALUATION_METHOD | MIGRATION_METHOD), elapsed)) = running_call
+        if let Some((method @ (FsmMethod::Evaluate | FsmMethod::Migrate), elapsed)) = running_call
             && elapsed >= LONG_CALL_THRESHOLD
         {
+            let method = method.name();
             let seconds = elapsed.as_secs();
             report.are_commands_blocked = true;
             report

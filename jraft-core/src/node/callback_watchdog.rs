@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_consensus::Role;
 use jraft_consensus::event::Event;
-use jraft_consensus::health::{LONG_CALL_THRESHOLD, MIGRATION_METHOD};
+use jraft_consensus::health::{FsmMethod, LONG_CALL_THRESHOLD};
 use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
@@ -66,9 +66,8 @@ impl NodeImpl {
         }));
     }
 
-    /// Returns the name of the state machine method that is currently running, and how long that
-    /// call has been running.
-    pub(super) fn current_fsm_call(&self) -> Option<(&'static str, Duration)> {
+    /// Returns the state machine method that is running, and for how long it has run.
+    pub(super) fn current_fsm_call(&self) -> Option<(FsmMethod, Duration)> {
         let now = self.env.clock.now();
         let call = *self.lifecycle.running_fsm_call.lock();
         call.map(|call| (call.method, now.since(call.started_at)))
@@ -78,7 +77,7 @@ impl NodeImpl {
     pub(crate) fn mark_call_as_migration(&self) {
         let mut running_call = self.lifecycle.running_fsm_call.lock();
         if let Some(call) = &mut *running_call {
-            call.method = MIGRATION_METHOD;
+            call.method = FsmMethod::Migrate;
         }
     }
 
@@ -127,7 +126,7 @@ impl NodeImpl {
 
         let snapshots = self.storage.snapshots.as_ref();
         let blocked_in = match self.current_fsm_call() {
-            Some((method, _)) => method,
+            Some((method, _)) => method.name(),
             None if snapshots.is_some_and(|worker| worker.thread.is_running()) => "a snapshot",
             None if self.fsm.thread.is_running() => "its state machine",
             None => "its log storage",

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_consensus::event::Event;
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::LogBudget;
 use jraft_consensus::log_event::LogEvent;
 use jraft_consensus::node_state::{NodeState, RecoveredState};
@@ -434,7 +435,7 @@ impl FsmHost for NodeImpl {
         self.metrics.fsm.record_unknown_outcome();
     }
 
-    fn set_running_fsm_call(&self, method: Option<&'static str>) {
+    fn set_running_fsm_call(&self, method: Option<FsmMethod>) {
         let now = self.env.clock.now();
         let call = method.map(|method| FsmCall { method, started_at: now });
         let previous_call = std::mem::replace(&mut *self.lifecycle.running_fsm_call.lock(), call);
@@ -444,7 +445,7 @@ impl FsmHost for NodeImpl {
         let duration = now.since(returned.started_at);
         let slow_threshold = self.election_timeout() / 10;
         if duration > slow_threshold {
-            self.recorder.add(now, LogEvent::SlowCall(returned.method, duration));
+            self.recorder.add(now, LogEvent::SlowCall(returned.method.name(), duration));
         }
     }
 }

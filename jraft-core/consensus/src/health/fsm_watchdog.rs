@@ -12,11 +12,30 @@ use crate::node_state::NodeState;
 /// time doubles.
 pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// The name under which the watchdog reports a round of a `StoredApp`.
-pub const EVALUATION_METHOD: &str = "apply";
+/// The application method that the state machine worker is calling.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FsmMethod {
+    /// The worker applies committed entries.
+    Apply,
+    /// The worker evaluates commands of a `StoredApp`.
+    Evaluate,
+    /// The worker runs a migration, which may take any time.
+    Migrate,
+    /// Any other call. Its name is only displayed.
+    Other(&'static str),
+}
 
-/// The name under which the watchdog reports a migration, which may take any time.
-pub const MIGRATION_METHOD: &str = "migrate";
+impl FsmMethod {
+    /// Returns the name under which the application knows the method.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Apply => "on_apply",
+            Self::Evaluate => "apply",
+            Self::Migrate => "migrate",
+            Self::Other(name) => name,
+        }
+    }
+}
 
 /// Counts the warnings about the current state machine call.
 ///
@@ -48,14 +67,9 @@ impl FsmWatchdog {
 }
 
 impl NodeState {
-    pub(crate) fn on_stuck_call(
-        &mut self,
-        method: &'static str,
-        elapsed: Duration,
-        step: &mut Step,
-    ) {
+    pub(crate) fn on_stuck_call(&mut self, method: FsmMethod, elapsed: Duration, step: &mut Step) {
         if self.on_long_state_machine_call(method, elapsed, step) {
-            step.record(LogEvent::StuckCall(method, elapsed));
+            step.record(LogEvent::StuckCall(method.name(), elapsed));
         }
     }
 
@@ -71,12 +85,12 @@ impl NodeState {
     /// never commit.
     pub(crate) fn on_long_state_machine_call(
         &mut self,
-        method: &str,
+        method: FsmMethod,
         elapsed: Duration,
         step: &mut Step,
     ) -> bool {
         let Some(warning_number) = self.health.fsm.observe(elapsed) else { return false };
-        if warning_number > 1 && method != MIGRATION_METHOD {
+        if warning_number > 1 && method != FsmMethod::Migrate {
             self.transfer_to_best_successor(Cause::StateMachineFailed, step);
         }
         true

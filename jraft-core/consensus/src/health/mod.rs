@@ -69,7 +69,7 @@ use jraft_spi::{LogIndex, PeerId, Term};
 use self::applied_hashes::AppliedHashes;
 use self::disk_watchdog::DiskWatchdog;
 use self::fsm_watchdog::FsmWatchdog;
-pub use self::fsm_watchdog::{EVALUATION_METHOD, LONG_CALL_THRESHOLD, MIGRATION_METHOD};
+pub use self::fsm_watchdog::{FsmMethod, LONG_CALL_THRESHOLD};
 use self::halt::Halt;
 use self::progress::{Progress, Target};
 use super::log::LogShare;

@@ -22,7 +22,7 @@ use crate::admission::Input;
 use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use crate::admission::rounds::{EvaluatedRound, Round};
 use crate::completion::ProposedTask;
-use crate::health::MIGRATION_METHOD;
+use crate::health::FsmMethod;
 use crate::node_status::Role;
 
 /// Gets a value only if its batch fails.
@@ -396,7 +396,7 @@ fn task_for_other_term_is_not_queued() {
 #[test]
 fn long_migration_causes_no_transfer() {
     let mut group = stored_group();
-    let mut role_after = |method: &str, seconds: u64| {
+    let mut role_after = |method: FsmMethod, seconds: u64| {
         group.run_heartbeat_rounds(0, 10, 100);
         let elapsed = Duration::from_secs(seconds);
         assert!(
@@ -406,7 +406,7 @@ fn long_migration_causes_no_transfer() {
         group.state(0).role()
     };
     for seconds in [5, 10, 20] {
-        assert_eq!(role_after(MIGRATION_METHOD, seconds), Role::Leader);
+        assert_eq!(role_after(FsmMethod::Migrate, seconds), Role::Leader);
     }
-    assert_eq!(role_after("apply", 40), Role::Follower);
+    assert_eq!(role_after(FsmMethod::Evaluate, 40), Role::Follower);
 }

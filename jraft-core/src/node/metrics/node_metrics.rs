@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log_event::LogEvent;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{NodeMetrics, NodeReport, ProposalMetrics, Rejection, Role};
@@ -77,7 +78,7 @@ pub(in crate::node) struct CallerMetrics {
 /// A call of the FSM worker into the application.
 #[derive(Clone, Copy)]
 pub(in crate::node) struct FsmCall {
-    pub(in crate::node) method: &'static str,
+    pub(in crate::node) method: FsmMethod,
     pub(in crate::node) started_at: MonoTime,
 }
 
@@ -179,19 +180,19 @@ impl FsmMetrics {
         self.next_batch_end.store(next_batch_end, Ordering::Relaxed);
     }
 
-    /// Records that the worker starts or finishes a call to the state machine. `method` names the
+    /// Records that the worker starts or finishes a call to the state machine. `method` is the
     /// state machine method that is called now, if any. `previous_call` is the call that has just
     /// returned, if any.
     pub(in crate::node) fn record_call_start_or_end(
         &self,
-        method: Option<&'static str>,
+        method: Option<FsmMethod>,
         previous_call: Option<FsmCall>,
         now: MonoTime,
     ) {
-        if let Some(FsmCall { method: ON_APPLY, started_at }) = previous_call {
+        if let Some(FsmCall { method: FsmMethod::Apply, started_at }) = previous_call {
             self.apply_duration.record(now.since(started_at), 1);
         }
-        if method == Some(ON_APPLY)
+        if method == Some(FsmMethod::Apply)
             && let Some(batch) = self.committed_batches.lock().front()
         {
             self.apply_wait.record(now.since(batch.committed_at), 1);
@@ -230,8 +231,6 @@ impl FsmMetrics {
         self.unknown_outcomes.add(1);
     }
 }
-
-const ON_APPLY: &str = "on_apply";
 
 impl IterationMetrics {
     pub(in crate::node) fn record_rejection(&self, reason: &Reason) {
@@ -382,8 +381,8 @@ mod tests {
             &metrics.iteration,
         );
         tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
-        metrics.fsm.record_call_start_or_end(Some(ON_APPLY), None, at_ms(14));
-        let call = FsmCall { method: ON_APPLY, started_at: at_ms(14) };
+        metrics.fsm.record_call_start_or_end(Some(FsmMethod::Apply), None, at_ms(14));
+        let call = FsmCall { method: FsmMethod::Apply, started_at: at_ms(14) };
         metrics.fsm.record_call_start_or_end(None, Some(call), at_ms(16));
         metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
         metrics.fsm.record_applied(LogIndex(11), || at_ms(17));

@@ -49,6 +49,7 @@ impl Node {
     /// Describes the call of the application that keeps a capture from running, if any.
     pub(crate) fn why_export_is_blocked(&self) -> Option<String> {
         let (method, elapsed) = self.inner().current_fsm_call()?;
+        let method = method.name();
         let seconds = elapsed.as_secs();
         (elapsed >= MAX_CAPTURE_WAIT)
             .then(|| format!("`{method}` has not returned for {seconds} s"))

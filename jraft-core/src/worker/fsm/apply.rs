@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jraft_consensus::completion::{AcceptedTask, wrap_reply};
 use jraft_consensus::event::Event;
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::EntrySlice;
 use jraft_consensus::{Committed, Outcome};
 use jraft_spi::storage::{ReadLimit, StorageError};
@@ -195,7 +196,7 @@ impl FsmWorker {
             Entries::new(batch, &mut slots, positions, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
         let machine = &mut self.machine;
-        let result = watched_call(&*host, "on_apply", || {
+        let result = watched_call(&*host, FsmMethod::Apply, || {
             if is_replaying {
                 machine.update_library_state(&mut entries)
             } else {

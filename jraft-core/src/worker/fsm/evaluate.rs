@@ -5,10 +5,10 @@ use bytes::Bytes;
 use jraft_consensus::Halted;
 use jraft_consensus::admission::Input;
 use jraft_consensus::admission::rounds::{EvaluatedRound, Round};
-use jraft_consensus::health::EVALUATION_METHOD;
+use jraft_consensus::health::FsmMethod;
 use jraft_spi::{RaftError, Status, sim_point};
 
-use super::FsmWorker;
+use super::{FsmWorker, watched_call};
 use crate::state_machine::can_retry;
 use crate::sync::panic_text;
 
@@ -30,7 +30,9 @@ impl FsmWorker {
             return Err(Status::new(RaftError::EBUSY, message));
         }
 
-        let cause = match self.call(EVALUATION_METHOD, |machine| machine.evaluate(round)) {
+        let result =
+            watched_call(&*self.host, FsmMethod::Evaluate, || self.machine.evaluate(round));
+        let cause = match result {
             Ok(Ok(payloads)) => return Ok(payloads),
             Ok(Err(error)) if can_retry(&error) => {
                 return Err(Status::new(RaftError::EBUSY, error.to_string()));

@@ -18,6 +18,7 @@ use std::time::Duration;
 use jraft_consensus::completion::{Context, Done};
 use jraft_consensus::effect::FsmNotice;
 use jraft_consensus::event::Event;
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::health::applied_hashes::AppliedHasher;
 use jraft_consensus::reason::Reason;
 use jraft_consensus::{Halted, LeaderChange, Outcome, Rejection};
@@ -56,9 +57,9 @@ pub(crate) trait FsmHost: Send + Sync {
     fn warn(&self, text: &str);
     /// Counts a task that completed with an unknown outcome.
     fn record_unknown_outcome(&self) {}
-    /// Reports the name of the application method that the worker is about to call, or `None` after
-    /// that method has returned.
-    fn set_running_fsm_call(&self, _method: Option<&'static str>) {}
+    /// Reports the application method that the worker is about to call, or `None` after that method
+    /// has returned.
+    fn set_running_fsm_call(&self, _method: Option<FsmMethod>) {}
 }
 
 /// The worker that calls the state machine and completes tasks.
@@ -214,7 +215,7 @@ impl FsmWorker {
         method: &'static str,
         call: impl FnOnce(&mut dyn HostedMachine) -> R,
     ) -> std::thread::Result<R> {
-        watched_call(&*self.host, method, || call(&mut *self.machine))
+        watched_call(&*self.host, FsmMethod::Other(method), || call(&mut *self.machine))
     }
 
     /// Like [`Self::call`], but turns a panic into an error.
@@ -229,7 +230,7 @@ impl FsmWorker {
     /// Calls `run`, which invokes task closures. The whole of `run` is reported to the watchdog as
     /// a single call, because task closures are numerous and short.
     pub(super) fn run_task_closures(&mut self, run: impl FnOnce(&mut Self)) {
-        self.host.set_running_fsm_call(Some("task closures"));
+        self.host.set_running_fsm_call(Some(FsmMethod::Other("task closures")));
         run(self);
         self.host.set_running_fsm_call(None);
     }
@@ -367,7 +368,7 @@ impl FsmWorker {
 /// Runs `call`, which calls `method` of the state machine. See [`FsmWorker::call`].
 fn watched_call<R>(
     host: &dyn FsmHost,
-    method: &'static str,
+    method: FsmMethod,
     call: impl FnOnce() -> R,
 ) -> std::thread::Result<R> {
     host.set_running_fsm_call(Some(method));

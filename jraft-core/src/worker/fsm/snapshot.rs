@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use jraft_consensus::effect::SnapshotEvent;
 use jraft_consensus::event::Event;
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::ids::JobId;
 use jraft_consensus::snapshot::checkpoint::SnapshotKind;
 use jraft_spi::snapshot::SnapshotFiles;
@@ -129,7 +130,7 @@ impl FsmWorker {
         stored.check_not_after_fork(last.history_id).map_err(ApplyError::new)?;
         self.positions.set_conf(last);
 
-        let result = watched_call(&*self.host, "on_snapshot_load", || {
+        let result = watched_call(&*self.host, FsmMethod::Other("on_snapshot_load"), || {
             if snapshot.has_file(LOG_FILE) {
                 load_with_log(&mut *self.machine, &self.positions, snapshot)
             } else {
