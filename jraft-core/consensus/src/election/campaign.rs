@@ -58,84 +58,6 @@ impl NodeState {
         }
     }
 
-    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
-    fn diagnose_no_leader(&mut self, step: &mut Step) {
-        // Report low priority as the cause only if no vote request has completed or failed yet.
-        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
-            && !self.election.no_leader.has_vote_results();
-        // This is `Some` if this node runs on a data directory that belongs to another member.
-        let directory_owner = self.directory_owner(self.me(), self.data.incarnation);
-        let is_member = is_member(&self.conf, self.me());
-        let context = ElectionContext {
-            me: self.me().clone(),
-            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
-            other_voters: self.other_voters(),
-            blocker: self
-                .campaign_blocker(step.now)
-                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
-            has_log: self.has_log(),
-            has_forced_conf: self.has_forced_conf(),
-            directory_owner,
-            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
-        };
-
-        let reason = self.election.no_leader.diagnose(&context);
-        if self.election.no_leader.should_log() {
-            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
-        }
-    }
-
-    /// Returns whether the last leader contact was less than an election timeout ago.
-    pub(crate) fn is_leader_alive(&self, now: MonoTime) -> bool {
-        now.since(self.election.last_leader_contact) < self.timing().election_timeout
-    }
-
-    pub(crate) fn can_campaign(&self, now: MonoTime) -> bool {
-        self.campaign_blocker(now).is_none()
-    }
-
-    /// Returns the first condition that prevents this node from campaigning.
-    ///
-    /// Only voters campaign. A node with a stalled disk cannot persist its own vote. A node with a
-    /// full disk could not append entries as the leader, and a node with a halted state machine
-    /// could not return results to clients. A node that granted a lease to the leader must wait
-    /// until the lease expires.
-    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
-        let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
-        let conditions = [
-            // A leader has sent an entry that conflicts with one of this node's committed entries.
-            (self.data.divergence.is_some(), CampaignBlocker::LogDiverged),
-            // By forcing a configuration, the operator has accepted the most up-to-date log among
-            // its members.
-            (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
-            (self.data.lost_database.is_some(), CampaignBlocker::DatabaseLost),
-            (!self.promotable(), CampaignBlocker::NotVoter),
-            (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
-            (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
-            // A node with no entries and no snapshot campaigns only to bootstrap a new group.
-            (
-                !self.has_log() && self.recent_candidate_with_log(now).is_some(),
-                CampaignBlocker::GroupExists,
-            ),
-            // A halted node does campaign once the group has had no leader for a long time.
-            (
-                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
-                CampaignBlocker::Halted,
-            ),
-            (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
-        ];
-        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
-    }
-
-    /// Returns whether this node is a voter in the last committed configuration or any later one.
-    ///
-    /// A voter must still campaign while its removal is uncommitted. If only this voter has the
-    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
-    fn promotable(&self) -> bool {
-        let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
-        is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
-    }
-
     /// Starts a pre-vote, which tests whether an election could be won without changing any term.
     ///
     /// Corresponds to SOFAJRaft's `preVote`.
@@ -163,26 +85,6 @@ impl NodeState {
             return;
         }
         self.send_vote_requests(term, self.log.last(), RequestKind::PreVote { round }, step);
-    }
-
-    fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
-        for peer in self.other_voters() {
-            let request = RaftRequest::RequestVote(RequestVoteRequest {
-                group: self.id().group.clone(),
-                server: self.me().clone(),
-                peer: peer.clone(),
-                term,
-                last_log,
-                pre_vote: kind != RequestKind::Vote,
-                needs_all_votes: self.needs_all_votes(),
-                initial_conf: self.bootstrap_conf().cloned(),
-                voter_incarnation: self.conf.incarnation(&peer),
-                history_id: self.history_id_for_candidate(),
-            });
-            let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
-            let timeout = self.timing().election_timeout;
-            step.push(Effect::Send { to: peer, request, timeout, sent });
-        }
     }
 
     /// Counts a pre-vote, and campaigns once a quorum has granted it.
@@ -229,20 +131,6 @@ impl NodeState {
         }
     }
 
-    /// Classifies the response to a pre-vote. A grant counts only if the voter still has the
-    /// incarnation that the configuration records for it.
-    fn pre_vote_result(&self, voter: &PeerId, response: &RequestVoteResponse) -> VoteResult {
-        if !response.granted {
-            VoteResult::rejected(response.rejection)
-        } else if self.conf.matches_incarnation(voter, response.incarnation) {
-            VoteResult::Granted
-        } else if let Some(owner) = self.directory_owner(voter, response.incarnation) {
-            VoteResult::GrantedWithDirectoryOf(owner)
-        } else {
-            VoteResult::LostData
-        }
-    }
-
     /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
     ///
     /// Corresponds to SOFAJRaft's `electSelf`.
@@ -279,17 +167,6 @@ impl NodeState {
         if candidacy.ballot.grant(setup.me()) {
             self.become_leader(step);
         }
-    }
-
-    /// Returns whether the candidate's own vote is still being persisted, in which case no
-    /// RequestVote has been sent yet. The election is not retried in this state: if a disk write
-    /// takes longer than the vote timeout, retries would raise the term forever without requesting
-    /// any vote.
-    fn is_own_vote_pending(&self) -> bool {
-        self.election
-            .candidacy
-            .as_ref()
-            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote_write_id))
     }
 
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
@@ -382,6 +259,129 @@ impl NodeState {
             }
         } else {
             self.elect_self(Reason::ElectionRetry, step);
+        }
+    }
+
+    fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
+        for peer in self.other_voters() {
+            let request = RaftRequest::RequestVote(RequestVoteRequest {
+                group: self.id().group.clone(),
+                server: self.me().clone(),
+                peer: peer.clone(),
+                term,
+                last_log,
+                pre_vote: kind != RequestKind::Vote,
+                needs_all_votes: self.needs_all_votes(),
+                initial_conf: self.bootstrap_conf().cloned(),
+                voter_incarnation: self.conf.incarnation(&peer),
+                history_id: self.history_id_for_candidate(),
+            });
+            let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
+            let timeout = self.timing().election_timeout;
+            step.push(Effect::Send { to: peer, request, timeout, sent });
+        }
+    }
+
+    /// Returns whether the candidate's own vote is still being persisted, in which case no
+    /// RequestVote has been sent yet. The election is not retried in this state: if a disk write
+    /// takes longer than the vote timeout, retries would raise the term forever without requesting
+    /// any vote.
+    fn is_own_vote_pending(&self) -> bool {
+        self.election
+            .candidacy
+            .as_ref()
+            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote_write_id))
+    }
+
+    /// Returns whether the last leader contact was less than an election timeout ago.
+    pub(crate) fn is_leader_alive(&self, now: MonoTime) -> bool {
+        now.since(self.election.last_leader_contact) < self.timing().election_timeout
+    }
+
+    pub(crate) fn can_campaign(&self, now: MonoTime) -> bool {
+        self.campaign_blocker(now).is_none()
+    }
+
+    /// Returns the first condition that prevents this node from campaigning.
+    ///
+    /// Only voters campaign. A node with a stalled disk cannot persist its own vote. A node with a
+    /// full disk could not append entries as the leader, and a node with a halted state machine
+    /// could not return results to clients. A node that granted a lease to the leader must wait
+    /// until the lease expires.
+    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+        let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
+        let conditions = [
+            // A leader has sent an entry that conflicts with one of this node's committed entries.
+            (self.data.divergence.is_some(), CampaignBlocker::LogDiverged),
+            // By forcing a configuration, the operator has accepted the most up-to-date log among
+            // its members.
+            (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
+            (self.data.lost_database.is_some(), CampaignBlocker::DatabaseLost),
+            (!self.promotable(), CampaignBlocker::NotVoter),
+            (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
+            (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
+            // A node with no entries and no snapshot campaigns only to bootstrap a new group.
+            (
+                !self.has_log() && self.recent_candidate_with_log(now).is_some(),
+                CampaignBlocker::GroupExists,
+            ),
+            // A halted node does campaign once the group has had no leader for a long time.
+            (
+                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
+                CampaignBlocker::Halted,
+            ),
+            (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
+        ];
+        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
+    }
+
+    /// Returns whether this node is a voter in the last committed configuration or any later one.
+    ///
+    /// A voter must still campaign while its removal is uncommitted. If only this voter has the
+    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
+    fn promotable(&self) -> bool {
+        let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
+        is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
+    }
+
+    /// Classifies the response to a pre-vote. A grant counts only if the voter still has the
+    /// incarnation that the configuration records for it.
+    fn pre_vote_result(&self, voter: &PeerId, response: &RequestVoteResponse) -> VoteResult {
+        if !response.granted {
+            VoteResult::rejected(response.rejection)
+        } else if self.conf.matches_incarnation(voter, response.incarnation) {
+            VoteResult::Granted
+        } else if let Some(owner) = self.directory_owner(voter, response.incarnation) {
+            VoteResult::GrantedWithDirectoryOf(owner)
+        } else {
+            VoteResult::LostData
+        }
+    }
+
+    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
+    fn diagnose_no_leader(&mut self, step: &mut Step) {
+        // Report low priority as the cause only if no vote request has completed or failed yet.
+        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
+            && !self.election.no_leader.has_vote_results();
+        // This is `Some` if this node runs on a data directory that belongs to another member.
+        let directory_owner = self.directory_owner(self.me(), self.data.incarnation);
+        let is_member = is_member(&self.conf, self.me());
+        let context = ElectionContext {
+            me: self.me().clone(),
+            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
+            other_voters: self.other_voters(),
+            blocker: self
+                .campaign_blocker(step.now)
+                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
+            has_log: self.has_log(),
+            has_forced_conf: self.has_forced_conf(),
+            directory_owner,
+            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
+        };
+
+        let reason = self.election.no_leader.diagnose(&context);
+        if self.election.no_leader.should_log() {
+            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
         }
     }
 }

@@ -47,38 +47,90 @@ impl NodeState {
         }
     }
 
-    /// Fails if this node and the candidate would both bootstrap or both restore the group, but
-    /// with different members. The first leader would otherwise impose its list on all others.
-    fn check_initial_conf(&self, request: &RequestVoteRequest) -> Result<(), Reason> {
-        let Some(own_conf) = self.bootstrap_conf() else { return Ok(()) };
-        let Some(candidate_conf) = &request.initial_conf else { return Ok(()) };
-        // If only one of the two has data, the comparison of the logs decides.
-        let candidate_has_log = request.last_log != LogId::NONE;
-        if own_conf.has_same_members(candidate_conf) || self.has_log() != candidate_has_log {
-            return Ok(());
+    /// Grants or rejects a vote, comparing against the in-memory log without waiting for the disk.
+    /// If the vote is granted, the response is sent once the vote is persisted.
+    fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
+        if request.term < self.term {
+            self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            return;
         }
-        Err(Reason::InitialConfMismatch(Box::new([own_conf.clone(), candidate_conf.clone()])))
+        if self.read.lease.is_active(step.now) {
+            self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
+            return;
+        }
+        if request.term > self.term {
+            let reason = Reason::HigherTermVote(request.server.clone());
+            self.step_down(request.term, reason, step);
+        }
+
+        if let Some(rejection) = self.check_candidate_log(request, step.now) {
+            self.reject_vote(request, rejection, reply, step);
+            return;
+        }
+        // Unlike in the Raft paper, a vote is not repeated for the same address, because the second
+        // request may be from another incarnation. If it is not, that costs at most one election.
+        if self.voted_for.is_some() {
+            self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
+            return;
+        }
+
+        let candidate = request.server.clone();
+        // Stepping down within the same term ends any campaign of this node.
+        self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
+        self.set_term_and_vote(self.term, Some(candidate.clone()));
+        self.election.pre_vote_grant.grant(&candidate, step.now);
+        // An election has begun, even if the term has not changed.
+        self.election.early_campaign_term = None;
+        step.record(LogEvent::VoteGranted { candidate: candidate.clone(), term: self.term });
+
+        let grant = Deferred::Vote { term: self.term, candidate, reply };
+        self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
     }
 
-    fn reject_vote(
+    /// Responds to a RequestVote after the vote has been persisted. Rejects it instead if the term
+    /// has changed or the node has become inactive in the meantime.
+    pub(crate) fn respond_to_persisted_vote(
         &self,
-        request: &RequestVoteRequest,
-        reason: VoteRejection,
+        term: Term,
+        candidate: &PeerId,
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let candidate = request.server.clone();
-        step.record(LogEvent::VoteRejected { candidate, term: request.term, reason });
-        self.respond_to_vote(reply, Some(reason), step);
+        let granted = self.role.is_active()
+            && self.term == term
+            && self.voted_for.as_ref() == Some(candidate);
+        self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
     }
 
-    fn respond_to_vote(&self, reply: ReplyTo, rejection: Option<VoteRejection>, step: &mut Step) {
-        let term = self.term;
-        let incarnation = self.data.incarnation;
-        let granted = rejection.is_none();
-        let report = self.member_report(step);
-        let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
-        step.reply(reply, RaftResponse::RequestVote(response));
+    /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
+    /// least as up to date as the local one. `NewerLog` means that the local log is newer.
+    ///
+    /// A node that has lost data cannot make this comparison, because the candidate may lack the
+    /// lost entries. It votes only if the candidate's log has its readmission, or in an election
+    /// that needs all votes, in which the other voters compare their logs too. It never votes for a
+    /// bootstrap, because it knows that the group exists.
+    ///
+    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
+    /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
+    /// voter with data would reject that candidate, so a unanimous vote proves that the new group
+    /// discards no data.
+    fn check_candidate_log(
+        &self,
+        request: &RequestVoteRequest,
+        now: MonoTime,
+    ) -> Option<VoteRejection> {
+        let is_bootstrap = request.last_log == LogId::NONE;
+        let has_readmission = request.voter_incarnation == Some(self.data.incarnation);
+        let may_lack_lost_entries = self.is_barred_from_voting() && !has_readmission;
+        if may_lack_lost_entries && (is_bootstrap || !request.needs_all_votes) {
+            return Some(VoteRejection::DataLoss);
+        }
+        if request.last_log < self.log.last() {
+            return Some(VoteRejection::NewerLog);
+        }
+        let group_exists = self.recent_candidate_with_log(now).is_some();
+        (is_bootstrap && (!request.needs_all_votes || group_exists))
+            .then_some(VoteRejection::BootstrapDenied)
     }
 
     /// Grants or rejects a pre-vote. Neither changes the term or the vote, so the response does not
@@ -144,92 +196,6 @@ impl NodeState {
         granted_to != candidate && (granted_to != self.me() || takes_precedence)
     }
 
-    /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
-    /// least as up to date as the local one. `NewerLog` means that the local log is newer.
-    ///
-    /// A node that has lost data cannot make this comparison, because the candidate may lack the
-    /// lost entries. It votes only if the candidate's log has its readmission, or in an election
-    /// that needs all votes, in which the other voters compare their logs too. It never votes for a
-    /// bootstrap, because it knows that the group exists.
-    ///
-    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
-    /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
-    /// voter with data would reject that candidate, so a unanimous vote proves that the new group
-    /// discards no data.
-    fn check_candidate_log(
-        &self,
-        request: &RequestVoteRequest,
-        now: MonoTime,
-    ) -> Option<VoteRejection> {
-        let is_bootstrap = request.last_log == LogId::NONE;
-        let has_readmission = request.voter_incarnation == Some(self.data.incarnation);
-        let may_lack_lost_entries = self.is_barred_from_voting() && !has_readmission;
-        if may_lack_lost_entries && (is_bootstrap || !request.needs_all_votes) {
-            return Some(VoteRejection::DataLoss);
-        }
-        if request.last_log < self.log.last() {
-            return Some(VoteRejection::NewerLog);
-        }
-        let group_exists = self.recent_candidate_with_log(now).is_some();
-        (is_bootstrap && (!request.needs_all_votes || group_exists))
-            .then_some(VoteRejection::BootstrapDenied)
-    }
-
-    /// Grants or rejects a vote, comparing against the in-memory log without waiting for the disk.
-    /// If the vote is granted, the response is sent once the vote is persisted.
-    fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
-        if request.term < self.term {
-            self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
-            return;
-        }
-        if self.read.lease.is_active(step.now) {
-            self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
-            return;
-        }
-        if request.term > self.term {
-            let reason = Reason::HigherTermVote(request.server.clone());
-            self.step_down(request.term, reason, step);
-        }
-
-        if let Some(rejection) = self.check_candidate_log(request, step.now) {
-            self.reject_vote(request, rejection, reply, step);
-            return;
-        }
-        // Unlike in the Raft paper, a vote is not repeated for the same address, because the second
-        // request may be from another incarnation. If it is not, that costs at most one election.
-        if self.voted_for.is_some() {
-            self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
-            return;
-        }
-
-        let candidate = request.server.clone();
-        // Stepping down within the same term ends any campaign of this node.
-        self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
-        self.set_term_and_vote(self.term, Some(candidate.clone()));
-        self.election.pre_vote_grant.grant(&candidate, step.now);
-        // An election has begun, even if the term has not changed.
-        self.election.early_campaign_term = None;
-        step.record(LogEvent::VoteGranted { candidate: candidate.clone(), term: self.term });
-
-        let grant = Deferred::Vote { term: self.term, candidate, reply };
-        self.defer_until_persisted(self.persist.writes.meta_write_id(), grant, step);
-    }
-
-    /// Responds to a RequestVote after the vote has been persisted. Rejects it instead if the term
-    /// has changed or the node has become inactive in the meantime.
-    pub(crate) fn respond_to_persisted_vote(
-        &self,
-        term: Term,
-        candidate: &PeerId,
-        reply: ReplyTo,
-        step: &mut Step,
-    ) {
-        let granted = self.role.is_active()
-            && self.term == term
-            && self.voted_for.as_ref() == Some(candidate);
-        self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
-    }
-
     /// Handles a leadership transfer to this node: campaigns immediately, without a pre-vote.
     ///
     /// Corresponds to SOFAJRaft's `handleTimeoutNowRequest`.
@@ -271,6 +237,40 @@ impl NodeState {
         });
         self.election.priority_transfer.on_timeout_now(step.now);
         self.elect_self(Reason::TimeoutNow, step);
+    }
+
+    fn reject_vote(
+        &self,
+        request: &RequestVoteRequest,
+        reason: VoteRejection,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let candidate = request.server.clone();
+        step.record(LogEvent::VoteRejected { candidate, term: request.term, reason });
+        self.respond_to_vote(reply, Some(reason), step);
+    }
+
+    fn respond_to_vote(&self, reply: ReplyTo, rejection: Option<VoteRejection>, step: &mut Step) {
+        let term = self.term;
+        let incarnation = self.data.incarnation;
+        let granted = rejection.is_none();
+        let report = self.member_report(step);
+        let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
+        step.reply(reply, RaftResponse::RequestVote(response));
+    }
+
+    /// Fails if this node and the candidate would both bootstrap or both restore the group, but
+    /// with different members. The first leader would otherwise impose its list on all others.
+    fn check_initial_conf(&self, request: &RequestVoteRequest) -> Result<(), Reason> {
+        let Some(own_conf) = self.bootstrap_conf() else { return Ok(()) };
+        let Some(candidate_conf) = &request.initial_conf else { return Ok(()) };
+        // If only one of the two has data, the comparison of the logs decides.
+        let candidate_has_log = request.last_log != LogId::NONE;
+        if own_conf.has_same_members(candidate_conf) || self.has_log() != candidate_has_log {
+            return Ok(());
+        }
+        Err(Reason::InitialConfMismatch(Box::new([own_conf.clone(), candidate_conf.clone()])))
     }
 }
 

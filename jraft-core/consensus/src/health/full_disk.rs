@@ -126,4 +126,34 @@ impl NodeState {
             None => Reason::LogFull(self.id().clone()),
         }
     }
+
+    /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
+    /// rejects proposals and a follower rejects entries, which applies backpressure to their
+    /// senders.
+    pub(crate) fn is_log_full(&self) -> bool {
+        let bytes = self.bytes_in_memory();
+        // A negative budget means that there is no limit.
+        let budget = usize::try_from(self.setup.options.raft.max_logs_in_memory_bytes);
+        let exceeds_budget = budget.is_ok_and(|budget| bytes > budget);
+        let exceeds_share = self.health.shares.memory.is_some_and(|share| bytes > share);
+        exceeds_budget || exceeds_share || self.disk_full_status().is_some()
+    }
+
+    /// Returns the estimated size of the entries in memory.
+    #[inline]
+    pub const fn bytes_in_memory(&self) -> usize {
+        self.log.bytes_in_memory()
+    }
+
+    /// Returns the limit for the entries in memory, if the process is short of memory.
+    pub(crate) const fn memory_share(&self) -> Option<usize> {
+        self.health.shares.memory
+    }
+
+    /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
+    /// log, and the bytes that it keeps for lagging peers.
+    pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
+        self.health.shares.memory = log;
+        self.health.shares.retention = retained;
+    }
 }

@@ -108,69 +108,6 @@ impl NodeState {
         }
     }
 
-    /// Fails if this node could not apply the leader's entries. It must not store them either, so
-    /// that it can be restarted with the right method.
-    fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
-        let own = self.setup.start_method;
-        let leader = request.start_method;
-        if own == leader {
-            return Ok(());
-        }
-        let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
-        if self.leader.is_none() {
-            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
-        }
-        Err(reason)
-    }
-
-    /// Rejects a request whose `prev` entry is not in the log.
-    ///
-    /// A compacted entry is assumed to match the leader's entry, but that assumption holds only
-    /// within one history. A leader of another history is therefore directed to probe at the commit
-    /// index next. If the logs differ there too, the divergence is detected before the leader
-    /// probes a compacted entry.
-    fn reject_mismatched_append(
-        &mut self,
-        request: &AppendEntriesRequest,
-        reply: ReplyTo,
-        step: &mut Step,
-    ) {
-        let prev = request.prev.index;
-        let last = self.log.last().index;
-        let committed = self.committed();
-        if prev <= committed {
-            self.on_log_divergence(&request.server, prev, reply, step);
-            return;
-        }
-
-        let is_other_history = request.history_id.parent != 0
-            && request.history_id.current != self.history_id().current;
-        let hint = if is_other_history && prev <= last { committed } else { last };
-        self.reject_append(request, reply, Some(hint), step);
-    }
-
-    /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a
-    /// hint for the leader's next attempt.
-    fn reject_append(
-        &self,
-        request: &AppendEntriesRequest,
-        reply: ReplyTo,
-        last_log_index: Option<LogIndex>,
-        step: &mut Step,
-    ) {
-        let response = AppendEntriesResponse {
-            term: self.term,
-            success: false,
-            last_log_index,
-            incarnation: self.data.incarnation,
-            // This field echoes the number of an accepted lease request. 0 means none.
-            lease: 0,
-            report: MemberReport::default(),
-            state_machine: ApplyProgress::Unknown,
-        };
-        self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
-    }
-
     /// Makes this node a follower of `server`, the sender of a request in `term`, and returns
     /// `true`. If this node already knows a different leader in that term, returns `false` and
     /// moves to the next term instead, which makes both leaders step down.
@@ -191,29 +128,6 @@ impl NodeState {
             self.follow_leader(server.clone(), step);
         }
         true
-    }
-
-    /// Accepts a heartbeat or a probe. The response confirms that the log matches at
-    /// `request.prev`, but acknowledges no entries.
-    fn accept_heartbeat_or_probe(
-        &mut self,
-        request: &AppendEntriesRequest,
-        reply: ReplyTo,
-        step: &mut Step,
-    ) {
-        let ack = AppendAck {
-            term: request.term,
-            commit: request.committed.min(request.prev.index),
-            last_log_index: Some(self.log.last().index),
-            is_heartbeat: request.kind == AppendKind::Heartbeat,
-            lease: self.grant_lease(request, step.now),
-            reply,
-        };
-        self.defer_until_persisted(
-            self.persist.writes.meta_write_id(),
-            Deferred::AcknowledgeAppend(ack),
-            step,
-        );
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
@@ -290,34 +204,27 @@ impl NodeState {
         self.persist_log_change(Write::Log(LogChange::TruncateSuffix(last_kept)), last_kept, step);
     }
 
-    /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
-    /// rejects proposals and a follower rejects entries, which applies backpressure to their
-    /// senders.
-    pub(crate) fn is_log_full(&self) -> bool {
-        let bytes = self.bytes_in_memory();
-        // A negative budget means that there is no limit.
-        let budget = usize::try_from(self.setup.options.raft.max_logs_in_memory_bytes);
-        let exceeds_budget = budget.is_ok_and(|budget| bytes > budget);
-        let exceeds_share = self.health.shares.memory.is_some_and(|share| bytes > share);
-        exceeds_budget || exceeds_share || self.disk_full_status().is_some()
-    }
-
-    /// Returns the estimated size of the entries in memory.
-    #[inline]
-    pub const fn bytes_in_memory(&self) -> usize {
-        self.log.bytes_in_memory()
-    }
-
-    /// Returns the limit for the entries in memory, if the process is short of memory.
-    pub(crate) const fn memory_share(&self) -> Option<usize> {
-        self.health.shares.memory
-    }
-
-    /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
-    /// log, and the bytes that it keeps for lagging peers.
-    pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
-        self.health.shares.memory = log;
-        self.health.shares.retention = retained;
+    /// Accepts a heartbeat or a probe. The response confirms that the log matches at
+    /// `request.prev`, but acknowledges no entries.
+    fn accept_heartbeat_or_probe(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let ack = AppendAck {
+            term: request.term,
+            commit: request.committed.min(request.prev.index),
+            last_log_index: Some(self.log.last().index),
+            is_heartbeat: request.kind == AppendKind::Heartbeat,
+            lease: self.grant_lease(request, step.now),
+            reply,
+        };
+        self.defer_until_persisted(
+            self.persist.writes.meta_write_id(),
+            Deferred::AcknowledgeAppend(ack),
+            step,
+        );
     }
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.
@@ -328,19 +235,52 @@ impl NodeState {
         }
     }
 
-    /// Commits up to the last entry that the leader has confirmed in the response to a batch.
-    /// Called in every step, because the response can overtake the entries.
-    pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
-        let confirmed = self.last_confirmed_batch;
-        // A log that ends in an entry of this term is a prefix of the log of this term's leader.
-        if confirmed.index > self.committed()
-            && self.role == Role::Follower
-            && self.leader.is_some()
-            && confirmed.term == self.term
-            && self.log.last().term == confirmed.term
-        {
-            self.commit_as_follower(confirmed.index, step);
+    /// Rejects a request whose `prev` entry is not in the log.
+    ///
+    /// A compacted entry is assumed to match the leader's entry, but that assumption holds only
+    /// within one history. A leader of another history is therefore directed to probe at the commit
+    /// index next. If the logs differ there too, the divergence is detected before the leader
+    /// probes a compacted entry.
+    fn reject_mismatched_append(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let prev = request.prev.index;
+        let last = self.log.last().index;
+        let committed = self.committed();
+        if prev <= committed {
+            self.on_log_divergence(&request.server, prev, reply, step);
+            return;
         }
+
+        let is_other_history = request.history_id.parent != 0
+            && request.history_id.current != self.history_id().current;
+        let hint = if is_other_history && prev <= last { committed } else { last };
+        self.reject_append(request, reply, Some(hint), step);
+    }
+
+    /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a
+    /// hint for the leader's next attempt.
+    fn reject_append(
+        &self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        last_log_index: Option<LogIndex>,
+        step: &mut Step,
+    ) {
+        let response = AppendEntriesResponse {
+            term: self.term,
+            success: false,
+            last_log_index,
+            incarnation: self.data.incarnation,
+            // This field echoes the number of an accepted lease request. 0 means none.
+            lease: 0,
+            report: MemberReport::default(),
+            state_machine: ApplyProgress::Unknown,
+        };
+        self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }
 
     /// Responds to AppendEntries. A heartbeat response also carries this member's report.
@@ -365,5 +305,35 @@ impl NodeState {
             ..self.member_report(step)
         };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
+    }
+
+    /// Commits up to the last entry that the leader has confirmed in the response to a batch.
+    /// Called in every step, because the response can overtake the entries.
+    pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
+        let confirmed = self.last_confirmed_batch;
+        // A log that ends in an entry of this term is a prefix of the log of this term's leader.
+        if confirmed.index > self.committed()
+            && self.role == Role::Follower
+            && self.leader.is_some()
+            && confirmed.term == self.term
+            && self.log.last().term == confirmed.term
+        {
+            self.commit_as_follower(confirmed.index, step);
+        }
+    }
+
+    /// Fails if this node could not apply the leader's entries. It must not store them either, so
+    /// that it can be restarted with the right method.
+    fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
+        let own = self.setup.start_method;
+        let leader = request.start_method;
+        if own == leader {
+            return Ok(());
+        }
+        let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
+        if self.leader.is_none() {
+            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
+        }
+        Err(reason)
     }
 }

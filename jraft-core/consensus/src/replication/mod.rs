@@ -5,7 +5,8 @@
 //! 1. The leader appends a proposal to its in-memory log (`propose.rs`).
 //! 2. At the end of the step, the leader sends the new entries to its own disk (`persist.rs`) and,
 //!    in parallel, to its peers (`sender.rs`). A *replicator* tracks what each peer has and what is
-//!    in flight to it (`replicator.rs`), and when it last responded (`contact.rs`).
+//!    in flight to it (`replicator.rs`), and when it last responded (`contact.rs`). Entries that
+//!    are no longer in memory are read from disk (`log_read.rs`).
 //! 3. A follower checks that its log matches the leader's before those entries, and appends them
 //!    (`append.rs`). It responds once they are durable (`deferred.rs`).
 //! 4. The leader counts the acknowledgements (`responses.rs`), and commits an entry of its term
@@ -61,6 +62,7 @@ pub(crate) mod commit_broadcast;
 pub(crate) mod contact;
 pub(crate) mod deferred;
 pub(crate) mod flow_control;
+mod log_read;
 pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;

@@ -7,16 +7,16 @@
 
 use std::sync::Arc;
 
-use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, EntryBatch};
+use jraft_spi::message::{AppendEntriesResponse, ApplyProgress};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
+use jraft_spi::{LogIndex, PeerId};
 
 use super::replicator::Replicator;
 use super::sender::Sender;
 use crate::effect::{RequestKind, SentRequest, Step};
 use crate::ids::Version;
 use crate::leadership::{LeaderOnly, Leadership};
-use crate::log::{BatchLimit, BatchSizer, Log};
+use crate::log::Log;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
@@ -29,6 +29,94 @@ const MAX_BACKOFF_DOUBLINGS: u32 = 5;
 
 /// The result of AppendEntries. `Err(None)` means a response of an unexpected type.
 pub(crate) type AppendResult = Result<AppendEntriesResponse, Option<RpcError>>;
+
+impl NodeState {
+    /// Handles the response to a heartbeat, a probe or entries, or the failure of such a request.
+    pub(crate) fn on_append_response(
+        &mut self,
+        sent: &SentRequest,
+        result: AppendResult,
+        step: &mut Step,
+    ) {
+        if self.leadership.is_none() || sent.term != self.term {
+            return;
+        }
+        // A higher term forces a step down, regardless of the age of the request.
+        if let Ok(response) = &result
+            && response.term > self.term
+        {
+            let reason = Reason::HigherTermResponse(sent.peer.clone());
+            self.step_down(response.term, reason, step);
+            return;
+        }
+        let counts_toward_quorum = match self.check_incarnation(sent, &result, step) {
+            IncarnationCheck::Current => true,
+            IncarnationCheck::AwaitingReadmission => false,
+            IncarnationCheck::Stale => return,
+        };
+
+        if let Ok(response) = &result
+            && response.term == self.term
+        {
+            // A heartbeat response includes the peer's supported versions, its wall clock time and
+            // a hash of its applied entries.
+            self.record_heartbeat_report(sent, response, step);
+            self.repair_database_of_peer(sent, response, step);
+        }
+        let Some(leadership) = &mut self.leadership else { return };
+        if let Ok(response) = &result
+            && response.state_machine != ApplyProgress::Unknown
+        {
+            leadership.record_apply_progress(sent, response);
+        }
+
+        match leadership.on_response(sent, result, &self.log, step) {
+            Some(last) if counts_toward_quorum => self.acknowledge(last, &sent.peer, step),
+            Some(_) => {}
+            None => self.append_no_op_if_only_probed(&sent.peer, step),
+        }
+    }
+
+    /// Records that `peer` has persisted the log up to `last`, and commits what has reached a
+    /// quorum.
+    fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
+        assert!(last <= self.log.last().index, "an acknowledged entry must be in the leader's log");
+        let leadership = self.leadership.required_mut();
+        if last > self.log.durable() && self.conf.contains(peer) {
+            self.health.disk.record_lag(step.now);
+        }
+        let new_quorum_index = leadership.ballot_box.commit_at(last, peer, &self.conf);
+        if new_quorum_index.is_some_and(|index| index > self.log.durable()) {
+            self.health.disk.record_commit_without_own_disk(step.now);
+        }
+
+        let quorum_index = leadership.ballot_box.committed();
+        let committed = self.committable(quorum_index);
+        if committed > self.committed() {
+            self.commit(committed, step);
+        }
+    }
+
+    /// Counts the leader's own durable entries toward the quorum.
+    pub(super) fn acknowledge_own_entries(&mut self, step: &mut Step) {
+        if self.leadership.is_some() {
+            let setup = Arc::clone(&self.setup);
+            self.acknowledge(self.log.durable(), setup.me(), step);
+        }
+    }
+
+    /// Gives a voter an entry to acknowledge if a probe found that it has the whole log. A probe
+    /// does not raise the match index, which would otherwise stay behind while the group is idle.
+    fn append_no_op_if_only_probed(&mut self, peer: &PeerId, step: &mut Step) {
+        let last = self.log.last().index;
+        let Some(replicator) = self.leadership.required().replicators.get(peer) else { return };
+        let is_only_probed = replicator.matched() < last && replicator.position() == Some(last);
+        // The log must not grow while a successor takes over.
+        if is_only_probed && self.conf.contains(peer) && self.role == Role::Leader {
+            self.append_no_op(step);
+        }
+    }
+}
 
 impl Leadership {
     /// Updates the peer's progress. Returns its new match index, if that has increased.
@@ -113,36 +201,6 @@ impl Leadership {
             replicator.state_machine = response.state_machine.clone();
         }
     }
-
-    /// Sends entries that were read from disk for a lagging peer. Returns `false` if they do not
-    /// match the leader's log.
-    fn on_log_read(
-        &mut self,
-        peer: &PeerId,
-        version: Version,
-        mut entries: Vec<LogEntry>,
-        log: &Log,
-        step: &mut Step,
-    ) -> bool {
-        let Some(replicator) = self.replicators.get_mut(peer) else { return true };
-        if replicator.version() != version {
-            return true;
-        }
-        replicator.end_log_read();
-        if replicator.next_index() < log.first() {
-            replicator.mark_needs_snapshot();
-            return true;
-        }
-
-        let limit = self.outbound.batch_limit(replicator.flow_control().request_bytes());
-        let count = count_sendable(&entries, replicator.next_index(), limit, log);
-        if count == 0 {
-            return false;
-        }
-        entries.truncate(count);
-        self.outbound.send_entries(replicator, EntryBatch::new(entries), log, step);
-        true
-    }
 }
 
 impl Sender {
@@ -169,20 +227,6 @@ impl Sender {
         replicator.detect_emptied_log(peer_last, log.committed());
         replicator.on_mismatch(seq, peer_last, log.first().prev(), new_version);
     }
-}
-
-/// Returns how many of `entries` are the entries of `log` from index `from` on, and fit into one
-/// request.
-fn count_sendable(entries: &[LogEntry], from: LogIndex, limit: BatchLimit, log: &Log) -> usize {
-    let mut sizer = BatchSizer::new(limit);
-    for (count, entry) in entries.iter().enumerate() {
-        let is_next = entry.id.index.0 == from.0 + count as u64;
-        let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
-        if !is_next || !is_in_log || !sizer.try_add(entry) {
-            return count;
-        }
-    }
-    entries.len()
 }
 
 /// Returns whether the peer accepted a heartbeat, and reported no failed readiness check.
@@ -229,150 +273,5 @@ pub(crate) fn back_off(
     let failures = replicator.contact.count_failure_of_same_kind(&message);
     if failures.is_power_of_two() {
         step.record(LogEvent::ReplicationFailed { peer: replicator.peer.clone(), failures, error });
-    }
-}
-
-impl NodeState {
-    /// Handles the response to a heartbeat, a probe or entries, or the failure of such a request.
-    pub(crate) fn on_append_response(
-        &mut self,
-        sent: &SentRequest,
-        result: AppendResult,
-        step: &mut Step,
-    ) {
-        if self.leadership.is_none() || sent.term != self.term {
-            return;
-        }
-        // A higher term forces a step down, regardless of the age of the request.
-        if let Ok(response) = &result
-            && response.term > self.term
-        {
-            let reason = Reason::HigherTermResponse(sent.peer.clone());
-            self.step_down(response.term, reason, step);
-            return;
-        }
-        let counts_toward_quorum = match self.check_incarnation(sent, &result, step) {
-            IncarnationCheck::Current => true,
-            IncarnationCheck::AwaitingReadmission => false,
-            IncarnationCheck::Stale => return,
-        };
-
-        if let Ok(response) = &result
-            && response.term == self.term
-        {
-            // A heartbeat response includes the peer's supported versions, its wall clock time and
-            // a hash of its applied entries.
-            self.record_heartbeat_report(sent, response, step);
-            self.repair_database_of_peer(sent, response, step);
-        }
-        let Some(leadership) = &mut self.leadership else { return };
-        if let Ok(response) = &result
-            && response.state_machine != ApplyProgress::Unknown
-        {
-            leadership.record_apply_progress(sent, response);
-        }
-
-        match leadership.on_response(sent, result, &self.log, step) {
-            Some(last) if counts_toward_quorum => self.acknowledge(last, &sent.peer, step),
-            Some(_) => {}
-            None => self.append_no_op_if_only_probed(&sent.peer, step),
-        }
-    }
-
-    /// Gives a voter an entry to acknowledge if a probe found that it has the whole log. A probe
-    /// does not raise the match index, which would otherwise stay behind while the group is idle.
-    fn append_no_op_if_only_probed(&mut self, peer: &PeerId, step: &mut Step) {
-        let last = self.log.last().index;
-        let Some(replicator) = self.leadership.required().replicators.get(peer) else { return };
-        let is_only_probed = replicator.matched() < last && replicator.position() == Some(last);
-        // The log must not grow while a successor takes over.
-        if is_only_probed && self.conf.contains(peer) && self.role == Role::Leader {
-            self.append_no_op(step);
-        }
-    }
-
-    /// Handles entries that were read from disk for a lagging peer.
-    pub(crate) fn on_log_read(
-        &mut self,
-        peer: &PeerId,
-        version: Version,
-        entries: Vec<LogEntry>,
-        step: &mut Step,
-    ) {
-        let Some(leadership) = &mut self.leadership else { return };
-        if !leadership.on_log_read(peer, version, entries, &self.log, step) {
-            let message = format!("the entries read from disk for {peer} do not match the log");
-            self.on_error(&Status::new(RaftError::EIO, message), step);
-        }
-    }
-
-    /// Lets the replicator of `peer` request its entries again.
-    pub(crate) fn retry_log_read(&mut self, peer: &PeerId, version: Version) {
-        if let Some(leadership) = &mut self.leadership
-            && let Some(replicator) = leadership.replicators.get_mut(peer)
-            && replicator.version() == version
-        {
-            replicator.end_log_read();
-        }
-    }
-
-    /// Handles a failed read of the entries for a lagging peer. The peer gets a snapshot in their
-    /// place.
-    ///
-    /// The node stops if no snapshot can cover the entries, because they are not committed or
-    /// snapshots cannot be saved. At the next start, recovery then detects a corrupt entry as data
-    /// loss, and another leader repairs this node.
-    pub(crate) fn on_log_read_failed(
-        &mut self,
-        peer: &PeerId,
-        version: Version,
-        error: Status,
-        step: &mut Step,
-    ) {
-        let committed = self.committed();
-        let coverable_index =
-            if self.can_save_snapshot(step.now) { committed } else { self.snapshots.last.index };
-        let Some(leadership) = &mut self.leadership else { return };
-        let Some(replicator) = leadership.replicators.get_mut(peer) else { return };
-        if replicator.version() != version {
-            return;
-        }
-
-        if replicator.next_index() > coverable_index {
-            self.on_error(&error, step);
-            return;
-        }
-        // Any entry of the batch may be the unreadable one, so cover as many as possible.
-        replicator.end_log_read();
-        replicator.require_snapshot(coverable_index);
-        step.record(LogEvent::UnreadableEntries { peer: peer.clone(), error });
-    }
-
-    /// Counts the leader's own durable entries toward the quorum.
-    pub(super) fn acknowledge_own_entries(&mut self, step: &mut Step) {
-        if self.leadership.is_some() {
-            let setup = Arc::clone(&self.setup);
-            self.acknowledge(self.log.durable(), setup.me(), step);
-        }
-    }
-
-    /// Records that `peer` has persisted the log up to `last`, and commits what has reached a
-    /// quorum.
-    fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
-        assert!(last <= self.log.last().index, "an acknowledged entry must be in the leader's log");
-        let leadership = self.leadership.required_mut();
-        if last > self.log.durable() && self.conf.contains(peer) {
-            self.health.disk.record_lag(step.now);
-        }
-        let new_quorum_index = leadership.ballot_box.commit_at(last, peer, &self.conf);
-        if new_quorum_index.is_some_and(|index| index > self.log.durable()) {
-            self.health.disk.record_commit_without_own_disk(step.now);
-        }
-
-        let quorum_index = leadership.ballot_box.committed();
-        let committed = self.committable(quorum_index);
-        if committed > self.committed() {
-            self.commit(committed, step);
-        }
     }
 }

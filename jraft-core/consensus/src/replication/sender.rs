@@ -75,29 +75,6 @@ impl Sender {
         }
     }
 
-    /// Returns the index that a snapshot for the peer must include, or zero if any will do.
-    pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
-        let for_database = replicator.lost_checkpoint().map_or(LogIndex::ZERO, LogIndex::next);
-        self.last_unreplayable_index(replicator).max(for_database)
-    }
-
-    /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
-    /// zero if there is none. This applies in three cases:
-    ///
-    /// - The members' state machines have diverged. Replaying the entries up to the divergence
-    ///   could make the peer diverge again.
-    /// - The peer has lost its data. The operator may have wiped it because an entry halted its
-    ///   state machine, and replaying that entry would halt it again. Data is usually lost for
-    ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
-    /// - The leader could not read the entries from its disk.
-    fn last_unreplayable_index(&self, replicator: &Replicator) -> LogIndex {
-        if self.can_save_snapshot {
-            self.state_diverged_at.max(replicator.required_snapshot_index())
-        } else {
-            self.state_diverged_at
-        }
-    }
-
     /// Sends as many entries as the peer's window of in-flight requests allows.
     pub(crate) fn fill_window(&self, replicator: &mut Replicator, log: &mut Log, step: &mut Step) {
         if replicator.wants_probe(step.now) {
@@ -124,32 +101,6 @@ impl Sender {
         }
     }
 
-    /// Returns the limits of one request, for a peer whose target request size is `bytes`. In the
-    /// result, `bytes` is a soft limit on the payload, and `frame_bytes` is a hard limit that keeps
-    /// the request within one RPC frame.
-    pub(crate) fn batch_limit(&self, bytes: usize) -> BatchLimit {
-        let raft = &self.setup.options.raft;
-        BatchLimit {
-            entries: raft.max_entries_size as usize,
-            bytes: (raft.max_body_size as usize).min(bytes),
-            frame_bytes: self.setup.max_entry_bytes_per_request,
-        }
-    }
-
-    fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
-        let prev = replicator.next_index().prev();
-        let Some(term) = log.term_at(prev) else {
-            replicator.mark_needs_snapshot();
-            return;
-        };
-        let seq = replicator.record_sent(/* count */ 0, /* bytes */ 0);
-        let request_kind = RequestKind::Append { version: replicator.version(), seq };
-        // No entries are sent while a probe is in flight, so a lost probe must time out quickly.
-        let timeout = self.setup.timing.election_timeout;
-        let payload = Payload::empty(AppendKind::Probe, LogId::new(prev, term));
-        self.send(replicator, payload, request_kind, timeout, log, step);
-    }
-
     /// Sends entries, which must start at the peer's next index.
     pub(crate) fn send_entries(
         &self,
@@ -171,6 +122,20 @@ impl Sender {
         let timeout =
             self.setup.timing.rpc_timeout + transmission_timeout(replicator.inflight_bytes());
         let payload = Payload { kind: AppendKind::Entries, prev: LogId::new(prev, term), entries };
+        self.send(replicator, payload, request_kind, timeout, log, step);
+    }
+
+    fn send_probe(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
+        let prev = replicator.next_index().prev();
+        let Some(term) = log.term_at(prev) else {
+            replicator.mark_needs_snapshot();
+            return;
+        };
+        let seq = replicator.record_sent(/* count */ 0, /* bytes */ 0);
+        let request_kind = RequestKind::Append { version: replicator.version(), seq };
+        // No entries are sent while a probe is in flight, so a lost probe must time out quickly.
+        let timeout = self.setup.timing.election_timeout;
+        let payload = Payload::empty(AppendKind::Probe, LogId::new(prev, term));
         self.send(replicator, payload, request_kind, timeout, log, step);
     }
 
@@ -235,6 +200,41 @@ impl Sender {
         let sent =
             SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind: request_kind };
         step.push(Effect::Send { to: peer, request, timeout, sent });
+    }
+
+    /// Returns the limits of one request, for a peer whose target request size is `bytes`. In the
+    /// result, `bytes` is a soft limit on the payload, and `frame_bytes` is a hard limit that keeps
+    /// the request within one RPC frame.
+    pub(crate) fn batch_limit(&self, bytes: usize) -> BatchLimit {
+        let raft = &self.setup.options.raft;
+        BatchLimit {
+            entries: raft.max_entries_size as usize,
+            bytes: (raft.max_body_size as usize).min(bytes),
+            frame_bytes: self.setup.max_entry_bytes_per_request,
+        }
+    }
+
+    /// Returns the index that a snapshot for the peer must include, or zero if any will do.
+    pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
+        let for_database = replicator.lost_checkpoint().map_or(LogIndex::ZERO, LogIndex::next);
+        self.last_unreplayable_index(replicator).max(for_database)
+    }
+
+    /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
+    /// zero if there is none. This applies in three cases:
+    ///
+    /// - The members' state machines have diverged. Replaying the entries up to the divergence
+    ///   could make the peer diverge again.
+    /// - The peer has lost its data. The operator may have wiped it because an entry halted its
+    ///   state machine, and replaying that entry would halt it again. Data is usually lost for
+    ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
+    /// - The leader could not read the entries from its disk.
+    fn last_unreplayable_index(&self, replicator: &Replicator) -> LogIndex {
+        if self.can_save_snapshot {
+            self.state_diverged_at.max(replicator.required_snapshot_index())
+        } else {
+            self.state_diverged_at
+        }
     }
 }
 
