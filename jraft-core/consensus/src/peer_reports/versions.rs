@@ -95,6 +95,17 @@ impl NodeState {
         }
     }
 
+    /// Returns the report for a heartbeat response, which also describes this member's health.
+    pub(crate) fn heartbeat_report(&self, step: &Step) -> MemberReport {
+        MemberReport {
+            applied: self.health.applied_hashes.latest(),
+            is_unready: !self.is_ready(step.now),
+            is_low_on_space: self.health.disk.is_low_on_space,
+            lost_checkpoint: self.lost_checkpoint(),
+            ..self.member_report(step)
+        }
+    }
+
     fn supported_versions(&self) -> SupportedVersions {
         SupportedVersions {
             protocol_version: PROTOCOL_VERSION,

@@ -138,7 +138,7 @@ impl NodeState {
     /// Like [`Self::check_sender`], for a request from a leader. If this node rejects that
     /// leader's history and has no live leader of its own, it reports the rejection as the reason
     /// for having no leader.
-    pub(crate) fn check_leader(
+    pub(crate) fn check_leader_history(
         &mut self,
         sender: &PeerId,
         sender_id: HistoryId,

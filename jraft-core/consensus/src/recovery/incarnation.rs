@@ -31,6 +31,7 @@ use jraft_spi::{ConfigurationEntry, PeerId, PeerMap};
 use crate::effect::Step;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::reason::Reason;
 
 /// The incarnations reported in one term.
 #[derive(Debug, Default)]
@@ -92,6 +93,21 @@ impl NodeState {
         None
     }
 
+    /// Fails if `request` shows that this node has lost entries. The node then generates a new
+    /// incarnation, for which the leader excludes it from quorums until it is readmitted.
+    pub(crate) fn check_for_lost_entries(
+        &mut self,
+        request: &AppendEntriesRequest,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        if self.has_lost_acknowledged_entries(request) {
+            self.renew_incarnation(step);
+            step.record(LogEvent::StaleDirectory);
+            return Err(Reason::RenewingIncarnation);
+        }
+        Ok(())
+    }
+
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
     ///
     /// In this library's heartbeats, `prev` is the last entry that the follower acknowledged. In
@@ -103,7 +119,7 @@ impl NodeState {
     ///   data.
     /// - The option `sync` is off, so the log is not fsynced, and a power failure is expected to
     ///   lose acknowledged entries.
-    pub(crate) fn has_lost_acknowledged_entries(&self, request: &AppendEntriesRequest) -> bool {
+    fn has_lost_acknowledged_entries(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.history_id.current != 0
             && self.is_recorded_in(&self.conf)

@@ -7,7 +7,7 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, ApplyProgress, MemberReport,
     RaftResponse,
 };
-use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
+use jraft_spi::{HistoryId, LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
 use super::deferred::{AppendAck, Deferred};
 use crate::effect::{Effect, LogChange, ReplyTo, Step, Write};
@@ -59,6 +59,14 @@ pub fn validate_append_entries(
 impl NodeState {
     /// Handles an AppendEntries request: a heartbeat, a probe for the match index, or a batch of
     /// entries. The request has passed [`validate_append_entries`].
+    ///
+    /// The steps are those of the Raft paper:
+    ///
+    /// 1. Reject a request of an earlier term. Otherwise follow its sender, and restart the
+    ///    election timeout.
+    /// 2. Reject the request if the log does not contain the entry `prev`.
+    /// 3. Truncate the entries that conflict with the new ones, and append those that are missing.
+    /// 4. Once they are durable, advance the commit index and respond (`deferred.rs`).
     pub(crate) fn on_append_entries(
         &mut self,
         request: &AppendEntriesRequest,
@@ -66,11 +74,7 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_leader(&request.server, request.history_id, step) {
-            step.reject(reply, reason);
-            return;
-        }
-        if let Err(reason) = self.check_start_method(request) {
+        if let Err(reason) = self.check_leader(request, step) {
             step.reject(reply, reason);
             return;
         }
@@ -78,24 +82,14 @@ impl NodeState {
             self.reject_append(request, reply, /* last_log_index */ None, step);
             return;
         }
+        self.on_leader_contact(request.history_id, arrived_at, step.now);
 
-        self.follow_history(request.history_id);
-        self.election.last_leader_contact = step.now;
-        self.election.last_leader_request_arrival = arrived_at;
-        if request.kind == AppendKind::Heartbeat {
-            self.record_health_from_heartbeat(request, step.now);
-            self.record_announced_common_version(request);
-        }
-        self.follow_group_time(request, step.now);
-
-        if self.has_lost_acknowledged_entries(request) {
-            // This node has lost data, so it generates a new incarnation. When the leader sees the
-            // new ID, it excludes this node from quorums until the node is readmitted.
-            self.renew_incarnation(step);
-            step.record(LogEvent::StaleDirectory);
-            step.reject(reply, Reason::RenewingIncarnation);
+        self.record_announcements(request, step.now);
+        if let Err(reason) = self.check_for_lost_entries(request, step) {
+            step.reject(reply, reason);
             return;
         }
+
         if !self.log.matches(request.prev) {
             self.reject_mismatched_append(request, reply, step);
             return;
@@ -112,6 +106,7 @@ impl NodeState {
     /// `true`. If this node already knows a different leader in that term, returns `false` and
     /// moves to the next term instead, which makes both leaders step down.
     pub(crate) fn check_step_down(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
+        assert!(term >= self.term, "a node must not follow a leader of an earlier term");
         let is_newer_term = term > self.term;
         if !is_newer_term
             && let Some(leader) = &self.leader
@@ -127,7 +122,22 @@ impl NodeState {
         if self.leader.is_none() {
             self.follow_leader(server.clone(), step);
         }
+
+        assert_eq!(self.role, Role::Follower, "a node that accepts a leader must be a follower");
+        assert_eq!(self.term, term, "a follower must have the term of its leader");
         true
+    }
+
+    /// Records a request from the current leader, which restarts the election timeout.
+    pub(crate) fn on_leader_contact(
+        &mut self,
+        history_id: HistoryId,
+        arrived_at: MonoTime,
+        now: MonoTime,
+    ) {
+        self.follow_history(history_id);
+        self.election.last_leader_contact = now;
+        self.election.last_leader_request_arrival = arrived_at;
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
@@ -136,10 +146,12 @@ impl NodeState {
             return;
         }
         let entries = EntrySlice::new(request.entries.clone());
+        assert_eq!(entries.first(), request.prev.index.next(), "the entries must follow `prev`");
         if let Err(index) = self.merge_entries(&entries, &request.server, step) {
             self.on_log_divergence(&request.server, index, reply, step);
             return;
         }
+        assert!(entries.last() <= self.log.last().index, "acknowledged entries must be in the log");
 
         let ack = AppendAck {
             term: request.term,
@@ -195,6 +207,7 @@ impl NodeState {
 
     /// Removes the entries from index `from` on, which conflict with the log of `leader`.
     fn truncate_conflicting_entries(&mut self, from: LogIndex, leader: &PeerId, step: &mut Step) {
+        assert_eq!(self.role, Role::Follower, "only a follower may remove entries");
         let first = LogId::new(from, self.log.term_at(from).unwrap_or_default());
         let last = self.log.last();
         step.record(LogEvent::LogTruncated { first, last, leader: leader.clone() });
@@ -212,6 +225,10 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
+        assert!(
+            request.prev.index <= self.log.last().index,
+            "a confirmed entry must be in the log"
+        );
         let ack = AppendAck {
             term: request.term,
             commit: request.committed.min(request.prev.index),
@@ -295,15 +312,7 @@ impl NodeState {
             step.reply(reply, RaftResponse::AppendEntries(response));
             return;
         }
-        let applied_hash = self.health.applied_hashes.latest();
-        let is_unready = !self.is_ready(step.now);
-        response.report = MemberReport {
-            applied: applied_hash,
-            is_unready,
-            is_low_on_space: self.health.disk.is_low_on_space,
-            lost_checkpoint: self.lost_checkpoint(),
-            ..self.member_report(step)
-        };
+        response.report = self.heartbeat_report(step);
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
@@ -322,6 +331,17 @@ impl NodeState {
         }
     }
 
+    /// Fails if this node must not follow the sender, whatever its term: the node is inactive, or
+    /// the sender belongs to another history or was started with another method.
+    fn check_leader(
+        &mut self,
+        request: &AppendEntriesRequest,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        self.check_leader_history(&request.server, request.history_id, step)?;
+        self.check_start_method(request)
+    }
+
     /// Fails if this node could not apply the leader's entries. It must not store them either, so
     /// that it can be restarted with the right method.
     fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
@@ -335,5 +355,15 @@ impl NodeState {
             self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
         }
         Err(reason)
+    }
+
+    /// Records what the leader adds to its requests: its view of this node's health, the common
+    /// version and the group time.
+    fn record_announcements(&mut self, request: &AppendEntriesRequest, now: MonoTime) {
+        if request.kind == AppendKind::Heartbeat {
+            self.record_health_from_heartbeat(request, now);
+            self.record_announced_common_version(request);
+        }
+        self.follow_group_time(request, now);
     }
 }

@@ -227,7 +227,7 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_leader(&request.server, request.history_id, step) {
+        if let Err(reason) = self.check_leader_history(&request.server, request.history_id, step) {
             step.reject(reply, reason);
             return;
         }
@@ -238,9 +238,7 @@ impl NodeState {
             return;
         }
 
-        self.follow_history(request.history_id);
-        self.election.last_leader_contact = step.now;
-        self.election.last_leader_request_arrival = arrived_at;
+        self.on_leader_contact(request.history_id, arrived_at, step.now);
         if request.is_reservation {
             self.on_reservation(request.uri.endpoint, reply, step);
             return;
