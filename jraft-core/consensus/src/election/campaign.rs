@@ -1,6 +1,7 @@
 //! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
 //!
-//! See Raft thesis 3.4 and 9.6. Each handler names its counterpart in SOFAJRaft's `NodeImpl`.
+//! See Raft thesis 3.4 and 9.6. The handlers are in the order in which an election runs them, and
+//! each names its counterpart in SOFAJRaft's `NodeImpl`.
 //!
 //! The handlers report each election timeout and vote result to `election.no_leader`, which uses
 //! this information to diagnose why the group has no leader.
@@ -46,11 +47,7 @@ impl NodeState {
             return;
         }
 
-        self.election.no_leader.on_election_timeout();
-        if self.election.no_leader.is_prolonged() {
-            self.diagnose_no_leader(step);
-        }
-
+        self.count_timeout_without_leader(step);
         // Each election timeout is one round, and some rounds are reserved for members with a
         // higher election priority.
         if self.election.priority.may_campaign_and_advance_round() {
@@ -62,6 +59,8 @@ impl NodeState {
     ///
     /// Corresponds to SOFAJRaft's `preVote`.
     pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
+        assert_eq!(self.role, Role::Follower, "only a follower can start a pre-vote");
+        assert!(self.leader.is_none(), "a node that follows a leader must not start a pre-vote");
         if !self.can_campaign(step.now) {
             return;
         }
@@ -131,10 +130,13 @@ impl NodeState {
         }
     }
 
-    /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
+    /// Starts an election: increments the term, votes for itself and restarts the timeout.
+    /// RequestVote is sent once the term and the vote are persisted.
     ///
     /// Corresponds to SOFAJRaft's `electSelf`.
     pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
+        let is_follower_or_candidate = matches!(self.role, Role::Follower | Role::Candidate);
+        assert!(is_follower_or_candidate, "only a follower or a candidate can start an election");
         if !self.can_campaign(step.now) {
             return;
         }
@@ -153,6 +155,7 @@ impl NodeState {
         let own_vote_write_id = self.persist.writes.meta_write_id();
         let ballot = self.new_election_ballot();
         self.election.candidacy = Some(Candidacy::new(ballot, own_vote_write_id));
+        assert!(self.is_own_vote_pending(), "an election must begin with the write of a vote");
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote_write_id, request_votes, step);
     }
@@ -171,13 +174,17 @@ impl NodeState {
 
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
     pub(crate) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
-        if self.role == Role::Candidate && self.term == term {
-            if let Some(candidacy) = &self.election.candidacy {
-                let ballot = candidacy.ballot.clone();
-                self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
-            }
-            self.send_vote_requests(term, last_log, RequestKind::Vote, step);
+        if self.role != Role::Candidate || self.term != term {
+            return;
         }
+        assert!(
+            !self.is_own_vote_pending(),
+            "a candidate must persist its vote before it campaigns"
+        );
+
+        let ballot = self.candidacy().ballot.clone();
+        self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
+        self.send_vote_requests(term, last_log, RequestKind::Vote, step);
     }
 
     /// Counts a vote, and becomes the leader once a quorum has granted it.
@@ -198,23 +205,19 @@ impl NodeState {
             return;
         }
 
-        let Some(candidacy) = &mut self.election.candidacy else { return };
         let voter = sent.peer.clone();
         if !response.granted {
-            let reason = response.rejection;
-            candidacy.is_log_stale |= reason == Some(VoteRejection::NewerLog);
-            self.election.no_leader.record(&voter, VoteResult::rejected(reason));
-            self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+            self.record_vote_rejection(voter, response.rejection, step);
             return;
         }
-        if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
-            step.record(LogEvent::DataLoss(sent.peer.clone()));
+        // A voter that has lost its data may have forgotten an earlier vote, or committed entries.
+        if !self.conf.matches_incarnation(&voter, response.incarnation) {
+            step.record(LogEvent::DataLoss(voter));
             return;
         }
 
-        candidacy.incarnations.record(&sent.peer, response.incarnation);
-        // The voter's report carries the versions that it supports and its clocks.
-        candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
+        let candidacy = self.candidacy_mut();
+        candidacy.record_voter_report(sent, &response, step.now);
         let has_won = candidacy.ballot.grant(&voter);
         let ballot = candidacy.ballot.clone();
         self.trace_election(ElectionEvent::ReceivedVote { voter, ballot }, step);
@@ -243,15 +246,12 @@ impl NodeState {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
-        if let Some(candidacy) = &self.election.candidacy {
-            let ballot = candidacy.ballot.clone();
-            self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
-        }
+        let ballot = self.candidacy().ballot.clone();
+        self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
 
         let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
         // Further terms would only disrupt the campaign of the voter with the newer log.
-        let is_log_stale =
-            self.election.candidacy.as_ref().is_some_and(|candidacy| candidacy.is_log_stale);
+        let is_log_stale = self.candidacy().is_log_stale;
         if self.setup.options.raft.step_down_when_vote_timedout || must_wait || is_log_stale {
             self.step_down(self.term, Reason::VoteTimeout, step);
             if !must_wait {
@@ -280,6 +280,14 @@ impl NodeState {
             let timeout = self.timing().election_timeout;
             step.push(Effect::Send { to: peer, request, timeout, sent });
         }
+    }
+
+    fn candidacy(&self) -> &Candidacy {
+        self.election.candidacy.as_ref().expect("a candidate must have a candidacy")
+    }
+
+    fn candidacy_mut(&mut self) -> &mut Candidacy {
+        self.election.candidacy.as_mut().expect("a candidate must have a candidacy")
     }
 
     /// Returns whether the candidate's own vote is still being persisted, in which case no
@@ -355,6 +363,26 @@ impl NodeState {
             VoteResult::GrantedWithDirectoryOf(owner)
         } else {
             VoteResult::LostData
+        }
+    }
+
+    /// Records a rejected vote, for the retry of this election and for diagnostics.
+    fn record_vote_rejection(
+        &mut self,
+        voter: PeerId,
+        reason: Option<VoteRejection>,
+        step: &mut Step,
+    ) {
+        self.candidacy_mut().is_log_stale |= reason == Some(VoteRejection::NewerLog);
+        self.election.no_leader.record(&voter, VoteResult::rejected(reason));
+        self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+    }
+
+    /// Counts an election timeout, and diagnoses the cause once there have been several.
+    fn count_timeout_without_leader(&mut self, step: &mut Step) {
+        self.election.no_leader.on_election_timeout();
+        if self.election.no_leader.is_prolonged() {
+            self.diagnose_no_leader(step);
         }
     }
 

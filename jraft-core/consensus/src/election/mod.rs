@@ -8,7 +8,7 @@
 //! | `campaign.rs` | the candidate: timeouts, the pre-vote, and counting votes |
 //! | `vote.rs` | the voter: granting or rejecting a vote |
 //! | `become_leader.rs` | entering and leaving the leader role |
-//! | `step_down.rs` | when a leader must give up its role |
+//! | `step_down.rs` | the leader's periodic check of its quorum |
 //! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
 //! | `priority.rs`, `priority_transfer.rs` | election priorities |
 //! | `early.rs` | campaigning at once when the leader's process has exited |
@@ -81,11 +81,13 @@ pub(crate) mod vote;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::RequestVoteResponse;
 use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
 use self::no_leader::NoLeader;
 use self::priority::Priority;
 use self::priority_transfer::PriorityTransfer;
+use super::effect::SentRequest;
 use super::ids::WriteId;
 use super::peer_reports::PeerReports;
 use super::recovery::incarnation::Incarnations;
@@ -170,6 +172,17 @@ impl Candidacy {
             reports: PeerReports::default(),
             is_log_stale: false,
         }
+    }
+
+    /// Keeps what a voter has sent with its vote, for the leader that this node may become.
+    fn record_voter_report(
+        &mut self,
+        sent: &SentRequest,
+        vote: &RequestVoteResponse,
+        now: MonoTime,
+    ) {
+        self.incarnations.record(&sent.peer, vote.incarnation);
+        self.reports.record(sent.peer.clone(), vote.report, sent.at, now);
     }
 }
 

@@ -9,45 +9,30 @@ use jraft_spi::env::MonoTime;
 
 use crate::effect::Step;
 use crate::node_state::NodeState;
+use crate::node_status::Role;
 use crate::reason::Reason;
 
 impl NodeState {
     /// Runs the leader's periodic checks, every half election timeout.
     ///
-    /// Steps down if no quorum responded within the leader lease, or if the local disk is stalled
-    /// while the quorum makes progress.
+    /// Steps down if no quorum responded within the leader lease. Otherwise a leader in a minority
+    /// would keep its clients waiting, although the majority may have elected another one.
     ///
     /// Corresponds to SOFAJRaft's `handleStepDownTimeout`, which only checks the quorum.
     pub(crate) fn on_step_down_tick(&mut self, step: &mut Step) {
         if self.leadership.is_none() {
             return;
         }
-        self.record_stalls(step);
-        if self.log.durable() < self.log.last().index && self.does_quorum_wait_for_disk(step.now) {
-            self.health.disk.record_lag(step.now);
-        }
-
-        if self.is_disk_stalled(step.now) {
-            self.step_down_for_disk(step);
-            return;
-        }
-        if let Some(reason) = self.detect_quorum_loss(step.now) {
+        let reason = self.detect_stalled_disk(step).or_else(|| self.detect_quorum_loss(step.now));
+        if let Some(reason) = reason {
             self.step_down(self.term, reason, step);
+            assert_eq!(self.role, Role::Follower, "a leader that fails a check must step down");
             return;
         }
 
-        self.transfer_if_halted(step);
-        self.transfer_if_over_share(step);
-        self.transfer_if_low_on_space(step);
+        self.transfer_if_unhealthy(step);
         self.maybe_transfer_to_higher_priority(step);
-
-        // A member's *incarnation* is the random ID of its data directory. A voter whose
-        // incarnation has changed has lost its data, and counts toward the quorum again only after
-        // it has caught up and the leader has *readmitted* it.
-        self.append_conf_if_incarnations_changed(step);
-        self.readmit_voter(step);
-        // A leader stops requesting its lease during a leadership transfer, and resumes here if the
-        // transfer has failed.
+        self.update_incarnations(step);
         self.resume_lease_requests_and_warn_if_no_lease(step);
     }
 
@@ -74,5 +59,19 @@ impl NodeState {
             !replicator.is_awaiting_readmission()
                 && replicator.contact.has_responded_within(self.timing().leader_lease, now)
         })
+    }
+
+    /// Starts a leadership transfer if this leader's state machine has halted, or it lacks space.
+    fn transfer_if_unhealthy(&mut self, step: &mut Step) {
+        self.transfer_if_halted(step);
+        self.transfer_if_over_share(step);
+        self.transfer_if_low_on_space(step);
+    }
+
+    /// Records new [incarnations](crate::recovery) in the configuration, and readmits a voter that
+    /// has caught up after it lost its data.
+    fn update_incarnations(&mut self, step: &mut Step) {
+        self.append_conf_if_incarnations_changed(step);
+        self.readmit_voter(step);
     }
 }

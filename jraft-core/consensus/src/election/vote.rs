@@ -28,14 +28,7 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_sender(&request.server, request.history_id, step) {
-            step.reject(reply, reason);
-            return;
-        }
-        if request.last_log != LogId::NONE {
-            self.election.candidate_with_log = Some((request.server.clone(), step.now));
-        }
-        if let Err(reason) = self.check_initial_conf(request) {
+        if let Err(reason) = self.check_candidate(request, step) {
             step.reject(reply, reason);
             return;
         }
@@ -47,13 +40,18 @@ impl NodeState {
         }
     }
 
-    /// Grants or rejects a vote, comparing against the in-memory log without waiting for the disk.
-    /// If the vote is granted, the response is sent once the vote is persisted.
+    /// Grants or rejects a vote. The steps are those of the Raft paper:
+    ///
+    /// 1. Reject a request of an earlier term, and adopt a later term.
+    /// 2. Reject a candidate whose log is less up to date than this node's. The comparison uses the
+    ///    in-memory log, so it does not wait for the disk.
+    /// 3. Grant the vote, unless this node has already voted in the term.
     fn decide_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
         if request.term < self.term {
             self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
             return;
         }
+        // A node that granted a leader a read lease must not vote until that lease expires.
         if self.read.lease.is_active(step.now) {
             self.reject_vote(request, VoteRejection::LeaseActive, reply, step);
             return;
@@ -73,11 +71,20 @@ impl NodeState {
             self.reject_vote(request, VoteRejection::AlreadyVoted, reply, step);
             return;
         }
+        self.grant_vote(request, reply, step);
+    }
+
+    /// Votes for the candidate, and responds once that vote is persisted.
+    fn grant_vote(&mut self, request: &RequestVoteRequest, reply: ReplyTo, step: &mut Step) {
+        assert_eq!(request.term, self.term, "a vote must be for the current term");
+        let is_up_to_date = request.last_log >= self.log.last();
+        assert!(is_up_to_date, "a node must not vote for a log that is older than its own");
 
         let candidate = request.server.clone();
         // Stepping down within the same term ends any campaign of this node.
         self.step_down(self.term, Reason::VotedFor(candidate.clone()), step);
         self.set_term_and_vote(self.term, Some(candidate.clone()));
+        assert_eq!(self.role, Role::Follower, "a node that votes for another must be a follower");
         self.election.pre_vote_grant.grant(&candidate, step.now);
         // An election has begun, even if the term has not changed.
         self.election.early_campaign_term = None;
@@ -104,33 +111,18 @@ impl NodeState {
 
     /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
     /// least as up to date as the local one. `NewerLog` means that the local log is newer.
-    ///
-    /// A node that has lost data cannot make this comparison, because the candidate may lack the
-    /// lost entries. It votes only if the candidate's log has its readmission, or in an election
-    /// that needs all votes, in which the other voters compare their logs too. It never votes for a
-    /// bootstrap, because it knows that the group exists.
-    ///
-    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
-    /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
-    /// voter with data would reject that candidate, so a unanimous vote proves that the new group
-    /// discards no data.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,
         now: MonoTime,
     ) -> Option<VoteRejection> {
-        let is_bootstrap = request.last_log == LogId::NONE;
-        let has_readmission = request.voter_incarnation == Some(self.data.incarnation);
-        let may_lack_lost_entries = self.is_barred_from_voting() && !has_readmission;
-        if may_lack_lost_entries && (is_bootstrap || !request.needs_all_votes) {
+        if self.data_loss_prevents_vote(request) {
             return Some(VoteRejection::DataLoss);
         }
         if request.last_log < self.log.last() {
             return Some(VoteRejection::NewerLog);
         }
-        let group_exists = self.recent_candidate_with_log(now).is_some();
-        (is_bootstrap && (!request.needs_all_votes || group_exists))
-            .then_some(VoteRejection::BootstrapDenied)
+        self.is_unsafe_bootstrap(request, now).then_some(VoteRejection::BootstrapDenied)
     }
 
     /// Grants or rejects a pre-vote. Neither changes the term or the vote, so the response does not
@@ -237,6 +229,7 @@ impl NodeState {
         });
         self.election.priority_transfer.on_timeout_now(step.now);
         self.elect_self(Reason::TimeoutNow, step);
+        assert_eq!(self.role, Role::Candidate, "a node that accepts TimeoutNow must campaign");
     }
 
     fn reject_vote(
@@ -260,6 +253,20 @@ impl NodeState {
         step.reply(reply, RaftResponse::RequestVote(response));
     }
 
+    /// Fails if this node must not consider the candidate, whatever its term: the node is inactive,
+    /// or the candidate belongs to another history or has another initial configuration.
+    fn check_candidate(
+        &mut self,
+        request: &RequestVoteRequest,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        self.check_sender(&request.server, request.history_id, step)?;
+        if request.last_log != LogId::NONE {
+            self.election.candidate_with_log = Some((request.server.clone(), step.now));
+        }
+        self.check_initial_conf(request)
+    }
+
     /// Fails if this node and the candidate would both bootstrap or both restore the group, but
     /// with different members. The first leader would otherwise impose its list on all others.
     fn check_initial_conf(&self, request: &RequestVoteRequest) -> Result<(), Reason> {
@@ -271,6 +278,31 @@ impl NodeState {
             return Ok(());
         }
         Err(Reason::InitialConfMismatch(Box::new([own_conf.clone(), candidate_conf.clone()])))
+    }
+
+    /// Returns whether this node has lost entries that the candidate may lack too, so that a
+    /// comparison of the two logs would prove nothing.
+    ///
+    /// Such a node votes only if the candidate's log has its readmission, or in an election that
+    /// needs all votes, in which the other voters compare their logs too. It never votes for a
+    /// bootstrap, because it knows that the group exists.
+    fn data_loss_prevents_vote(&self, request: &RequestVoteRequest) -> bool {
+        let is_bootstrap = request.last_log == LogId::NONE;
+        let has_readmission = request.voter_incarnation == Some(self.data.incarnation);
+        let may_lack_lost_entries = self.is_barred_from_voting() && !has_readmission;
+        may_lack_lost_entries && (is_bootstrap || !request.needs_all_votes)
+    }
+
+    /// Returns whether electing the candidate could start a new group in place of an existing one.
+    ///
+    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
+    /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
+    /// voter with data would reject that candidate, so a unanimous vote proves that the new group
+    /// discards no data.
+    fn is_unsafe_bootstrap(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
+        let is_bootstrap = request.last_log == LogId::NONE;
+        let group_exists = self.recent_candidate_with_log(now).is_some();
+        is_bootstrap && (!request.needs_all_votes || group_exists)
     }
 }
 

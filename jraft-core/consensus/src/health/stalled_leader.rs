@@ -13,8 +13,25 @@ use crate::reason::Reason;
 const MAX_STALLED_TIMEOUTS: u32 = 5;
 
 impl NodeState {
+    /// Returns the reason to step down if this leader's disk is stalled. In that case, also blocks
+    /// campaigns until the disk completes a write.
+    pub(crate) fn detect_stalled_disk(&mut self, step: &mut Step) -> Option<Reason> {
+        self.record_stalls(step);
+        if self.log.durable() < self.log.last().index && self.does_quorum_wait_for_disk(step.now) {
+            self.health.disk.record_lag(step.now);
+        }
+        if !self.is_disk_stalled(step.now) {
+            return None;
+        }
+
+        let stalled_for = self.health.disk.stall_duration(step.now);
+        let full = self.disk_full_status().cloned();
+        self.health.disk.mark_stalled();
+        Some(Reason::DiskStalled { stalled_for, full })
+    }
+
     /// Records an event if the local disk has stalled, or a peer has become unresponsive.
-    pub(crate) fn record_stalls(&mut self, step: &mut Step) {
+    fn record_stalls(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
         if let Some(elapsed) = self.health.disk.detect_stalled_write(limit, step.now) {
             step.record(LogEvent::DiskStalled(elapsed));
@@ -44,7 +61,7 @@ impl NodeState {
     /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`] election timeouts, and a follower has the
     ///   whole log or waits for this disk. The followers can then catch up from a new leader.
     /// - The state machine is on disk, and only this disk keeps an entry from being committed.
-    pub(crate) fn is_disk_stalled(&self, now: MonoTime) -> bool {
+    fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
         let stalled_for = self.health.disk.stall_duration(now);
         if stalled_for < timeout {
@@ -69,7 +86,7 @@ impl NodeState {
 
     /// Returns whether the other live voters could elect a leader, and one of them needs entries
     /// or a snapshot from this leader's disk. A disk that is merely full can still be read.
-    pub(crate) fn does_quorum_wait_for_disk(&self, now: MonoTime) -> bool {
+    fn does_quorum_wait_for_disk(&self, now: MonoTime) -> bool {
         // Every election during a membership change needs the old voters, and followers that lag
         // may know only those.
         let voters = if self.conf.is_stable() { &self.conf.conf } else { &self.conf.old_conf };
@@ -79,13 +96,5 @@ impl NodeState {
         self.health.disk.full.is_none()
             && live.clone().count() >= voters.quorum()
             && live.any(|replicator| replicator.is_reading() || replicator.needs_snapshot())
-    }
-
-    /// Steps down, and blocks campaigns until the disk completes a write.
-    pub(crate) fn step_down_for_disk(&mut self, step: &mut Step) {
-        let stalled_for = self.health.disk.stall_duration(step.now);
-        let full = self.disk_full_status().cloned();
-        self.health.disk.mark_stalled();
-        self.step_down(self.term, Reason::DiskStalled { stalled_for, full }, step);
     }
 }

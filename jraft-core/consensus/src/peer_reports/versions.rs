@@ -183,8 +183,8 @@ impl NodeState {
     }
 
     /// Called when this leader steps down. Keeps the current common version in effect until the
-    /// next leader announces one.
-    pub(crate) fn retain_common_version(&mut self) {
+    /// next leader announces one. The group time continues by itself.
+    pub(crate) fn retain_shared_state(&mut self) {
         self.shared.announced_version = AnnouncedVersion {
             versions: self.shared.common_version.versions(),
             committed: self.committed(),

@@ -38,6 +38,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{HistoryId, LogId, LogIndex, PeerId, Term};
 
 use crate::effect::Step;
+use crate::leadership::LeaderOnly;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::reason::Reason;
@@ -187,6 +188,13 @@ impl NodeState {
             forced_conf.up_to_term = leader_id.fork.term;
             self.mark_meta_changed();
         }
+    }
+
+    /// Chooses the history ID that this new leader sends to its peers, and records in its log.
+    pub(crate) fn lead_history(&mut self, now: MonoTime) {
+        let history_id = self.history_id_for_leader(now);
+        self.leadership.required_mut().outbound.history_id = history_id;
+        self.data.leader_history_id = history_id;
     }
 
     /// Returns the history ID against which this node checks incoming requests.
