@@ -83,6 +83,7 @@ impl NodeState {
     /// Issues a log write, after which the log ends at `last`. If `RaftMeta` has changed, its write
     /// is issued first.
     pub(crate) fn persist_log_change(&mut self, write: Write, last: LogIndex, step: &mut Step) {
+        assert!(last <= self.log.last().index, "a write must not go beyond the log in memory");
         self.persist_meta(step);
         if let Some(next) = self.persist.pending_log_reset.take() {
             self.persist_log_change(Write::Log(LogChange::Reset(next)), next.prev(), step);

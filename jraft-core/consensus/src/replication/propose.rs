@@ -111,6 +111,7 @@ impl NodeState {
     pub(crate) fn append_as_leader(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
         assert!(self.leadership.is_some(), "only a leader may create entries");
         self.log.append(EntrySlice::new(EntryBatch::new(entries)));
+        assert_eq!(self.log.last().term, self.term, "a leader must create entries of its own term");
         self.activate_latest_conf(step);
     }
 

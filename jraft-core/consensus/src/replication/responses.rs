@@ -32,6 +32,13 @@ pub(crate) type AppendResult = Result<AppendEntriesResponse, Option<RpcError>>;
 
 impl NodeState {
     /// Handles the response to a heartbeat, a probe or entries, or the failure of such a request.
+    ///
+    /// The steps are those of the Raft paper:
+    ///
+    /// 1. Ignore the response to a request of an earlier term, and step down at a higher term.
+    /// 2. Advance the peer's match index after a success, or lower its next index after a rejection
+    ///    (`Leadership::on_response`).
+    /// 3. Commit the entries that a quorum now has (`acknowledge`).
     pub(crate) fn on_append_response(
         &mut self,
         sent: &SentRequest,
@@ -54,22 +61,11 @@ impl NodeState {
             IncarnationCheck::AwaitingReadmission => false,
             IncarnationCheck::Stale => return,
         };
-
-        if let Ok(response) = &result
-            && response.term == self.term
-        {
-            // A heartbeat response includes the peer's supported versions, its wall clock time and
-            // a hash of its applied entries.
-            self.record_heartbeat_report(sent, response, step);
-            self.repair_database_of_peer(sent, response, step);
+        if let Ok(response) = &result {
+            self.record_peer_report(sent, response, step);
         }
+
         let Some(leadership) = &mut self.leadership else { return };
-        if let Ok(response) = &result
-            && response.state_machine != ApplyProgress::Unknown
-        {
-            leadership.record_apply_progress(sent, response);
-        }
-
         match leadership.on_response(sent, result, &self.log, step) {
             Some(last) if counts_toward_quorum => self.acknowledge(last, &sent.peer, step),
             Some(_) => {}
@@ -93,6 +89,8 @@ impl NodeState {
         let quorum_index = leadership.ballot_box.committed();
         let committed = self.committable(quorum_index);
         if committed > self.committed() {
+            let is_of_own_term = self.log.term_at(quorum_index) == Some(self.term);
+            assert!(is_of_own_term, "a leader must count replicas only for entries of its term");
             self.commit(committed, step);
         }
     }
@@ -116,12 +114,29 @@ impl NodeState {
             self.append_no_op(step);
         }
     }
+
+    /// Records what a peer adds to its responses: its versions and clocks, and the state of its
+    /// state machine and database.
+    fn record_peer_report(
+        &mut self,
+        sent: &SentRequest,
+        response: &AppendEntriesResponse,
+        step: &mut Step,
+    ) {
+        if response.term == self.term {
+            self.record_heartbeat_report(sent, response, step);
+            self.repair_database_of_peer(sent, response, step);
+        }
+        if response.state_machine != ApplyProgress::Unknown
+            && let Some(leadership) = &mut self.leadership
+        {
+            leadership.record_apply_progress(sent, response);
+        }
+    }
 }
 
 impl Leadership {
     /// Updates the peer's progress. Returns its new match index, if that has increased.
-    ///
-    /// A follower grants a lease by echoing the number of the lease request in `response.lease`.
     fn on_response(
         &mut self,
         sent: &SentRequest,
@@ -134,13 +149,7 @@ impl Leadership {
         let response = result.as_ref().ok().filter(|response| response.term == self.outbound.term);
         let is_current_term = response.is_some();
         if let Some(response) = response {
-            replicator.on_response(step);
-            if !replicator.is_awaiting_readmission() {
-                replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
-                if self.outbound.lease.is_some_and(|lease| lease.number == response.lease) {
-                    replicator.contact.record_lease_confirmation(sent.at);
-                }
-            }
+            self.outbound.record_contact(replicator, sent, response, step);
         } else if let Err(error) = &result {
             replicator.contact.on_failure(error.as_ref());
         }
@@ -204,6 +213,25 @@ impl Leadership {
 }
 
 impl Sender {
+    /// Records a response of the current term, which the quorum check and reads rely on. A follower
+    /// grants a lease by echoing the number of the lease request in `response.lease`.
+    fn record_contact(
+        &self,
+        replicator: &mut Replicator,
+        sent: &SentRequest,
+        response: &AppendEntriesResponse,
+        step: &mut Step,
+    ) {
+        replicator.on_response(step);
+        if replicator.is_awaiting_readmission() {
+            return;
+        }
+        replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
+        if self.lease.is_some_and(|lease| lease.number == response.lease) {
+            replicator.contact.record_lease_confirmation(sent.at);
+        }
+    }
+
     /// Handles the rejection of request `seq` by a peer whose log does not match, and ends at
     /// `peer_last`.
     fn on_rejected(

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::env::MonoTime;
 use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, LeaseRequest, RaftRequest, SupportedVersions,
 };
@@ -75,7 +76,8 @@ impl Sender {
         }
     }
 
-    /// Sends as many entries as the peer's window of in-flight requests allows.
+    /// Sends the entries from the peer's next index on, as many as its window of requests in flight
+    /// allows. Sends a probe instead while the leader does not know where the logs match.
     pub(crate) fn fill_window(&self, replicator: &mut Replicator, log: &mut Log, step: &mut Step) {
         if replicator.wants_probe(step.now) {
             self.send_probe(replicator, log, step);
@@ -114,6 +116,8 @@ impl Sender {
             replicator.mark_needs_snapshot();
             return;
         };
+        let first = entries.entries().first().map(|entry| entry.id.index);
+        assert_eq!(first, Some(prev.next()), "entries must start at the peer's next index");
         let bytes = entries.entries().iter().map(|entry| entry.data.len()).sum();
         let seq = replicator.record_sent(entries.len() as u64, bytes);
         let request_kind = RequestKind::Append { version: replicator.version(), seq };
@@ -171,16 +175,13 @@ impl Sender {
         // `verified_index` is the last index at which this request proves that the peer's log
         // matches the leader's. The peer does not commit beyond it.
         let verified_index = entries.entries().last().map_or(prev.index, |last| last.id.index);
+        assert!(verified_index <= log.last().index, "a leader must send only entries of its log");
         replicator.record_commit_sent(committed.min(verified_index));
         replicator.contact.on_request_sent(step.now);
 
         let is_heartbeat = kind == AppendKind::Heartbeat;
         let is_peer_unhealthy =
             is_heartbeat && replicator.problem(&self.setup.timing, step.now).is_some();
-        // A time of 0 means that this leader has not initialized the group time yet.
-        let has_group_time = self.setup.has_group_time() && kind != AppendKind::Entries;
-        let group_time_us =
-            has_group_time.then(|| self.group_clock.map_or(0, |clock| clock.time(step.now)));
         let request = RaftRequest::AppendEntries(AppendEntriesRequest {
             group: self.setup.id.group.clone(),
             server: self.setup.me().clone(),
@@ -195,7 +196,7 @@ impl Sender {
             history_id: self.history_id,
             versions: if is_heartbeat { self.versions } else { SupportedVersions::MIN },
             start_method: self.setup.start_method,
-            group_time_us,
+            group_time_us: self.group_time_us(kind, step.now),
         });
         let sent =
             SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind: request_kind };
@@ -212,6 +213,13 @@ impl Sender {
             bytes: (raft.max_body_size as usize).min(bytes),
             frame_bytes: self.setup.max_entry_bytes_per_request,
         }
+    }
+
+    /// Returns the group time for a request of this kind, or `None` if it carries none. A time of 0
+    /// means that this leader has not initialized the group time yet.
+    fn group_time_us(&self, kind: AppendKind, now: MonoTime) -> Option<u64> {
+        let has_group_time = self.setup.has_group_time() && kind != AppendKind::Entries;
+        has_group_time.then(|| self.group_clock.map_or(0, |clock| clock.time(now)))
     }
 
     /// Returns the index that a snapshot for the peer must include, or zero if any will do.
