@@ -1,7 +1,7 @@
 //! Routes each event to its handler, and does the work that ends a step.
 //!
-//! In one step, the node driver calls these methods of [`NodeState`], each followed by
-//! [`finish_step`](NodeState::finish_step):
+//! In one step, the node driver calls these methods of [`NodeState`], by way of
+//! [`admission`](crate::admission). Each is followed by [`finish_step`](NodeState::finish_step):
 //!
 //! 1. [`handle_event`](NodeState::handle_event), for each queued event.
 //! 2. [`on_proposals`](NodeState::on_proposals), if there are queued proposals.
@@ -18,7 +18,7 @@
 //! | membership changes | [`membership`](crate::membership) |
 //! | snapshots | [`snapshot`](crate::snapshot) |
 //! | linearizable reads | [`read`](crate::read) |
-//! | full disks and low space | [`health`](crate::health) |
+//! | full disks, low space, and halted or stuck state machines | [`health`](crate::health) |
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;

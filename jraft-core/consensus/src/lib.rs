@@ -28,8 +28,10 @@
 //! if it needs the disk or a peer, it emits an effect, and another handler continues when the
 //! result arrives. Handling an event cannot fail either, because a rejection is an effect too.
 //!
-//! Invariants are checked after every event, in release builds too. A violation stops the node, but
-//! not the process, and the driver discards the effects that it has not executed yet.
+//! Handlers assert what they assume and what they establish, and invariants are checked after every
+//! event, in release builds too. A violation stops the node, but not the process, and the driver
+//! discards the effects that it has not executed yet. An assertion is therefore only for a bug of
+//! this node. A handler checks what a peer has sent, and rejects it.
 //!
 //! # Reading order
 //!
@@ -63,19 +65,25 @@
 //!
 //! ## 3. Extensions
 //!
-//! These go beyond the thesis, and the core can be understood without them.
+//! These go beyond the thesis, and the core can be understood without them. In the files of the
+//! core, Raft's handlers come first. Each extension is a single call in a handler, and is defined
+//! further down or in its own module.
 //!
 //! - [`election`] also has SOFAJRaft's election priorities, and an early campaign after the
 //!   leader's process has exited.
-//! - [`admission`] decides which commands the leader appends, and when. It keeps the commands that
-//!   other members forward in order, queues those that the leader must evaluate first, and pauses
-//!   them for a backup. It is a caller of `NodeState`, and no other module depends on it.
+//! - [`admission`] decides which commands the leader appends, and when. In a *forwarding group*,
+//!   members forward their commands to the leader, and admission keeps them in order. It also
+//!   queues commands that the leader must evaluate first, and pauses commands for a backup. It is a
+//!   caller of `NodeState`, and no other module depends on it.
 //! - [`health`] handles full and stalled disks, and state machines that have *halted* because they
-//!   cannot apply an entry. It also decides whether a member is ready.
+//!   cannot apply an entry. It also decides whether a member is ready, and keeps the node within
+//!   its shares of the memory and the log of its process.
 //! - [`recovery`] keeps a member that has lost its data from breaking Raft's guarantees, and
 //!   detects members of another history. The handlers of the core use two of its IDs: an
-//!   *incarnation* identifies a member's data, and a *history ID* the history of a group.
-//! - [`peer_reports`] adds application versions and a shared clock to heartbeats and votes.
+//!   *incarnation* identifies a member's data, and a *history ID* the history of a group. They are
+//!   in the field `data` of the state.
+//! - [`peer_reports`] adds application versions and a shared clock to heartbeats and votes. They
+//!   are in the field `shared`.
 //!
 //! The remaining modules contain plain data. [`setup`] has the settings that the protocol derives
 //! from the options, and [`completion`] the callbacks of proposals and reads. [`reason`] and
