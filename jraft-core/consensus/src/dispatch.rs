@@ -1,7 +1,7 @@
 //! Routes each event to its handler, and does the work that ends a step.
 //!
-//! In one step, the node driver calls these methods of [`NodeState`], each followed by
-//! [`finish_step`](NodeState::finish_step):
+//! In one step, the node driver calls these methods of [`NodeState`], by way of
+//! [`admission`](crate::admission). Each is followed by [`finish_step`](NodeState::finish_step):
 //!
 //! 1. [`handle_event`](NodeState::handle_event), for each queued event.
 //! 2. [`on_proposals`](NodeState::on_proposals), if there are queued proposals.
@@ -18,9 +18,7 @@
 //! | membership changes | [`membership`](crate::membership) |
 //! | snapshots | [`snapshot`](crate::snapshot) |
 //! | linearizable reads | [`read`](crate::read) |
-//! | full disks and low space | [`health`](crate::health) |
-
-use std::time::Duration;
+//! | full disks, low space, and halted or stuck state machines | [`health`](crate::health) |
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
@@ -29,7 +27,6 @@ use jraft_spi::rpc::RpcError;
 
 use super::effect::{Effect, ReplyTo, RequestKind, SentRequest, Step, TimerKind};
 use super::event::Event;
-use super::log_event::LogEvent;
 use super::node_state::NodeState;
 use super::replication::replicator::Replicator;
 
@@ -53,8 +50,6 @@ impl NodeState {
 
             // The node driver drains the proposal queue itself, in one batch.
             Event::Tasks => {}
-            Event::Batch(batch) => self.on_batch(*batch, step),
-            Event::Evaluated(round) => self.on_evaluated(round, step),
             Event::BatchConfirmed(last) => self.last_confirmed_batch = last,
 
             Event::Request { request, reply, arrived_at } => {
@@ -70,7 +65,7 @@ impl NodeState {
 
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
-            Event::LogShare(share) => self.snapshots.log_share = share,
+            Event::LogShare(share) => self.health.shares.log = share,
             Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
@@ -89,10 +84,6 @@ impl NodeState {
             Event::KeepBackupFor(time) => self.keep_backup_for(time, step),
             Event::SaveActivity(activity) => self.on_save_activity(activity, step),
             Event::ExportFailed(status) => self.on_export_failed(status, step),
-            Event::Hold(id, time, responder) => self.on_hold(id, time, responder, step),
-            Event::ReleaseHold(id, responder) => {
-                responder.respond(self.on_release_hold(id, step), step)
-            }
 
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
@@ -113,12 +104,6 @@ impl NodeState {
             Event::ResetPeers(conf, responder) => {
                 responder.respond(self.on_reset_peers(conf, step), step)
             }
-        }
-    }
-
-    fn on_stuck_call(&mut self, method: &'static str, elapsed: Duration, step: &mut Step) {
-        if self.on_long_state_machine_call(method, elapsed, step) {
-            step.record(LogEvent::StuckCall(method, elapsed));
         }
     }
 
@@ -196,10 +181,9 @@ impl NodeState {
     }
 
     /// Ends a step: persists and sends new entries, and advances membership changes, reads,
-    /// transfers, compaction and rounds. `applied` is the state machine's applied index.
+    /// transfers and compaction. `applied` is the state machine's applied index.
     pub fn after_events(&mut self, applied: LogIndex, step: &mut Step) {
         // These may append entries, so they precede the write.
-        self.advance_hold(step);
         self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
 
@@ -211,7 +195,6 @@ impl NodeState {
         self.advance_transfer(step);
         self.check_compaction(applied, step);
         self.release_memory(applied);
-        self.advance_rounds(step);
         self.update_progress(applied, step.now);
     }
 
@@ -261,7 +244,7 @@ impl NodeState {
         // commits. The follower therefore evicts its durable entries, which can be read back from
         // disk. A leader keeps its uncommitted entries in memory, so that a full budget applies
         // backpressure to proposals.
-        let is_idle = applied >= self.committed() || self.membership.lost_database.is_some();
+        let is_idle = applied >= self.committed() || self.data.lost_database.is_some();
         let waits_for_commit = is_idle && self.leadership.is_none();
         if waits_for_commit && self.is_log_full() {
             self.log.evict_from_memory(self.log.durable());
@@ -274,6 +257,6 @@ impl NodeState {
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
         let limit = (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
-        self.health.retention_share.map_or(limit, |share| share.min(limit))
+        self.health.shares.retention.map_or(limit, |share| share.min(limit))
     }
 }

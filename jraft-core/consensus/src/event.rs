@@ -19,10 +19,9 @@ use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
 };
+use super::health::FsmMethod;
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
-use super::replication::batch::CommandBatch;
-use super::replication::rounds::EvaluatedRound;
 use super::snapshot::SnapshotPurpose;
 use super::snapshot::activity::SaveActivity;
 use crate::node_status::Halted;
@@ -48,10 +47,6 @@ pub enum Event {
     /// Wakes the node driver because it can take tasks from the proposal queue. The driver passes
     /// them to [`NodeState::on_proposals`](crate::node_state::NodeState::on_proposals).
     Tasks,
-    /// A batch of commands from a member of a forwarding group, which may be this node.
-    Batch(Box<CommandBatch>),
-    /// The result of `Effect::Evaluate`.
-    Evaluated(EvaluatedRound),
     /// The leader has committed a batch of this node, which ends with this entry.
     BatchConfirmed(LogId),
 
@@ -121,11 +116,6 @@ pub enum Event {
     SaveActivity(SaveActivity),
     /// The state machine could not write a streamed snapshot.
     ExportFailed(Status),
-    /// Starts the [hold](crate::replication::hold) of the backup with this ID, for this long. The
-    /// response is the last entry of the log, once that is committed.
-    Hold(u64, Duration, SnapshotResponder),
-    /// Releases that hold. Fails if it has already ended.
-    ReleaseHold(u64, Responder),
 
     // The state machine.
     /// The state machine has failed to apply an entry, and applies no more until a restart.
@@ -133,9 +123,9 @@ pub enum Event {
     /// The state machine worker reports a running hash of the applied entries. The leader compares
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
-    /// The watchdog reports that the named state machine method has been running for the given
+    /// The watchdog reports that this state machine method has been running for the given
     /// duration, which is at least [`LONG_CALL_THRESHOLD`](crate::health::LONG_CALL_THRESHOLD).
-    StuckCall(&'static str, Duration),
+    StuckCall(FsmMethod, Duration),
     /// The call that `StuckCall` reported has returned.
     CallReturned,
     /// Whether the disk of the database has less free space than the option `min_free_disk_bytes`.
@@ -171,18 +161,4 @@ pub enum Event {
     CancelChange(Responder),
     /// A request to force a configuration without consensus, after the quorum was lost for good.
     ResetPeers(Configuration, Responder),
-}
-
-impl Event {
-    /// Merges `next` into this event if both are `Reads`. Otherwise returns `next`.
-    #[inline]
-    pub fn merge(&mut self, next: Self) -> Option<Self> {
-        match (self, next) {
-            (Self::Reads(responders), Self::Reads(more)) => {
-                responders.extend(more);
-                None
-            }
-            (_, next) => Some(next),
-        }
-    }
 }

@@ -23,8 +23,11 @@ use super::health::HealthState;
 use super::leadership::Leadership;
 use super::log::{EntrySlice, Log, Retention};
 use super::membership::MembershipState;
+use super::peer_reports::SharedState;
 use super::read::ReadState;
 use super::reason::Reason;
+use super::recovery::DataState;
+use super::recovery::lost_database::LostDatabase;
 use super::replication::PersistState;
 use super::setup::{Setup, Timing};
 use super::snapshot::{InterruptedInstall, OpenedSnapshot, Snapshots};
@@ -68,6 +71,8 @@ pub struct NodeState {
     /// Tracks writes to disk, and the messages that wait for them.
     pub(super) persist: PersistState,
     pub(super) membership: MembershipState,
+    pub(super) data: DataState,
+    pub(super) shared: SharedState,
     pub(super) read: ReadState,
     pub(super) snapshots: Snapshots,
     pub(super) health: HealthState,
@@ -81,7 +86,7 @@ impl NodeState {
         let directory_id = recovered.incarnation;
         let is_opened = snapshot.database.is_some();
         assert_eq!(is_opened, setup.has_database(), "exactly a `StoredApp` must have a database");
-        let lost_database = snapshot.lost_database();
+        let lost_database = snapshot.lost_database().map(LostDatabase::AtStartup);
 
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
@@ -101,7 +106,9 @@ impl NodeState {
         Self {
             election: ElectionState::new(&setup, &conf, now),
             persist,
-            membership: MembershipState::new(&meta, directory_id, initial_conf, lost_database),
+            membership: MembershipState { initial_conf, forced_conf: meta.forced_conf.clone() },
+            data: DataState::new(&meta, directory_id, lost_database),
+            shared: SharedState::default(),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
             health: HealthState::default(),
@@ -204,6 +211,10 @@ impl NodeState {
         &self.setup.id
     }
 
+    pub(super) fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
     pub(super) fn me(&self) -> &PeerId {
         self.setup.me()
     }
@@ -281,7 +292,7 @@ impl NodeState {
     /// entries that the log lacks, which could not be distinguished from a lost log. Without
     /// its database, a node has no state to which it could apply entries.
     pub(super) fn committable(&self, index: LogIndex) -> LogIndex {
-        if self.membership.lost_database.is_some() {
+        if self.data.lost_database.is_some() {
             return index.min(self.committed());
         }
         if self.has_database() { index.min(self.log.durable()) } else { index }

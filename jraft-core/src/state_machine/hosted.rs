@@ -12,8 +12,8 @@ use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use jraft_consensus::LeaderChange;
+use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::effect::FsmNotice;
-use jraft_consensus::replication::rounds::Round;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::StartMethod;
 use jraft_spi::{ConfigurationEntry, GroupId, LogIndex};

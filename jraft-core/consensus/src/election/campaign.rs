@@ -1,6 +1,7 @@
 //! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
 //!
-//! See Raft thesis 3.4 and 9.6. Each handler names its counterpart in SOFAJRaft's `NodeImpl`.
+//! See Raft thesis 3.4 and 9.6. The handlers are in the order in which an election runs them, and
+//! each names its counterpart in SOFAJRaft's `NodeImpl`.
 //!
 //! The handlers report each election timeout and vote result to `election.no_leader`, which uses
 //! this information to diagnose why the group has no leader.
@@ -46,11 +47,7 @@ impl NodeState {
             return;
         }
 
-        self.election.no_leader.on_election_timeout();
-        if self.election.no_leader.is_prolonged() {
-            self.diagnose_no_leader(step);
-        }
-
+        self.count_timeout_without_leader(step);
         // Each election timeout is one round, and some rounds are reserved for members with a
         // higher election priority.
         if self.election.priority.may_campaign_and_advance_round() {
@@ -58,88 +55,12 @@ impl NodeState {
         }
     }
 
-    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
-    fn diagnose_no_leader(&mut self, step: &mut Step) {
-        // Report low priority as the cause only if no vote request has completed or failed yet.
-        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
-            && !self.election.no_leader.has_vote_results();
-        // This is `Some` if this node runs on a data directory that belongs to another member.
-        let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
-        let is_member = is_member(&self.conf, self.me());
-        let context = ElectionContext {
-            me: self.me().clone(),
-            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
-            other_voters: self.other_voters(),
-            blocker: self
-                .campaign_blocker(step.now)
-                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
-            has_log: self.has_log(),
-            has_forced_conf: self.has_forced_conf(),
-            directory_owner,
-            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
-        };
-
-        let reason = self.election.no_leader.diagnose(&context);
-        if self.election.no_leader.should_log() {
-            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
-        }
-    }
-
-    /// Returns whether the last leader contact was less than an election timeout ago.
-    pub(crate) fn is_leader_alive(&self, now: MonoTime) -> bool {
-        now.since(self.election.last_leader_contact) < self.timing().election_timeout
-    }
-
-    pub(crate) fn can_campaign(&self, now: MonoTime) -> bool {
-        self.campaign_blocker(now).is_none()
-    }
-
-    /// Returns the first condition that prevents this node from campaigning.
-    ///
-    /// Only voters campaign. A node with a stalled disk cannot persist its own vote. A node with a
-    /// full disk could not append entries as the leader, and a node with a halted state machine
-    /// could not return results to clients. A node that granted a lease to the leader must wait
-    /// until the lease expires.
-    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
-        let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
-        let conditions = [
-            // A leader has sent an entry that conflicts with one of this node's committed entries.
-            (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
-            // By forcing a configuration, the operator has accepted the most up-to-date log among
-            // its members.
-            (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
-            (self.membership.lost_database.is_some(), CampaignBlocker::DatabaseLost),
-            (!self.promotable(), CampaignBlocker::NotVoter),
-            (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
-            (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
-            // A node with no entries and no snapshot campaigns only to bootstrap a new group.
-            (
-                !self.has_log() && self.recent_candidate_with_log(now).is_some(),
-                CampaignBlocker::GroupExists,
-            ),
-            // A halted node does campaign once the group has had no leader for a long time.
-            (
-                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
-                CampaignBlocker::Halted,
-            ),
-            (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
-        ];
-        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
-    }
-
-    /// Returns whether this node is a voter in the last committed configuration or any later one.
-    ///
-    /// A voter must still campaign while its removal is uncommitted. If only this voter has the
-    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
-    fn promotable(&self) -> bool {
-        let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
-        is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
-    }
-
     /// Starts a pre-vote, which tests whether an election could be won without changing any term.
     ///
     /// Corresponds to SOFAJRaft's `preVote`.
     pub(super) fn start_pre_vote(&mut self, step: &mut Step) {
+        assert_eq!(self.role, Role::Follower, "only a follower can start a pre-vote");
+        assert!(self.leader.is_none(), "a node that follows a leader must not start a pre-vote");
         if !self.can_campaign(step.now) {
             return;
         }
@@ -163,26 +84,6 @@ impl NodeState {
             return;
         }
         self.send_vote_requests(term, self.log.last(), RequestKind::PreVote { round }, step);
-    }
-
-    fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
-        for peer in self.other_voters() {
-            let request = RaftRequest::RequestVote(RequestVoteRequest {
-                group: self.id().group.clone(),
-                server: self.me().clone(),
-                peer: peer.clone(),
-                term,
-                last_log,
-                pre_vote: kind != RequestKind::Vote,
-                needs_all_votes: self.needs_all_votes(),
-                initial_conf: self.bootstrap_conf().cloned(),
-                voter_incarnation: self.conf.incarnation(&peer),
-                history_id: self.history_id_for_candidate(),
-            });
-            let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
-            let timeout = self.timing().election_timeout;
-            step.push(Effect::Send { to: peer, request, timeout, sent });
-        }
     }
 
     /// Counts a pre-vote, and campaigns once a quorum has granted it.
@@ -229,24 +130,13 @@ impl NodeState {
         }
     }
 
-    /// Classifies the response to a pre-vote. A grant counts only if the voter still has the
-    /// incarnation that the configuration records for it.
-    fn pre_vote_result(&self, voter: &PeerId, response: &RequestVoteResponse) -> VoteResult {
-        if !response.granted {
-            VoteResult::rejected(response.rejection)
-        } else if self.conf.matches_incarnation(voter, response.incarnation) {
-            VoteResult::Granted
-        } else if let Some(owner) = self.directory_owner(voter, response.incarnation) {
-            VoteResult::GrantedWithDirectoryOf(owner)
-        } else {
-            VoteResult::LostData
-        }
-    }
-
-    /// Campaigns in the next term. RequestVote is sent once the term and the vote are persisted.
+    /// Starts an election: increments the term, votes for itself and restarts the timeout.
+    /// RequestVote is sent once the term and the vote are persisted.
     ///
     /// Corresponds to SOFAJRaft's `electSelf`.
     pub(crate) fn elect_self(&mut self, reason: Reason, step: &mut Step) {
+        let is_follower_or_candidate = matches!(self.role, Role::Follower | Role::Candidate);
+        assert!(is_follower_or_candidate, "only a follower or a candidate can start an election");
         if !self.can_campaign(step.now) {
             return;
         }
@@ -265,6 +155,7 @@ impl NodeState {
         let own_vote_write_id = self.persist.writes.meta_write_id();
         let ballot = self.new_election_ballot();
         self.election.candidacy = Some(Candidacy::new(ballot, own_vote_write_id));
+        assert!(self.is_own_vote_pending(), "an election must begin with the write of a vote");
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote_write_id, request_votes, step);
     }
@@ -281,26 +172,19 @@ impl NodeState {
         }
     }
 
-    /// Returns whether the candidate's own vote is still being persisted, in which case no
-    /// RequestVote has been sent yet. The election is not retried in this state: if a disk write
-    /// takes longer than the vote timeout, retries would raise the term forever without requesting
-    /// any vote.
-    fn is_own_vote_pending(&self) -> bool {
-        self.election
-            .candidacy
-            .as_ref()
-            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote_write_id))
-    }
-
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
     pub(crate) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
-        if self.role == Role::Candidate && self.term == term {
-            if let Some(candidacy) = &self.election.candidacy {
-                let ballot = candidacy.ballot.clone();
-                self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
-            }
-            self.send_vote_requests(term, last_log, RequestKind::Vote, step);
+        if self.role != Role::Candidate || self.term != term {
+            return;
         }
+        assert!(
+            !self.is_own_vote_pending(),
+            "a candidate must persist its vote before it campaigns"
+        );
+
+        let ballot = self.candidacy().ballot.clone();
+        self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
+        self.send_vote_requests(term, last_log, RequestKind::Vote, step);
     }
 
     /// Counts a vote, and becomes the leader once a quorum has granted it.
@@ -321,23 +205,19 @@ impl NodeState {
             return;
         }
 
-        let Some(candidacy) = &mut self.election.candidacy else { return };
         let voter = sent.peer.clone();
         if !response.granted {
-            let reason = response.rejection;
-            candidacy.is_log_stale |= reason == Some(VoteRejection::NewerLog);
-            self.election.no_leader.record(&voter, VoteResult::rejected(reason));
-            self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+            self.record_vote_rejection(voter, response.rejection, step);
             return;
         }
-        if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {
-            step.record(LogEvent::DataLoss(sent.peer.clone()));
+        // A voter that has lost its data may have forgotten an earlier vote, or committed entries.
+        if !self.conf.matches_incarnation(&voter, response.incarnation) {
+            step.record(LogEvent::DataLoss(voter));
             return;
         }
 
-        candidacy.incarnations.record(&sent.peer, response.incarnation);
-        // The voter's report carries the versions that it supports and its clocks.
-        candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
+        let candidacy = self.candidacy_mut();
+        candidacy.record_voter_report(sent, &response, step.now);
         let has_won = candidacy.ballot.grant(&voter);
         let ballot = candidacy.ballot.clone();
         self.trace_election(ElectionEvent::ReceivedVote { voter, ballot }, step);
@@ -366,15 +246,12 @@ impl NodeState {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
-        if let Some(candidacy) = &self.election.candidacy {
-            let ballot = candidacy.ballot.clone();
-            self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
-        }
+        let ballot = self.candidacy().ballot.clone();
+        self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
 
         let must_wait = self.election.priority.has_priority_zero() || !self.can_campaign(step.now);
         // Further terms would only disrupt the campaign of the voter with the newer log.
-        let is_log_stale =
-            self.election.candidacy.as_ref().is_some_and(|candidacy| candidacy.is_log_stale);
+        let is_log_stale = self.candidacy().is_log_stale;
         if self.setup.options.raft.step_down_when_vote_timedout || must_wait || is_log_stale {
             self.step_down(self.term, Reason::VoteTimeout, step);
             if !must_wait {
@@ -382,6 +259,157 @@ impl NodeState {
             }
         } else {
             self.elect_self(Reason::ElectionRetry, step);
+        }
+    }
+
+    fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
+        for peer in self.other_voters() {
+            let request = RaftRequest::RequestVote(RequestVoteRequest {
+                group: self.id().group.clone(),
+                server: self.me().clone(),
+                peer: peer.clone(),
+                term,
+                last_log,
+                pre_vote: kind != RequestKind::Vote,
+                needs_all_votes: self.needs_all_votes(),
+                initial_conf: self.bootstrap_conf().cloned(),
+                voter_incarnation: self.conf.incarnation(&peer),
+                history_id: self.history_id_for_candidate(),
+            });
+            let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
+            let timeout = self.timing().election_timeout;
+            step.push(Effect::Send { to: peer, request, timeout, sent });
+        }
+    }
+
+    fn candidacy(&self) -> &Candidacy {
+        self.election.candidacy.as_ref().expect("a candidate must have a candidacy")
+    }
+
+    fn candidacy_mut(&mut self) -> &mut Candidacy {
+        self.election.candidacy.as_mut().expect("a candidate must have a candidacy")
+    }
+
+    /// Returns whether the candidate's own vote is still being persisted, in which case no
+    /// RequestVote has been sent yet. The election is not retried in this state: if a disk write
+    /// takes longer than the vote timeout, retries would raise the term forever without requesting
+    /// any vote.
+    fn is_own_vote_pending(&self) -> bool {
+        self.election
+            .candidacy
+            .as_ref()
+            .is_some_and(|candidacy| !self.persist.writes.is_durable(candidacy.own_vote_write_id))
+    }
+
+    /// Returns whether the last leader contact was less than an election timeout ago.
+    pub(crate) fn is_leader_alive(&self, now: MonoTime) -> bool {
+        now.since(self.election.last_leader_contact) < self.timing().election_timeout
+    }
+
+    pub(crate) fn can_campaign(&self, now: MonoTime) -> bool {
+        self.campaign_blocker(now).is_none()
+    }
+
+    /// Returns the first condition that prevents this node from campaigning.
+    ///
+    /// Only voters campaign. A node with a stalled disk cannot persist its own vote. A node with a
+    /// full disk could not append entries as the leader, and a node with a halted state machine
+    /// could not return results to clients. A node that granted a lease to the leader must wait
+    /// until the lease expires.
+    fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+        let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
+        let conditions = [
+            // A leader has sent an entry that conflicts with one of this node's committed entries.
+            (self.data.divergence.is_some(), CampaignBlocker::LogDiverged),
+            // By forcing a configuration, the operator has accepted the most up-to-date log among
+            // its members.
+            (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
+            (self.data.lost_database.is_some(), CampaignBlocker::DatabaseLost),
+            (!self.promotable(), CampaignBlocker::NotVoter),
+            (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
+            (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
+            // A node with no entries and no snapshot campaigns only to bootstrap a new group.
+            (
+                !self.has_log() && self.recent_candidate_with_log(now).is_some(),
+                CampaignBlocker::GroupExists,
+            ),
+            // A halted node does campaign once the group has had no leader for a long time.
+            (
+                self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
+                CampaignBlocker::Halted,
+            ),
+            (self.read.lease.is_active(now), CampaignBlocker::LeaseActive),
+        ];
+        conditions.into_iter().find_map(|(applies, blocker)| applies.then_some(blocker))
+    }
+
+    /// Returns whether this node is a voter in the last committed configuration or any later one.
+    ///
+    /// A voter must still campaign while its removal is uncommitted. If only this voter has the
+    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
+    fn promotable(&self) -> bool {
+        let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
+        is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
+    }
+
+    /// Classifies the response to a pre-vote. A grant counts only if the voter still has the
+    /// incarnation that the configuration records for it.
+    fn pre_vote_result(&self, voter: &PeerId, response: &RequestVoteResponse) -> VoteResult {
+        if !response.granted {
+            VoteResult::rejected(response.rejection)
+        } else if self.conf.matches_incarnation(voter, response.incarnation) {
+            VoteResult::Granted
+        } else if let Some(owner) = self.directory_owner(voter, response.incarnation) {
+            VoteResult::GrantedWithDirectoryOf(owner)
+        } else {
+            VoteResult::LostData
+        }
+    }
+
+    /// Records a rejected vote, for the retry of this election and for diagnostics.
+    fn record_vote_rejection(
+        &mut self,
+        voter: PeerId,
+        reason: Option<VoteRejection>,
+        step: &mut Step,
+    ) {
+        self.candidacy_mut().is_log_stale |= reason == Some(VoteRejection::NewerLog);
+        self.election.no_leader.record(&voter, VoteResult::rejected(reason));
+        self.trace_election(ElectionEvent::VoteRejected { voter, reason }, step);
+    }
+
+    /// Counts an election timeout, and diagnoses the cause once there have been several.
+    fn count_timeout_without_leader(&mut self, step: &mut Step) {
+        self.election.no_leader.on_election_timeout();
+        if self.election.no_leader.is_prolonged() {
+            self.diagnose_no_leader(step);
+        }
+    }
+
+    /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
+    fn diagnose_no_leader(&mut self, step: &mut Step) {
+        // Report low priority as the cause only if no vote request has completed or failed yet.
+        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
+            && !self.election.no_leader.has_vote_results();
+        // This is `Some` if this node runs on a data directory that belongs to another member.
+        let directory_owner = self.directory_owner(self.me(), self.data.incarnation);
+        let is_member = is_member(&self.conf, self.me());
+        let context = ElectionContext {
+            me: self.me().clone(),
+            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
+            other_voters: self.other_voters(),
+            blocker: self
+                .campaign_blocker(step.now)
+                .or_else(|| defers_to_higher_priority.then_some(CampaignBlocker::LowPriority)),
+            has_log: self.has_log(),
+            has_forced_conf: self.has_forced_conf(),
+            directory_owner,
+            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
+        };
+
+        let reason = self.election.no_leader.diagnose(&context);
+        if self.election.no_leader.should_log() {
+            step.record(LogEvent::NoLeader(reason, self.election.no_leader.cause(&context)));
         }
     }
 }

@@ -59,7 +59,7 @@ impl NodeState {
     pub(crate) fn enforce_log_share(&mut self, applied: LogIndex, step: &mut Step) {
         let was_rejecting = self.health.disk.over_share.is_some();
         // The compactions of other groups do not end the backpressure while the log is over budget.
-        let share = self.snapshots.log_share.filter(|share| share.is_exhausted || was_rejecting);
+        let share = self.health.shares.log.filter(|share| share.is_exhausted || was_rejecting);
         let max_bytes = share.map(|share| share.max_bytes_after_snapshot(self.snapshots.bytes));
         match max_bytes.filter(|max_bytes| self.bytes_awaiting_snapshot(applied) > *max_bytes) {
             Some(max_bytes) if !was_rejecting => {
@@ -105,7 +105,7 @@ impl NodeState {
         let retention = &self.snapshots.retention;
         let committed = match self.health.leader_commit {
             // A node without its database commits nothing, and gets its snapshot from the leader.
-            Some(leader_commit) if self.membership.lost_database.is_some() => leader_commit.index,
+            Some(leader_commit) if self.data.lost_database.is_some() => leader_commit.index,
             _ => self.committed(),
         };
         retention.bytes_after(covered).saturating_sub(retention.bytes_after(committed))
@@ -125,5 +125,35 @@ impl NodeState {
             Some(status) => Reason::DiskFull(status.clone()),
             None => Reason::LogFull(self.id().clone()),
         }
+    }
+
+    /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
+    /// rejects proposals and a follower rejects entries, which applies backpressure to their
+    /// senders.
+    pub(crate) fn is_log_full(&self) -> bool {
+        let bytes = self.bytes_in_memory();
+        // A negative budget means that there is no limit.
+        let budget = usize::try_from(self.setup.options.raft.max_logs_in_memory_bytes);
+        let exceeds_budget = budget.is_ok_and(|budget| bytes > budget);
+        let exceeds_share = self.health.shares.memory.is_some_and(|share| bytes > share);
+        exceeds_budget || exceeds_share || self.disk_full_status().is_some()
+    }
+
+    /// Returns the estimated size of the entries in memory.
+    #[inline]
+    pub const fn bytes_in_memory(&self) -> usize {
+        self.log.bytes_in_memory()
+    }
+
+    /// Returns the limit for the entries in memory, if the process is short of memory.
+    pub(crate) const fn memory_share(&self) -> Option<usize> {
+        self.health.shares.memory
+    }
+
+    /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
+    /// log, and the bytes that it keeps for lagging peers.
+    pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
+        self.health.shares.memory = log;
+        self.health.shares.retention = retained;
     }
 }

@@ -77,9 +77,11 @@ impl NodeState {
 
     /// Transfers leadership if the group continues to fill this leader's disk.
     pub(crate) fn transfer_if_low_on_space(&mut self, step: &mut Step) {
-        // The writes of a round take space only until it ends, and a transfer would discard them.
+        let is_preparing_entries =
+            self.leadership.as_ref().is_some_and(|leader| leader.is_preparing_entries);
+        // Entries take extra space only while they are prepared, and a transfer would discard them.
         if self.health.disk.is_low_on_space
-            && !self.is_evaluating()
+            && !is_preparing_entries
             && self.space_shortage(step.now).is_none()
             && let Some(successor) = self.best_successor(step.now)
             && !self.is_low_on_space(&successor.peer)

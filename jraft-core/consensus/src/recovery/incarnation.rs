@@ -31,6 +31,7 @@ use jraft_spi::{ConfigurationEntry, PeerId, PeerMap};
 use crate::effect::Step;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::reason::Reason;
 
 /// The incarnations reported in one term.
 #[derive(Debug, Default)]
@@ -58,26 +59,26 @@ impl NodeState {
         // Configurations do not record the incarnations of learners, and a learner is not part of
         // any quorum. It keeps the flag until it is promoted.
         (self.is_barred_from_voting() && !self.conf.is_learner(self.me()))
-            || !self.conf.matches_incarnation(self.me(), self.membership.incarnation)
+            || !self.conf.matches_incarnation(self.me(), self.data.incarnation)
     }
 
     /// Returns whether this node knows that it has lost data, and its latest configuration does not
     /// record its new incarnation.
     pub(crate) fn is_barred_from_voting(&self) -> bool {
-        self.membership.lost_data && !self.is_recorded_in(&self.conf)
+        self.data.lost_data && !self.is_recorded_in(&self.conf)
     }
 
     /// Clears `lost_data` if the committed configuration records this node's incarnation.
     pub(crate) fn clear_lost_data_if_readmitted(&mut self, step: &mut Step) {
-        if self.membership.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
-            self.membership.lost_data = false;
+        if self.data.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
+            self.data.lost_data = false;
             self.persist.membership_changed = true;
             step.record(LogEvent::Readmitted);
         }
     }
 
     fn is_recorded_in(&self, conf: &ConfigurationEntry) -> bool {
-        conf.incarnation(self.me()) == Some(self.membership.incarnation)
+        conf.incarnation(self.me()) == Some(self.data.incarnation)
     }
 
     /// Looks up `incarnation` in the configuration, and returns the member that it belongs to,
@@ -92,6 +93,21 @@ impl NodeState {
         None
     }
 
+    /// Fails if `request` shows that this node has lost entries. The node then generates a new
+    /// incarnation, for which the leader excludes it from quorums until it is readmitted.
+    pub(crate) fn check_for_lost_entries(
+        &mut self,
+        request: &AppendEntriesRequest,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        if self.has_lost_acknowledged_entries(request) {
+            self.renew_incarnation(step);
+            step.record(LogEvent::StaleDirectory);
+            return Err(Reason::RenewingIncarnation);
+        }
+        Ok(())
+    }
+
     /// Returns whether a heartbeat shows that this node lacks an entry that it acknowledged.
     ///
     /// In this library's heartbeats, `prev` is the last entry that the follower acknowledged. In
@@ -103,7 +119,7 @@ impl NodeState {
     ///   data.
     /// - The option `sync` is off, so the log is not fsynced, and a power failure is expected to
     ///   lose acknowledged entries.
-    pub(crate) fn has_lost_acknowledged_entries(&self, request: &AppendEntriesRequest) -> bool {
+    fn has_lost_acknowledged_entries(&self, request: &AppendEntriesRequest) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.history_id.current != 0
             && self.is_recorded_in(&self.conf)
@@ -116,8 +132,8 @@ impl NodeState {
     /// incarnation is persisted.
     pub(crate) fn renew_incarnation(&mut self, step: &Step) {
         self.mark_meta_changed();
-        self.membership.incarnation = self.generate_id(step.now);
-        self.membership.lost_data = true;
-        self.membership.incarnation_write_id = self.persist.writes.meta_write_id();
+        self.data.incarnation = self.generate_id(step.now);
+        self.data.lost_data = true;
+        self.data.incarnation_write_id = self.persist.writes.meta_write_id();
     }
 }

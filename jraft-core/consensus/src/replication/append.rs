@@ -7,7 +7,7 @@ use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, ApplyProgress, MemberReport,
     RaftResponse,
 };
-use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
+use jraft_spi::{HistoryId, LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
 use super::deferred::{AppendAck, Deferred};
 use crate::effect::{Effect, LogChange, ReplyTo, Step, Write};
@@ -59,6 +59,14 @@ pub fn validate_append_entries(
 impl NodeState {
     /// Handles an AppendEntries request: a heartbeat, a probe for the match index, or a batch of
     /// entries. The request has passed [`validate_append_entries`].
+    ///
+    /// The steps are those of the Raft paper:
+    ///
+    /// 1. Reject a request of an earlier term. Otherwise follow its sender, and restart the
+    ///    election timeout.
+    /// 2. Reject the request if the log does not contain the entry `prev`.
+    /// 3. Truncate the entries that conflict with the new ones, and append those that are missing.
+    /// 4. Once they are durable, advance the commit index and respond (`deferred.rs`).
     pub(crate) fn on_append_entries(
         &mut self,
         request: &AppendEntriesRequest,
@@ -66,11 +74,7 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_leader(&request.server, request.history_id, step) {
-            step.reject(reply, reason);
-            return;
-        }
-        if let Err(reason) = self.check_start_method(request) {
+        if let Err(reason) = self.check_leader(request, step) {
             step.reject(reply, reason);
             return;
         }
@@ -78,24 +82,14 @@ impl NodeState {
             self.reject_append(request, reply, /* last_log_index */ None, step);
             return;
         }
+        self.on_leader_contact(request.history_id, arrived_at, step.now);
 
-        self.follow_history(request.history_id);
-        self.election.last_leader_contact = step.now;
-        self.election.last_leader_request_arrival = arrived_at;
-        if request.kind == AppendKind::Heartbeat {
-            self.record_health_from_heartbeat(request, step.now);
-            self.record_announced_common_version(request);
-        }
-        self.follow_group_time(request, step.now);
-
-        if self.has_lost_acknowledged_entries(request) {
-            // This node has lost data, so it generates a new incarnation. When the leader sees the
-            // new ID, it excludes this node from quorums until the node is readmitted.
-            self.renew_incarnation(step);
-            step.record(LogEvent::StaleDirectory);
-            step.reject(reply, Reason::RenewingIncarnation);
+        self.record_announcements(request, step.now);
+        if let Err(reason) = self.check_for_lost_entries(request, step) {
+            step.reject(reply, reason);
             return;
         }
+
         if !self.log.matches(request.prev) {
             self.reject_mismatched_append(request, reply, step);
             return;
@@ -108,73 +102,11 @@ impl NodeState {
         }
     }
 
-    /// Fails if this node could not apply the leader's entries. It must not store them either, so
-    /// that it can be restarted with the right method.
-    fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
-        let own = self.setup.start_method;
-        let leader = request.start_method;
-        if own == leader {
-            return Ok(());
-        }
-        let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
-        if self.leader.is_none() {
-            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
-        }
-        Err(reason)
-    }
-
-    /// Rejects a request whose `prev` entry is not in the log.
-    ///
-    /// A compacted entry is assumed to match the leader's entry, but that assumption holds only
-    /// within one history. A leader of another history is therefore directed to probe at the commit
-    /// index next. If the logs differ there too, the divergence is detected before the leader
-    /// probes a compacted entry.
-    fn reject_mismatched_append(
-        &mut self,
-        request: &AppendEntriesRequest,
-        reply: ReplyTo,
-        step: &mut Step,
-    ) {
-        let prev = request.prev.index;
-        let last = self.log.last().index;
-        let committed = self.committed();
-        if prev <= committed {
-            self.on_log_divergence(&request.server, prev, reply, step);
-            return;
-        }
-
-        let is_other_history = request.history_id.parent != 0
-            && request.history_id.current != self.history_id().current;
-        let hint = if is_other_history && prev <= last { committed } else { last };
-        self.reject_append(request, reply, Some(hint), step);
-    }
-
-    /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a
-    /// hint for the leader's next attempt.
-    fn reject_append(
-        &self,
-        request: &AppendEntriesRequest,
-        reply: ReplyTo,
-        last_log_index: Option<LogIndex>,
-        step: &mut Step,
-    ) {
-        let response = AppendEntriesResponse {
-            term: self.term,
-            success: false,
-            last_log_index,
-            incarnation: self.membership.incarnation,
-            // This field echoes the number of an accepted lease request. 0 means none.
-            lease: 0,
-            report: MemberReport::default(),
-            state_machine: ApplyProgress::Unknown,
-        };
-        self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
-    }
-
     /// Makes this node a follower of `server`, the sender of a request in `term`, and returns
     /// `true`. If this node already knows a different leader in that term, returns `false` and
     /// moves to the next term instead, which makes both leaders step down.
     pub(crate) fn check_step_down(&mut self, term: Term, server: &PeerId, step: &mut Step) -> bool {
+        assert!(term >= self.term, "a node must not follow a leader of an earlier term");
         let is_newer_term = term > self.term;
         if !is_newer_term
             && let Some(leader) = &self.leader
@@ -190,30 +122,22 @@ impl NodeState {
         if self.leader.is_none() {
             self.follow_leader(server.clone(), step);
         }
+
+        assert_eq!(self.role, Role::Follower, "a node that accepts a leader must be a follower");
+        assert_eq!(self.term, term, "a follower must have the term of its leader");
         true
     }
 
-    /// Accepts a heartbeat or a probe. The response confirms that the log matches at
-    /// `request.prev`, but acknowledges no entries.
-    fn accept_heartbeat_or_probe(
+    /// Records a request from the current leader, which restarts the election timeout.
+    pub(crate) fn on_leader_contact(
         &mut self,
-        request: &AppendEntriesRequest,
-        reply: ReplyTo,
-        step: &mut Step,
+        history_id: HistoryId,
+        arrived_at: MonoTime,
+        now: MonoTime,
     ) {
-        let ack = AppendAck {
-            term: request.term,
-            commit: request.committed.min(request.prev.index),
-            last_log_index: Some(self.log.last().index),
-            is_heartbeat: request.kind == AppendKind::Heartbeat,
-            lease: self.grant_lease(request, step.now),
-            reply,
-        };
-        self.defer_until_persisted(
-            self.persist.writes.meta_write_id(),
-            Deferred::AcknowledgeAppend(ack),
-            step,
-        );
+        self.follow_history(history_id);
+        self.election.last_leader_contact = now;
+        self.election.last_leader_request_arrival = arrived_at;
     }
 
     fn accept_entries(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
@@ -222,10 +146,12 @@ impl NodeState {
             return;
         }
         let entries = EntrySlice::new(request.entries.clone());
+        assert_eq!(entries.first(), request.prev.index.next(), "the entries must follow `prev`");
         if let Err(index) = self.merge_entries(&entries, &request.server, step) {
             self.on_log_divergence(&request.server, index, reply, step);
             return;
         }
+        assert!(entries.last() <= self.log.last().index, "acknowledged entries must be in the log");
 
         let ack = AppendAck {
             term: request.term,
@@ -281,6 +207,7 @@ impl NodeState {
 
     /// Removes the entries from index `from` on, which conflict with the log of `leader`.
     fn truncate_conflicting_entries(&mut self, from: LogIndex, leader: &PeerId, step: &mut Step) {
+        assert_eq!(self.role, Role::Follower, "only a follower may remove entries");
         let first = LogId::new(from, self.log.term_at(from).unwrap_or_default());
         let last = self.log.last();
         step.record(LogEvent::LogTruncated { first, last, leader: leader.clone() });
@@ -290,29 +217,31 @@ impl NodeState {
         self.persist_log_change(Write::Log(LogChange::TruncateSuffix(last_kept)), last_kept, step);
     }
 
-    /// Returns whether the in-memory log exceeds its budget or the disk is full. A leader then
-    /// rejects proposals and a follower rejects entries, which applies backpressure to their
-    /// senders.
-    pub(crate) fn is_log_full(&self) -> bool {
-        let bytes = self.bytes_in_memory();
-        // A negative budget means that there is no limit.
-        let budget = usize::try_from(self.setup.options.raft.max_logs_in_memory_bytes);
-        let exceeds_budget = budget.is_ok_and(|budget| bytes > budget);
-        let exceeds_share = self.health.memory_share.is_some_and(|share| bytes > share);
-        exceeds_budget || exceeds_share || self.disk_full_status().is_some()
-    }
-
-    /// Returns the estimated size of the entries in memory.
-    #[inline]
-    pub const fn bytes_in_memory(&self) -> usize {
-        self.log.bytes_in_memory()
-    }
-
-    /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
-    /// log, and the bytes that it keeps for lagging peers.
-    pub const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
-        self.health.memory_share = log;
-        self.health.retention_share = retained;
+    /// Accepts a heartbeat or a probe. The response confirms that the log matches at
+    /// `request.prev`, but acknowledges no entries.
+    fn accept_heartbeat_or_probe(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        assert!(
+            request.prev.index <= self.log.last().index,
+            "a confirmed entry must be in the log"
+        );
+        let ack = AppendAck {
+            term: request.term,
+            commit: request.committed.min(request.prev.index),
+            last_log_index: Some(self.log.last().index),
+            is_heartbeat: request.kind == AppendKind::Heartbeat,
+            lease: self.grant_lease(request, step.now),
+            reply,
+        };
+        self.defer_until_persisted(
+            self.persist.writes.meta_write_id(),
+            Deferred::AcknowledgeAppend(ack),
+            step,
+        );
     }
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.
@@ -321,6 +250,54 @@ impl NodeState {
         if index > self.committed() {
             self.commit(index, step);
         }
+    }
+
+    /// Rejects a request whose `prev` entry is not in the log.
+    ///
+    /// A compacted entry is assumed to match the leader's entry, but that assumption holds only
+    /// within one history. A leader of another history is therefore directed to probe at the commit
+    /// index next. If the logs differ there too, the divergence is detected before the leader
+    /// probes a compacted entry.
+    fn reject_mismatched_append(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let prev = request.prev.index;
+        let last = self.log.last().index;
+        let committed = self.committed();
+        if prev <= committed {
+            self.on_log_divergence(&request.server, prev, reply, step);
+            return;
+        }
+
+        let is_other_history = request.history_id.parent != 0
+            && request.history_id.current != self.history_id().current;
+        let hint = if is_other_history && prev <= last { committed } else { last };
+        self.reject_append(request, reply, Some(hint), step);
+    }
+
+    /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a
+    /// hint for the leader's next attempt.
+    fn reject_append(
+        &self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        last_log_index: Option<LogIndex>,
+        step: &mut Step,
+    ) {
+        let response = AppendEntriesResponse {
+            term: self.term,
+            success: false,
+            last_log_index,
+            incarnation: self.data.incarnation,
+            // This field echoes the number of an accepted lease request. 0 means none.
+            lease: 0,
+            report: MemberReport::default(),
+            state_machine: ApplyProgress::Unknown,
+        };
+        self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }
 
     /// Responds to AppendEntries. A heartbeat response also carries this member's report.
@@ -335,15 +312,58 @@ impl NodeState {
             step.reply(reply, RaftResponse::AppendEntries(response));
             return;
         }
-        let applied_hash = self.health.applied_hashes.latest();
-        let is_unready = !self.is_ready(step.now);
-        response.report = MemberReport {
-            applied: applied_hash,
-            is_unready,
-            is_low_on_space: self.health.disk.is_low_on_space,
-            lost_checkpoint: self.lost_checkpoint(),
-            ..self.member_report(step)
-        };
+        response.report = self.heartbeat_report(step);
         step.push(Effect::ReplyHeartbeat { to: reply, response });
+    }
+
+    /// Commits up to the last entry that the leader has confirmed in the response to a batch.
+    /// Called in every step, because the response can overtake the entries.
+    pub(crate) fn commit_confirmed_batches(&mut self, step: &mut Step) {
+        let confirmed = self.last_confirmed_batch;
+        // A log that ends in an entry of this term is a prefix of the log of this term's leader.
+        if confirmed.index > self.committed()
+            && self.role == Role::Follower
+            && self.leader.is_some()
+            && confirmed.term == self.term
+            && self.log.last().term == confirmed.term
+        {
+            self.commit_as_follower(confirmed.index, step);
+        }
+    }
+
+    /// Fails if this node must not follow the sender, whatever its term: the node is inactive, or
+    /// the sender belongs to another history or was started with another method.
+    fn check_leader(
+        &mut self,
+        request: &AppendEntriesRequest,
+        step: &mut Step,
+    ) -> Result<(), Reason> {
+        self.check_leader_history(&request.server, request.history_id, step)?;
+        self.check_start_method(request)
+    }
+
+    /// Fails if this node could not apply the leader's entries. It must not store them either, so
+    /// that it can be restarted with the right method.
+    fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
+        let own = self.setup.start_method;
+        let leader = request.start_method;
+        if own == leader {
+            return Ok(());
+        }
+        let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
+        if self.leader.is_none() {
+            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
+        }
+        Err(reason)
+    }
+
+    /// Records what the leader adds to its requests: its view of this node's health, the common
+    /// version and the group time.
+    fn record_announcements(&mut self, request: &AppendEntriesRequest, now: MonoTime) {
+        if request.kind == AppendKind::Heartbeat {
+            self.record_health_from_heartbeat(request, now);
+            self.record_announced_common_version(request);
+        }
+        self.follow_group_time(request, now);
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! An entry takes this path (Raft thesis 3.5):
 //!
-//! 1. The leader appends a proposal to its in-memory log (`propose.rs`). The commands that another
-//!    member forwards are appended as a batch (`batch.rs`).
+//! 1. The leader appends a proposal to its in-memory log (`propose.rs`).
 //! 2. At the end of the step, the leader sends the new entries to its own disk (`persist.rs`) and,
 //!    in parallel, to its peers (`sender.rs`). A *replicator* tracks what each peer has and what is
-//!    in flight to it (`replicator.rs`), and when it last responded (`contact.rs`).
+//!    in flight to it (`replicator.rs`), and when it last responded (`contact.rs`). Entries that
+//!    are no longer in memory are read from disk (`log_read.rs`).
 //! 3. A follower checks that its log matches the leader's before those entries, and appends them
 //!    (`append.rs`). It responds once they are durable (`deferred.rs`).
 //! 4. The leader counts the acknowledgements (`responses.rs`), and commits an entry of its term
@@ -52,24 +52,21 @@
 //! - Proposals and entries are rejected while the in-memory log exceeds `max_logs_in_memory_bytes`,
 //!   or the disk is full (`is_log_full`). If a peer rejects entries, the leader retries with
 //!   exponential backoff.
-//! - A leader that evaluates commands queues at most 16 MiB of them (`rounds.rs`).
+//! - A leader that evaluates commands queues at most 16 MiB of them (`admission/rounds.rs`).
 //! - Each peer has a window of requests and bytes in flight (`flow_control.rs`).
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 
 pub mod append;
 pub(crate) mod ballot_box;
-pub mod batch;
 pub(crate) mod commit_broadcast;
 pub(crate) mod contact;
 pub(crate) mod deferred;
 pub(crate) mod flow_control;
-pub mod hold;
-mod overlap;
+mod log_read;
 pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;
 pub(crate) mod responses;
-pub mod rounds;
 pub(crate) mod sender;
 
 use jraft_spi::LogIndex;

@@ -1,12 +1,15 @@
 //! Appends proposals to the leader's log (`NodeImpl#executeApplyingTasks` in SOFAJRaft).
+//!
+//! The last methods of this file are for a caller that decides itself what to append, and when.
 
+use bytes::Bytes;
 use jraft_spi::message::EntryBatch;
-use jraft_spi::{LogEntry, LogId};
+use jraft_spi::{HistoryId, LogEntry, LogId, PeerId, Term};
 
 use crate::completion::{AcceptedTask, ProposedTask};
 use crate::effect::{Effect, Step};
 use crate::leadership::LeaderOnly;
-use crate::log::{BatchSizer, EntrySlice};
+use crate::log::{BatchSizer, EntrySlice, EntrySlices};
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
@@ -19,10 +22,6 @@ impl NodeState {
             for task in tasks.drain(..) {
                 step.push(Effect::Rejected { task, reason: reason.clone() });
             }
-            return;
-        }
-        if self.queues_proposals() {
-            self.queue_tasks(tasks, step);
             return;
         }
 
@@ -39,10 +38,7 @@ impl NodeState {
                 step.push(Effect::Rejected { task, reason: Reason::clone(reason) });
                 continue;
             }
-            if let Some(expected) = task.expected_term
-                && expected != self.term
-            {
-                let reason = Reason::TermMismatch { expected, current: self.term };
+            if let Err(reason) = self.check_expected_term(task.expected_term) {
                 step.push(Effect::Rejected { task, reason });
                 continue;
             }
@@ -66,11 +62,31 @@ impl NodeState {
         }
     }
 
+    /// Appends one entry for each payload and its checksum.
+    pub(crate) fn append_payloads(&mut self, payloads: Vec<(Bytes, Option<u64>)>, step: &mut Step) {
+        let limit = self.leadership.required().batch_limit();
+        let mut sizer = BatchSizer::new(limit);
+        let mut id = LogId::new(self.log.last().index, self.term);
+        let mut entries = Vec::with_capacity(payloads.len());
+        for (data, data_checksum) in payloads {
+            id.index = id.index.next();
+            let mut entry = LogEntry::data(id, data);
+            entry.checksum = data_checksum.map(|checksum| entry.checksum_with(checksum));
+            if !sizer.try_add(&entry) {
+                self.append_as_leader(std::mem::take(&mut entries), step);
+                sizer = BatchSizer::new(limit);
+                sizer.try_add(&entry);
+            }
+            entries.push(entry);
+        }
+        self.append_as_leader(entries, step);
+    }
+
     /// Returns the reason why the node cannot accept proposals, or `None` if it can.
     ///
     /// The log is *full* if its in-memory entries exceed their size limit or the disk is full.
     /// Rejecting proposals then provides backpressure.
-    pub(super) fn proposal_rejection_reason(&self) -> Option<Reason> {
+    pub(crate) fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),
@@ -81,10 +97,21 @@ impl NodeState {
         }
     }
 
+    /// Fails if a proposal is valid only in a term other than the current one.
+    pub(crate) fn check_expected_term(&self, expected_term: Option<Term>) -> Result<(), Reason> {
+        match expected_term {
+            Some(expected) if expected != self.term => {
+                Err(Reason::TermMismatch { expected, current: self.term })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Appends new entries to the leader's log.
     pub(crate) fn append_as_leader(&mut self, entries: Vec<LogEntry>, step: &mut Step) {
         assert!(self.leadership.is_some(), "only a leader may create entries");
         self.log.append(EntrySlice::new(EntryBatch::new(entries)));
+        assert_eq!(self.log.last().term, self.term, "a leader must create entries of its own term");
         self.activate_latest_conf(step);
     }
 
@@ -102,5 +129,38 @@ impl NodeState {
         } else {
             entry
         }
+    }
+
+    /// Returns the current term if this node is its leader, even during a leadership transfer.
+    pub(crate) fn leading_term(&self) -> Option<Term> {
+        self.leadership.is_some().then_some(self.term)
+    }
+
+    /// Returns the entries of this leader's log that follow the commit index.
+    pub(crate) fn uncommitted(&self) -> EntrySlices {
+        let first = self.committed().next();
+        let is_in_memory = self.log.first_in_memory() <= first;
+        assert!(is_in_memory, "a leader must keep its uncommitted entries in memory");
+        self.log.slices(first, self.log.last().index)
+    }
+
+    /// Returns whether this leader replicates to `peer`, and `history_id` is of the same group.
+    pub(crate) fn replicates_to(&self, peer: &PeerId, history_id: HistoryId) -> bool {
+        let leadership = self.leadership.required();
+        !history_id.conflicts_with(leadership.outbound.history_id)
+            && leadership.replicators.contains_key(peer)
+    }
+
+    /// Returns whether a peer of this leader lags so far that new entries would not reach it soon.
+    pub(crate) fn is_catching_up(&self, peer: &PeerId) -> bool {
+        self.leadership.required().replicators.get(peer).is_some_and(|replicator| {
+            replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index)
+        })
+    }
+
+    /// Records whether the caller is computing entries for this leader. A leadership transfer would
+    /// discard that work, so one that is not urgent waits for it.
+    pub(crate) fn set_preparing_entries(&mut self, is_preparing: bool) {
+        self.leadership.required_mut().is_preparing_entries = is_preparing;
     }
 }

@@ -136,7 +136,7 @@ impl NodeState {
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
                 checkpoints.replay_until = LogId::NONE;
             }
-            self.membership.lost_database = None;
+            self.data.lost_database = None;
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);
@@ -184,7 +184,7 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        if let Err(reason) = self.check_leader(&request.server, request.history_id, step) {
+        if let Err(reason) = self.check_leader_history(&request.server, request.history_id, step) {
             step.reject(reply, reason);
             return;
         }
@@ -195,9 +195,7 @@ impl NodeState {
             return;
         }
 
-        self.follow_history(request.history_id);
-        self.election.last_leader_contact = step.now;
-        self.election.last_leader_request_arrival = arrived_at;
+        self.on_leader_contact(request.history_id, arrived_at, step.now);
         if request.is_reservation {
             self.on_reservation(request.uri.endpoint, reply, step);
             return;

@@ -4,6 +4,7 @@
 //! that the leader has started, and `finish` returns payloads for it, which are in upper case.
 
 mod holds;
+mod outputs;
 mod overlap;
 
 use std::sync::mpsc::{Receiver, channel};
@@ -17,11 +18,12 @@ use jraft_spi::{EntryType, LogEntry, LogId, LogIndex, RaftError, Status};
 
 use super::full_disk::fill_disk;
 use super::support::{Group, peer};
-use crate::event::Event;
-use crate::health::MIGRATION_METHOD;
+use crate::admission::Input;
+use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
+use crate::admission::rounds::{EvaluatedRound, Round};
+use crate::completion::ProposedTask;
+use crate::health::FsmMethod;
 use crate::node_status::Role;
-use crate::replication::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
-use crate::replication::rounds::{EvaluatedRound, Round};
 
 /// Gets a value only if its batch fails.
 type Failure = Receiver<BatchOutcome>;
@@ -39,7 +41,17 @@ fn submit(group: &mut Group, position: (u64, u64), commands: &[&'static str]) ->
     submit_bytes(group, position, commands.iter().map(|command| Bytes::from(*command)).collect())
 }
 
-fn submit_bytes(group: &mut Group, (epoch, sequence): (u64, u64), commands: Vec<Bytes>) -> Failure {
+fn submit_bytes(group: &mut Group, position: (u64, u64), commands: Vec<Bytes>) -> Failure {
+    let (batch, failure) = own_batch(group, position, commands);
+    group.send_input(0, batch);
+    failure
+}
+
+fn own_batch(
+    group: &Group,
+    (epoch, sequence): (u64, u64),
+    commands: Vec<Bytes>,
+) -> (Input, Failure) {
     let term = group.state(0).term();
     let history_id = group.state(0).history_id();
     let (sender, failure) = channel();
@@ -49,8 +61,7 @@ fn submit_bytes(group: &mut Group, (epoch, sequence): (u64, u64), commands: Vec<
         queued_at: MonoTime::ZERO,
         responder: BatchResponder(Box::new(move |outcome| drop(sender.send(outcome)))),
     });
-    group.act(0, |state, step| state.handle_event(Event::Batch(batch), step));
-    failure
+    (Input::Batch(batch), failure)
 }
 
 /// Proposes a control entry, and returns the number of its task.
@@ -58,8 +69,15 @@ fn propose_tick(group: &mut Group) -> u64 {
     group.task_count += 1;
     let mut task = group.task(group.task_count);
     task.data = "tick".into();
-    group.act(0, |state, step| state.on_proposals(&mut vec![task], step));
+    propose_task(group, task);
     group.task_count
+}
+
+fn propose_task(group: &mut Group, task: ProposedTask) {
+    group.step_admission(0, |admission, state, step| {
+        admission.on_proposals(&mut vec![task], state, step);
+    });
+    group.run_iteration_and_disk(0);
 }
 
 /// Asserts that the leader has started exactly one round, and returns it.
@@ -80,13 +98,13 @@ fn finish(group: &mut Group, round: &Round, payloads: &[&'static str]) {
     };
     let result = Ok(payloads.iter().map(with_checksum).collect());
     let evaluated = EvaluatedRound { base: round.base, result };
-    group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
+    group.send_input(0, Input::Evaluated(evaluated));
 }
 
 fn fail_round(group: &mut Group) {
     let base = start_of_round(group).base;
     let evaluated = EvaluatedRound { base, result: Err(Status::new(RaftError::ENOSPC, "no room")) };
-    group.act(0, |state, step| state.handle_event(Event::Evaluated(evaluated), step));
+    group.send_input(0, Input::Evaluated(evaluated));
 }
 
 /// Returns the payloads in the leader's log.
@@ -135,7 +153,7 @@ fn fences_and_tasks_do_not_overtake_batches() {
     group.settle();
     assert_eq!(appended(&group), ["A", "B", "FENCE", "TICK"]);
     assert_eq!(group.outcome(task), "committed");
-    assert_eq!(group.state(0).queued_bytes(), 0);
+    assert_eq!(group.members[0].admission.queued_bytes(), 0);
     assert_no_round(&group);
 }
 
@@ -370,7 +388,7 @@ fn task_for_other_term_is_not_queued() {
     let mut group = stored_group();
     let mut task = group.task(1);
     task.expected_term = Some(group.state(0).term().next());
-    group.act(0, |state, step| state.on_proposals(&mut vec![task], step));
+    propose_task(&mut group, task);
     assert_eq!(group.outcome(1), "rejected");
     assert_no_round(&group);
 }
@@ -378,7 +396,7 @@ fn task_for_other_term_is_not_queued() {
 #[test]
 fn long_migration_causes_no_transfer() {
     let mut group = stored_group();
-    let mut role_after = |method: &str, seconds: u64| {
+    let mut role_after = |method: FsmMethod, seconds: u64| {
         group.run_heartbeat_rounds(0, 10, 100);
         let elapsed = Duration::from_secs(seconds);
         assert!(
@@ -388,7 +406,7 @@ fn long_migration_causes_no_transfer() {
         group.state(0).role()
     };
     for seconds in [5, 10, 20] {
-        assert_eq!(role_after(MIGRATION_METHOD, seconds), Role::Leader);
+        assert_eq!(role_after(FsmMethod::Migrate, seconds), Role::Leader);
     }
-    assert_eq!(role_after("apply", 40), Role::Follower);
+    assert_eq!(role_after(FsmMethod::Evaluate, 40), Role::Follower);
 }

@@ -17,8 +17,8 @@ mod round_keys;
 use std::io::{self, BufRead};
 
 use bytes::Bytes;
+use jraft_consensus::admission::rounds::Round;
 use jraft_consensus::effect::FsmNotice;
-use jraft_consensus::replication::rounds::Round;
 use jraft_spi::message::StartMethod;
 use jraft_spi::snapshot::OMITTED_FILE;
 use jraft_spi::{ConfigurationEntry, GroupId, HistoryId, LogId, Term};

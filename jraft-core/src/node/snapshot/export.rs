@@ -4,8 +4,8 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_consensus::admission::Input;
 use jraft_consensus::effect::{Responder, SnapshotResponder};
-use jraft_consensus::event::Event;
 use jraft_spi::env::BoxFuture;
 use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{LogIndex, RaftError, Status, Term};
@@ -67,13 +67,14 @@ impl Node {
     /// Describes the call of the application that keeps a capture from running, if any.
     pub(crate) fn why_export_is_blocked(&self) -> Option<String> {
         let (method, elapsed) = self.inner().current_fsm_call()?;
+        let method = method.name();
         let seconds = elapsed.as_secs();
         (elapsed >= MAX_CAPTURE_WAIT)
             .then(|| format!("`{method}` has not returned for {seconds} s"))
     }
 
     /// Holds commands back for at most `time`, and captures the state that includes all others.
-    /// Returns the term of the hold. `jraft_consensus::replication::hold` describes the protocol.
+    /// Returns the term of the hold. `jraft_consensus::admission::hold` describes the protocol.
     ///
     /// The hold only fixes which entries the capture includes. It need not last while a slow state
     /// machine applies them, or encodes its state.
@@ -84,7 +85,7 @@ impl Node {
     ) -> Result<(Term, Arc<Export>), Status> {
         let node = self.inner();
         let (sender, receiver) = oneshot::channel();
-        node.inbox.send(Event::Hold(backup_id, time, SnapshotResponder(sender)));
+        node.inbox.send(Input::Hold(backup_id, time, SnapshotResponder(sender)));
         let last = receiver.await.map_err(|_| shutdown_status())??;
         Ok((last.term, node.export(node.capture(last.index))?))
     }
@@ -95,7 +96,7 @@ impl Node {
         backup_id: u64,
     ) -> impl Future<Output = Result<(), Status>> + use<> {
         let (sender, receiver) = oneshot::channel();
-        self.inner().inbox.send(Event::ReleaseHold(backup_id, Responder(sender)));
+        self.inner().inbox.send(Input::ReleaseHold(backup_id, Responder(sender)));
         async { receiver.await.map_err(|_| shutdown_status())? }
     }
 

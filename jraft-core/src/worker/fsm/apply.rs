@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use jraft_consensus::completion::{AcceptedTask, wrap_reply};
 use jraft_consensus::event::Event;
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::EntrySlice;
 use jraft_consensus::{Committed, Outcome};
 use jraft_spi::storage::{ReadLimit, StorageError};
@@ -187,7 +188,7 @@ impl FsmWorker {
         let mut entries = Entries::new(batch, &mut slots, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
         let machine = &mut self.machine;
-        let result = watched_call(&*host, "on_apply", || machine.apply(&mut entries));
+        let result = watched_call(&*host, FsmMethod::Apply, || machine.apply(&mut entries));
         sim_point!("after apply batch");
 
         // The state machine has consumed the entries up to index `yielded`. If it fails, its error

@@ -1,14 +1,14 @@
-//! Evaluates a round of proposals on the leader. `jraft_consensus::replication::rounds` describes
+//! Evaluates a round of proposals on the leader. `jraft_consensus::admission::rounds` describes
 //! rounds.
 
 use bytes::Bytes;
 use jraft_consensus::Halted;
-use jraft_consensus::event::Event;
-use jraft_consensus::health::EVALUATION_METHOD;
-use jraft_consensus::replication::rounds::{EvaluatedRound, Round};
+use jraft_consensus::admission::Input;
+use jraft_consensus::admission::rounds::{EvaluatedRound, Round};
+use jraft_consensus::health::FsmMethod;
 use jraft_spi::{RaftError, Status, sim_point};
 
-use super::FsmWorker;
+use super::{FsmWorker, watched_call};
 use crate::state_machine::can_retry;
 use crate::sync::panic_text;
 
@@ -17,7 +17,7 @@ impl FsmWorker {
     pub(super) fn evaluate(&mut self, round: &Round) {
         let result = self.try_evaluate(round);
         sim_point!("after evaluation");
-        self.inbox.send(Event::Evaluated(EvaluatedRound { base: round.base, result }));
+        self.inbox.send(Input::Evaluated(EvaluatedRound { base: round.base, result }));
     }
 
     fn try_evaluate(&mut self, round: &Round) -> Result<Vec<(Bytes, Option<u64>)>, Status> {
@@ -30,7 +30,9 @@ impl FsmWorker {
             return Err(Status::new(RaftError::EBUSY, message));
         }
 
-        let cause = match self.call(EVALUATION_METHOD, |machine| machine.evaluate(round)) {
+        let result =
+            watched_call(&*self.host, FsmMethod::Evaluate, || self.machine.evaluate(round));
+        let cause = match result {
             Ok(Ok(payloads)) => return Ok(payloads),
             Ok(Err(error)) if can_retry(&error) => {
                 return Err(Status::new(RaftError::EBUSY, error.to_string()));
