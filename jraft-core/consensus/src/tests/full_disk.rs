@@ -18,7 +18,7 @@ use crate::outcome::Outcome;
 const DISK_FULL_MESSAGE: &str = "no space left for /data/log: free some disk space";
 
 /// Notifies node `i` that its latest write is blocked by a full disk. Returns the ID of that write.
-pub(super) fn fill_disk(group: &mut Group, i: usize) -> WriteId {
+fn fill_disk(group: &mut Group, i: usize) -> WriteId {
     let write_id = group.state(i).persist.writes.last_write_id();
     group.act(i, |state, step| state.on_full_disk(write_id, DISK_FULL_MESSAGE, step));
     write_id

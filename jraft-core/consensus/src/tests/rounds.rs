@@ -16,12 +16,12 @@ use jraft_spi::message::StartMethod;
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{EntryType, LogEntry, LogId, LogIndex, RaftError, Status};
 
-use super::full_disk::fill_disk;
 use super::support::{Group, peer};
 use crate::admission::Input;
 use crate::admission::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 use crate::admission::rounds::{EvaluatedRound, Round};
 use crate::completion::ProposedTask;
+use crate::effect::TimerKind;
 use crate::health::FsmMethod;
 use crate::node_status::Role;
 
@@ -253,15 +253,18 @@ fn result_from_earlier_term_is_ignored() {
 #[test]
 fn result_for_rejected_proposals_is_not_taken_for_later_ones_on_same_base() {
     let mut group = stored_group();
-    // The followers commit this entry, while its write finds the leader's disk full.
-    group.pause_disk(0);
-    group.act(0, |state, step| state.append_no_op(step));
-    group.settle();
     let failure = submit(&mut group, (1, 0), &["old"]);
     let old = start_of_round(&mut group);
-    fill_disk(&mut group, 0);
-    assert_rejected(&failure, "no space");
-    group.resume_disk(0);
+    // A transfer rejects the queue, and times out without a change to the log.
+    group.isolate(2);
+    let _response = group.transfer(0, Some(2));
+    assert_rejected(&failure, "transferring");
+    for _ in 0..10 {
+        group.advance_ms(100);
+        group.fire(0, TimerKind::Heartbeat);
+        group.settle();
+    }
+    assert_eq!(group.state(0).role(), Role::Leader);
 
     submit(&mut group, (2, 0), &["new"]);
     assert_no_round(&group);
