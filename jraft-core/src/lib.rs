@@ -105,6 +105,8 @@ pub mod client;
 mod command;
 mod error;
 mod explain;
+#[doc(hidden)]
+pub mod internal;
 pub mod memory;
 mod monitor;
 mod node;
@@ -190,9 +192,8 @@ pub mod rpc {
 /// Saving and loading snapshots, and the traits for a custom snapshot storage.
 pub mod snapshot {
     pub use crate::state_machine::{
-        DATABASE_FILE, FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter,
+        FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter,
     };
-    pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
     #[doc(inline)]
     pub use jraft_spi::snapshot::{
         FileChecksum, FileMeta, OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles,
@@ -227,14 +228,11 @@ pub mod storage {
     pub use crate::service::SharedLogEngine;
     #[doc(inline)]
     pub use jraft_spi::storage::{
-        ForcedConfiguration, LogDivergence, LogEngine, LogReader, LogStorage, LogUsage, OpenedLog,
-        RaftMeta, RaftMetaStorage, ReadLimit, Recovered, StorageError, SyncCallback,
+        LogEngine, LogReader, LogStorage, LogUsage, OpenedLog, RaftMeta, RaftMetaStorage,
+        ReadLimit, Recovered, StorageError, SyncCallback,
     };
     #[doc(inline)]
     pub use jraft_spi::{EntryType, LogEntry};
-    #[cfg(feature = "wal")]
-    #[doc(hidden)]
-    pub use jraft_storage::MACHINE_FILE;
     #[cfg(feature = "wal")]
     #[doc(inline)]
     pub use jraft_storage::{Disk, DiskFile, DiskLock};

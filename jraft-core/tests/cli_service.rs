@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::support::cluster::{Cluster, Typed};
 use crate::support::{counter::Counter, in_virtual_time, sleep_ms};
 use jraft_core::admin::RouteTable;
+use jraft_core::internal::RuntimeExt;
 use jraft_core::{Configuration, GroupId, PeerId, RaftError, RaftGroupService, Status};
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RaftServerService;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::env::ready;
+use jraft_core::internal::RuntimeExt;
 use jraft_core::status::Role;
 use jraft_core::task::Task;
 use jraft_core::{GroupId, LogId, LogIndex, Node, PeerId, RaftError, RaftGroupService, Term};

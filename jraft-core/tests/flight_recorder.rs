@@ -5,6 +5,7 @@ use crate::support::{
     Cluster, Sum, encode_number, in_virtual_time, runtime, sleep_ms, test_options,
 };
 use jraft_core::admin::{Cause, explain};
+use jraft_core::internal::RuntimeExt;
 use jraft_core::{Node, RaftGroupService};
 use jraft_spi::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_spi::rpc::RaftServerService;

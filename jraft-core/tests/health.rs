@@ -1,7 +1,8 @@
 //! Readiness, the failure tolerance and `jraft-admin status` agree on which members are healthy.
 
 use jraft_core::admin::CliService;
-use jraft_core::admin::health::{Inventory, InventoryHealth};
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::{Inventory, InventoryHealth};
 use jraft_core::status::ReplicationState;
 
 use crate::support::cluster::Cluster;

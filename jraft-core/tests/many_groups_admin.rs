@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jraft_core::admin::health::{Inventory, Listing};
 use jraft_core::admin::{CliService, GroupResults};
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::{Inventory, Listing};
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, UserMessage};
 use jraft_core::status::{Check, NodeReport};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::internal::{CliServiceExt, RuntimeExt};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::sim::{RawHandle, RawProposal};
 use jraft_core::status::StatusWatch;
@@ -86,7 +87,7 @@ fn every_public_future_runs_without_tokio() {
         // This address is reserved for documentation, so it cannot be bound.
         Runtime::listen(&runtime, "192.0.2.1:1");
     }
-    let (pipe, _reader) = jraft_core::snapshot::pipe(&runtime.env());
+    let (pipe, _reader) = jraft_core::internal::pipe(&runtime.env());
     driver.run("PipeWriter::send", pipe.send("chunk".into())).unwrap();
     drive_optional_features(&mut driver, &runtime, builder("e:1", ""));
 
@@ -270,7 +271,10 @@ fn find_futures(dir: &Path, declared: &mut BTreeSet<String>) {
                     declared.insert(owner.clone());
                 }
             }
-            if let Some(call) = line.strip_prefix("    pub async fn ") {
+            // The methods of an extension trait are public without `pub`.
+            let prefix =
+                if path.ends_with("internal.rs") { "    async fn " } else { "    pub async fn " };
+            if let Some(call) = line.strip_prefix(prefix) {
                 let name: String = call.chars().take_while(|c| !"(<".contains(*c)).collect();
                 declared.insert(format!("{owner}::{name}"));
             }

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use jraft_core::backup::{Part, StoppedDirectory, Target};
+use jraft_core::backup::Target;
+use jraft_core::internal::{Part, StoppedDirectory, TargetExt};
 use jraft_core::snapshot::{FileMeta, SaveSnapshot, SnapshotReader, SnapshotWriter};
 use jraft_core::{ApplyError, Entries, StateMachine};
 

@@ -14,6 +14,7 @@ use crate::support::remote_snapshot::RemoteSnapshot;
 use crate::support::transport::{RpcResult, TestTransport, not_connected};
 use crate::support::{PEERS, in_virtual_time, runtime, runtime_builder, sleep_ms, test_options};
 use jraft_core::env::{BoxFuture, ready};
+use jraft_core::internal::RuntimeBuilderExt;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::RpcError;
 use jraft_core::snapshot::SnapshotTable;

@@ -10,6 +10,7 @@ use crate::support::{
     Cluster, PEERS, Sum, encode_number, in_real_time, in_virtual_time, poll_once, runtime,
     runtime_with_rpc, sleep_ms, test_options,
 };
+use jraft_core::internal::RuntimeExt;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::{LogId, LogIndex, Node, PeerId, RaftGroupService, Term};
 use jraft_spi::message::{

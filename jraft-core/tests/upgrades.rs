@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use jraft_core::internal::EntryExt;
 use jraft_core::sim::ForwardingStateMachine;
 use jraft_core::{
     App, AppHandle, ApplyContext, ApplyError, Configuration, Entries, Error, LogId,

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::env::{BoxFuture, Env};
+use jraft_core::internal::{ClientExt, RuntimeBuilderExt};
 use jraft_core::members::Endpoint;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::rpc::Access;

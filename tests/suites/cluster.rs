@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jraft_core::admin::{Cause, CliService, Record, explain};
+use jraft_core::internal::CliServiceExt;
 use jraft_core::status::Role;
 use jraft_core::task::{Outcome, RejectedTask, Task};
 use jraft_core::{Error, LogIndex, NodeOptions, Rejection};

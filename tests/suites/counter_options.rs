@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use clap::Parser;
 use jraft_core::env::ready;
+use jraft_core::internal::RuntimeBuilderExt;
 use jraft_core::{NodeOptions, Term};
 use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jraft_core::internal::RaftGroupBuilderExt;
 use jraft_core::{ApplyContext, ApplyError, GroupTime, RaftGroupService, StoredApp};
 use jraft_db::rows::{Rows, Transaction, View};
 use jraft_tests::world::World;

@@ -103,6 +103,37 @@ fn imports_from_hidden_crates(file: &Source) -> Vec<String> {
         .collect()
 }
 
+/// The hidden modules of `jraft-core`.
+const HIDDEN_MODULES: [&str; 2] = ["pub mod internal;", "pub mod timer;"];
+/// The conditions of the hooks that exist only for the simulator or the fuzz targets.
+const HOOK_CONDITIONS: [&str; 2] = ["#[cfg(feature = \"sim\")]", "#[cfg(any(test, fuzzing))]"];
+/// A file that is compiled only for the simulator and for tests.
+const RAW_GROUP_FILE: &str = "jraft-core/src/command/raw.rs";
+
+/// Reports the hidden items of `jraft-core` that belong in its module `internal`. An item that is
+/// hidden elsewhere looks stable to a sibling crate, and to a user whose editor completes it.
+fn stray_hidden_items(files: &[Source]) -> Vec<String> {
+    let mut findings = Vec::new();
+    for file in files.iter().filter(|file| file.path.starts_with("jraft-core/src/")) {
+        let lines: Vec<&str> = file.text.lines().map(str::trim).collect();
+        for (index, _) in lines.iter().enumerate().filter(|(_, line)| **line == "#[doc(hidden)]") {
+            let is_hook = lines[..index].last().is_some_and(|line| HOOK_CONDITIONS.contains(line));
+            let is_module = lines.get(index + 1).is_some_and(|line| HIDDEN_MODULES.contains(line));
+            if !is_hook && !is_module && file.path != RAW_GROUP_FILE {
+                findings.push(format!("{}:{}: move this item to `internal`", file.path, index + 1));
+            }
+        }
+    }
+    findings
+}
+
+/// Reports the examples that use `jraft_core::internal`. Users copy them.
+fn internal_uses_in_examples(files: &[Source]) -> Vec<String> {
+    let is_example = |file: &&Source| file.is_rust() && file.path.starts_with("jraft-example/");
+    let users = files.iter().filter(is_example).filter(|file| has_word(&file.code, "internal"));
+    users.map(|file| format!("{} must not use `jraft_core::internal`", file.path)).collect()
+}
+
 #[test]
 fn files_respect_line_limit() {
     assert_clean(&oversized_files(repository()));
@@ -131,6 +162,28 @@ fn functions_respect_line_limit() {
 fn every_file_has_module_doc() {
     assert_clean(&missing_module_docs(repository()));
     assert_finds(1, "x.rs", "use a::b;\n//! Late.", missing_module_docs);
+}
+
+#[test]
+fn core_hides_items_only_in_designated_places() {
+    assert_clean(&stray_hidden_items(repository()));
+    for (count, file, sample) in [
+        (1, "node/api/handle.rs", "#[doc(hidden)]\npub fn f() {}"),
+        (1, "lib.rs", "#[cfg(feature = \"wal\")]\n#[doc(hidden)]\npub use a::B;"),
+        (1, "admin/mod.rs", "#[doc(hidden)]\npub mod internal {}"),
+        (0, "lib.rs", "#[doc(hidden)]\npub mod internal;"),
+        (0, "node/api/handle.rs", "#[cfg(feature = \"sim\")]\n#[doc(hidden)]\npub fn f() {}"),
+    ] {
+        assert_finds(count, &format!("jraft-core/src/{file}"), sample, stray_hidden_items);
+    }
+}
+
+#[test]
+fn examples_use_only_stable_api() {
+    assert_clean(&internal_uses_in_examples(repository()));
+    let sample = "use jraft_core::{Node, internal::NodeExt};";
+    assert_finds(1, "jraft-example/kv/src/x.rs", sample, internal_uses_in_examples);
+    assert_finds(0, "jraft-core/cluster/src/x.rs", sample, internal_uses_in_examples);
 }
 
 #[test]

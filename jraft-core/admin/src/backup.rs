@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use indicatif::{HumanBytes, ProgressBar};
-use jraft_core::admin::health::NodeReportExt;
-use jraft_core::backup::{self, BackupError, Part, StoppedDirectory, Target};
+use jraft_core::backup::{self, BackupError, Target};
+use jraft_core::internal::health::NodeReportExt;
+use jraft_core::internal::{MACHINE_FILE, Part, StoppedDirectory, TargetExt};
 use jraft_core::snapshot::SnapshotTable;
-use jraft_core::storage::MACHINE_FILE;
 use jraft_core::{GroupId, RaftError, Status};
 use jraft_db::open_stopped;
 use serde_json::json;

@@ -4,7 +4,8 @@ use std::slice;
 
 use clap::CommandFactory;
 use indicatif::ProgressBar;
-use jraft_core::admin::health::Group;
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::Group;
 use jraft_core::members::Endpoint;
 use jraft_core::{Error, GroupId, RaftError, Rejection};
 use serde_json::json;

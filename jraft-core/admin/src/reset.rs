@@ -1,8 +1,9 @@
 //! The `reset-peers` command, which forces configurations after permanent quorum loss.
 
 use jraft_core::admin::GroupResults;
-use jraft_core::admin::health::NodeReportExt;
-use jraft_core::admin::health::{Group, Inventory, Listing};
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::NodeReportExt;
+use jraft_core::internal::health::{Group, Inventory, Listing};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{Configuration, Error, GroupId, PeerId, RaftError, Rejection, Status};

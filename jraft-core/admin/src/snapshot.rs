@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
-use jraft_core::admin::health::Group;
-use jraft_core::admin::health::NodeReportExt;
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::Group;
+use jraft_core::internal::health::NodeReportExt;
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{Configuration, Error, GroupId, LogIndex, RaftError, Rejection};

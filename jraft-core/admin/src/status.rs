@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jraft_core::PeerId;
-use jraft_core::admin::health::{
+use jraft_core::internal::health::{
     GroupHealth, InventoryHealth, Listing, MemberHealth, SharedProblem, UpgradeState,
 };
 use jraft_core::members::Endpoint;

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use jraft_core::admin::health::{GroupHealth, InventoryHealth, MemberHealth, format_duration};
+use jraft_core::internal::health::{GroupHealth, InventoryHealth, MemberHealth, format_duration};
 use serde_json::json;
 
 use crate::admin::{Admin, endpoints};

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader, timeline};
+use jraft_core::internal::CliServiceExt;
 use jraft_core::{RaftError, Status};
 use serde_json::{Value, json};
 

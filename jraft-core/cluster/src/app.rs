@@ -78,7 +78,7 @@ pub trait Sharded: Sized + 'static {
     /// function without a `previous` reply, proposes the command, and calls the function again with
     /// the reply, until it returns `None`. The reply can hold a cursor, or the number of deleted
     /// rows. Until then, the shard serves no calls, does not run [`lead`](Self::lead), and has its
-    /// [timers paused](RaftGroupBuilder::pause_timers).
+    /// timers paused.
     ///
     /// Each command should do a bounded amount of work, such as 1,000 rows. After a restart or a
     /// failed command, pruning starts again without a reply. `status` shows a failure that

@@ -7,6 +7,7 @@ use std::sync::Weak;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use jraft_core::env::BoxFuture;
+use jraft_core::internal::RuntimeExt;
 use jraft_core::members::Endpoint;
 use jraft_core::option::PlaintextPolicy;
 use jraft_core::status::{MetricsLevel, StatusPort};

@@ -4,6 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use jraft_core::Runtime;
+use jraft_core::internal::RuntimeExt;
 use jraft_core::storage::{Disk, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

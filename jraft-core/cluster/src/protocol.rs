@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_core::admin::health::DISK_STALL_LIMIT;
+use jraft_core::internal::health::DISK_STALL_LIMIT;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, Identity, RpcError, UserMessage};
 use jraft_core::{GroupId, LogId, RaftError, Runtime};

@@ -24,21 +24,22 @@ mod test_app;
 
 pub use self::test_app::{test_app, test_app_at};
 
-/// Opens the database of a stopped member for a [backup](jraft_core::backup::StoppedDirectory),
-/// with the store whose files it finds.
+/// Opens the database of a stopped member for `jraft-admin backup`, with the store whose files it
+/// finds. Not a stable API.
 ///
 /// # Errors
 /// Fails if there are no files of a store that is enabled, or if they cannot be opened.
+#[doc(hidden)]
 pub fn open_stopped(
     location: &jraft_core::store::Location,
-) -> std::io::Result<jraft_core::backup::StoppedDatabase> {
+) -> std::io::Result<jraft_core::internal::StoppedDatabase> {
     #[cfg(feature = "sqlite")]
     if location.has_file(sqlite::DATABASE_FILE) {
-        return jraft_core::backup::StoppedDatabase::open::<sqlite::Sqlite>(location);
+        return jraft_core::internal::StoppedDatabase::open::<sqlite::Sqlite>(location);
     }
     #[cfg(feature = "rows")]
     if location.has_file(rows::FILE) {
-        return jraft_core::backup::StoppedDatabase::open::<rows::Rows>(location);
+        return jraft_core::internal::StoppedDatabase::open::<rows::Rows>(location);
     }
     Err(std::io::Error::other(format!("found no database of a known store for {location:?}")))
 }

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_core::backup::{self, BackupError, Part, StoppedDirectory, Target};
+use jraft_core::backup::{self, BackupError, Target};
+use jraft_core::internal::{Part, RaftGroupBuilderExt, StoppedDirectory, TargetExt};
 use jraft_core::memory::Network;
 use jraft_core::{Runtime, block_on};
 

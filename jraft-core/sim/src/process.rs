@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use jraft_core::env::{Env, Spawner};
+use jraft_core::internal::RuntimeBuilderExt;
 use jraft_core::{Runtime, RuntimeBuilder};
 use jraft_spi::RuntimeOptions;
 use jraft_spi::rpc::RaftRpcFactory;

@@ -121,8 +121,7 @@ impl CliService {
     }
 
     /// Runs `operations`, at most `limit` at a time, and reports the progress.
-    #[doc(hidden)]
-    pub async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
+    pub(crate) async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
     where
         F: Future<Output = (GroupId, Result<(), Error>)>,
     {

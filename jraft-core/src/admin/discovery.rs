@@ -69,8 +69,7 @@ impl CliService {
 
     /// Completes `inventory` with the processes of `seeds`, and with all that share a group with a
     /// listed one. Skips the processes that it already has. `timeout` applies to each request.
-    #[doc(hidden)]
-    pub async fn discover(
+    pub(crate) async fn discover(
         &self,
         inventory: Inventory,
         seeds: &[PeerId],
@@ -118,9 +117,8 @@ impl CliService {
     }
 
     /// Adds the nodes of `processes` to `inventory`, without discovering any other process.
-    #[doc(hidden)]
     #[inline(never)]
-    pub fn list_processes<'a>(
+    pub(crate) fn list_processes<'a>(
         &'a self,
         inventory: &'a mut Inventory,
         processes: Vec<Endpoint>,
@@ -140,9 +138,8 @@ impl CliService {
     }
 
     /// Returns whether the first of `seeds` that responds is a machine of a sharded cluster.
-    #[doc(hidden)]
     #[inline(never)]
-    pub fn is_sharded_cluster<'a>(
+    pub(crate) fn is_sharded_cluster<'a>(
         &'a self,
         seeds: &'a [Endpoint],
         timeout: Duration,

@@ -27,9 +27,8 @@ pub use self::route_table::RouteTable;
 pub use crate::command::hash_check::checker::{HashCheck, StateHash};
 pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
 
-/// What the status page, `jraft-cluster` and `jraft-admin` share. Not a stable API.
-#[doc(hidden)]
-pub mod health {
+/// What the status page, `jraft-cluster` and `jraft-admin` share.
+pub(crate) mod health {
     pub use super::group_health::{GroupHealth, Load, MemberHealth, MemberRole, Membership};
     pub use super::inventory::{Group, Inventory, Listing, NodeReportExt};
     pub use super::inventory_health::{InventoryHealth, ProcessHealth, SharedProblem};

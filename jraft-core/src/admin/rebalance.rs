@@ -125,9 +125,11 @@ impl CliService {
     }
 
     /// Spreads the leaders that are listed in `inventory` over its processes.
-    #[doc(hidden)]
     #[inline(never)]
-    pub fn rebalance_listed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, GroupResults> {
+    pub(crate) fn rebalance_listed<'a>(
+        &'a self,
+        inventory: &'a Inventory,
+    ) -> BoxFuture<'a, GroupResults> {
         Box::pin(async move {
             let mut placements = Vec::new();
             let mut conflicts = GroupResults::new();

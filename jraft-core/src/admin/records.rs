@@ -46,8 +46,7 @@ struct ClockSample {
 impl CliService {
     /// Returns the records of all nodes in `inventory`. Measures the clock offset once per process,
     /// and skips a process after its first timeout.
-    #[doc(hidden)]
-    pub async fn records(&self, inventory: &Inventory) -> ClusterRecords {
+    pub(crate) async fn records(&self, inventory: &Inventory) -> ClusterRecords {
         self.records_boxed(inventory).await
     }
 

@@ -35,7 +35,7 @@ pub use self::stored::{
 };
 #[cfg(feature = "wal")]
 pub(crate) use self::stored::{backup::last_entry_without_members, database::parse_header};
-use crate::command::Requirements;
+use crate::command::{CommandRequirements, Requirements};
 use crate::state_machine::{ApplyContext, GroupTime};
 
 /// A replicated state machine whose state, commands and replies are serde types.
@@ -187,7 +187,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     note = "the handle of a `StoredApp` is `StoredHandle<{Self}>`, and its `Application` is \
             `Stored<{Self}>`"
 )]
-pub trait Application: 'static {
+pub trait Application: CommandRequirements<<Self as Application>::Command> + 'static {
     /// The command type.
     type Command: Serialize + DeserializeOwned + Send + 'static;
     /// The reply type.
@@ -197,9 +197,6 @@ pub trait Application: 'static {
 
     /// Returns the application version of this binary.
     fn version() -> u32;
-
-    #[doc(hidden)]
-    fn requirements(command: &Self::Command) -> Requirements;
 }
 
 impl<A: App> Application for A {
@@ -211,7 +208,9 @@ impl<A: App> Application for A {
         const { assert!(A::VERSION >= 1, "`App::VERSION` must be at least 1") };
         A::VERSION
     }
+}
 
+impl<A: App> CommandRequirements<A::Command> for A {
     fn requirements(command: &A::Command) -> Requirements {
         Requirements::version(A::required_version(command))
     }

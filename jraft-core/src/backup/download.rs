@@ -16,7 +16,8 @@ use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::{Configuration, Endpoint, GroupId, RaftError, Status};
 
-use super::{BackupError, Part, Target};
+use super::target::Part;
+use super::{BackupError, Target};
 use crate::admin::CliService;
 use crate::service::UserClient;
 use crate::service::admin::backup::{
@@ -48,8 +49,16 @@ impl Target {
     /// Downloads one group, with every write that was acknowledged before the call. `members` lists
     /// some or all of its members.
     ///
+    /// The commands of an `App` or a `StoredApp` wait while the leader captures its state: normally
+    /// for milliseconds, and at most for two seconds per attempt.
+    ///
     /// # Errors
-    /// Fails like [`download`](Self::download).
+    /// Returns [`BackupError::Remote`] if the group cannot be captured for 20 s, or if the
+    /// transfer fails four times, and [`BackupError::Local`] if the directory cannot be written.
+    /// With TLS, the runtime needs an administrator's certificate.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the leader releases the state after ten seconds.
     pub async fn download_group(
         &self,
         group: &GroupId,
@@ -71,13 +80,8 @@ impl Target {
     /// runs a `StateMachine` does not wait, and is saved at an instant of its own.
     ///
     /// # Errors
-    /// Returns [`BackupError::Remote`] if the groups cannot be captured for 20 s, or if the
-    /// transfer fails four times, and [`BackupError::Local`] if the directory cannot be written.
-    /// With TLS, the runtime needs an administrator's certificate.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the leaders release the states after ten seconds.
-    pub async fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+    /// Fails like [`download_group`](Self::download_group).
+    pub(crate) async fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
         &self,
         parts: &[Part],
         find_leaders: impl Fn() -> F + Sync,

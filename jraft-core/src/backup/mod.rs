@@ -17,12 +17,12 @@
 //! ```
 //!
 //! The leader of an `App` or a `StoredApp` streams its state, and needs no disk space for a copy.
-//! That of a `StateMachine` first saves an ordinary snapshot. [`StoppedDirectory`] takes a backup
-//! without a running member.
+//! That of a `StateMachine` first saves an ordinary snapshot. For a group without a running member,
+//! use `jraft-admin backup --from`.
 
-mod download;
-mod stopped;
-mod target;
+pub(crate) mod download;
+pub(crate) mod stopped;
+pub(crate) mod target;
 
 use std::io::{self, BufReader, Write};
 use std::path::PathBuf;
@@ -32,9 +32,7 @@ use jraft_spi::Status;
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotTable};
 use jraft_spi::storage::StorageError;
 
-pub use self::download::Leaders;
-pub use self::stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica};
-pub use self::target::{Part, Target};
+pub use self::target::Target;
 use crate::service::Runtime;
 use crate::service::backup_dir::{self, Disk, FileStream, with_path};
 

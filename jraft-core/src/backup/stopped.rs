@@ -21,7 +21,8 @@ use jraft_spi::storage::{
 };
 use jraft_spi::{ConfigurationEntry, EntryType, GroupId, HistoryId, LogEntry, LogId, LogIndex};
 
-use super::{BackupError, Counted, OnBytes, Part, Target};
+use super::target::Part;
+use super::{BackupError, Counted, OnBytes, Target};
 use crate::app::{Store, last_entry_without_members, parse_header};
 use crate::command::initial_library_state;
 use crate::service::Location;
@@ -384,7 +385,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails if the replica cannot be read, or the target cannot be written.
-    pub async fn copy(
+    pub(crate) async fn copy(
         &self,
         replica: StoppedReplica,
         part: &Part,

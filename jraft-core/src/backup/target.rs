@@ -63,7 +63,7 @@ impl Target {
     }
 
     /// Returns the subdirectory that has the files so far. Add any files of your own there.
-    pub fn staging_dir(&self) -> &Path {
+    pub(crate) fn staging_dir(&self) -> &Path {
         &self.staging_dir
     }
 

@@ -64,8 +64,7 @@ impl Client {
     }
 
     /// Creates a client whose requests a test can observe and drop.
-    #[doc(hidden)]
-    pub fn with_rpc_client(
+    pub(crate) fn with_rpc_client(
         runtime: &Runtime,
         transport: Arc<dyn RaftClientService>,
         addresses: &str,

@@ -88,7 +88,7 @@ pub(crate) use self::metadata::{app_version_of, initial_library_state};
 pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;
-pub(crate) use self::requirements::Requirements;
+pub(crate) use self::requirements::{CommandRequirements, Requirements};
 pub(crate) use self::result::{AppliedReply, CommandResult, FAILURE_PREFIX};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};

@@ -14,3 +14,11 @@ impl Requirements {
         Self { version, space: false }
     }
 }
+
+/// Determines the requirements of commands of type `C`.
+///
+/// This trait is not exported, so only this crate can implement `Application`, which extends it.
+pub trait CommandRequirements<C> {
+    /// Returns what the leader must check before it appends `command`.
+    fn requirements(command: &C) -> Requirements;
+}

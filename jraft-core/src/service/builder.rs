@@ -215,7 +215,7 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Supplies the [database file](crate::snapshot::DATABASE_FILE) for
+    /// Supplies the [database file](crate::internal::DATABASE_FILE) for
     /// [`recover_from`](Self::recover_from), whose directory then needs only the small files.
     ///
     /// Use this to restore a [`StoredApp`](crate::StoredApp) from the network, if the disk has no
@@ -223,7 +223,7 @@ impl RaftGroupBuilder {
     /// start, and only if the database is not restored yet. Its reader may block. The start fails
     /// if a read does, or if the checksum is wrong, and can then be repeated.
     #[cfg(feature = "wal")]
-    pub fn recover_database_from<R: std::io::Read + Send + 'static>(
+    pub(crate) fn recover_database_from<R: std::io::Read + Send + 'static>(
         mut self,
         open: impl Future<Output = std::io::Result<R>> + Send + 'static,
     ) -> Self {
@@ -292,7 +292,7 @@ impl RaftGroupBuilder {
     /// still runs before each command, but the time that it receives does not advance.
     ///
     /// Has no effect with [`start`](Self::start).
-    pub const fn pause_timers(mut self) -> Self {
+    pub(crate) const fn pause_timers(mut self) -> Self {
         self.are_timers_paused = true;
         self
     }

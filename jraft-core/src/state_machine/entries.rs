@@ -196,8 +196,7 @@ impl Entry<'_> {
     }
 
     /// Returns the group time and the application version, which only a forwarding group has.
-    #[doc(hidden)]
-    pub const fn apply_context(&self) -> ApplyContext {
+    pub(crate) const fn apply_context(&self) -> ApplyContext {
         self.apply_context
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use jraft_core::client::Client;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
+use jraft_core::internal::ClientExt;
 use jraft_core::{Error, RaftError, Rejection, Status};
 use tokio::time::Instant;
 

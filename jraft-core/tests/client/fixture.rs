@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jraft_core::RuntimeBuilder;
 use jraft_core::client::{Api, Client, GroupClient, Request};
+use jraft_core::internal::ClientExt;
 use jraft_core::option::RuntimeOptions;
 use jraft_core::{App, AppHandle, Error, RaftGroupBuilder};
 use serde::{Deserialize, Serialize};

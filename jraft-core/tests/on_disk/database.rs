@@ -4,11 +4,12 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes};
+use jraft_core::internal::DATABASE_FILE;
 use jraft_core::sim::{
     self, EntryWrites, Evaluation, EvaluationContext, ForwardingStateMachine, PendingSync,
     Position, RawHandle, RoundEvaluator,
 };
-use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, RaftGroupBuilder, StateMachine};
 use tokio::sync::oneshot;
 

@@ -1,5 +1,6 @@
 //! The repair of a wiped member while the leader's `SaveSnapshot` is blocked.
 
+use jraft_core::internal::NodeExt;
 use jraft_core::{Node, Runtime};
 
 use super::*;

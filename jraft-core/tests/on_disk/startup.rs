@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::support::{Sum, in_virtual_time};
+use jraft_core::internal::ClientExt;
 
 #[test]
 fn resumes_at_checkpoint_that_ends_after_last_command() {

@@ -12,6 +12,7 @@ use jraft_core::{
 use jraft_spi::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
 use tokio::sync::oneshot;
 
+use super::harness::with_rpc;
 use super::remote_snapshot::RemoteSnapshot;
 use super::transport::{TestTransport, not_connected};
 use super::{PEERS, block, blocking_runtime, runtime_builder};
@@ -84,7 +85,7 @@ impl Follower {
     pub(crate) async fn start(dir: &Path) -> Self {
         let (transport, machine) = (TestTransport::default(), TextMachine::default());
         let runtime = runtime_builder().env(blocking_runtime().env());
-        let runtime = runtime.rpc_factory(Arc::new(transport.clone())).build().unwrap();
+        let runtime = with_rpc(runtime, transport.clone()).build().unwrap();
         let mut options = NodeOptions::default();
         // Keep the node from campaigning. A node in a new group would campaign immediately, which
         // `PRIORITY_NEVER` prevents. The election timeout is longer than any test.

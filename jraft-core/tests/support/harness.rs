@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
+use jraft_core::internal::RuntimeBuilderExt;
 use jraft_spi::RuntimeOptions;
 use jraft_spi::env::{Env, SeededRng};
 use jraft_spi::rpc::RaftRpcFactory;
@@ -100,7 +101,12 @@ pub(crate) fn runtime_with_log(log: slog::Logger) -> Runtime {
 
 /// Creates a [`runtime`] whose messages go through `factory`.
 pub(crate) fn runtime_with_rpc(factory: impl RaftRpcFactory) -> Runtime {
-    runtime_builder().rpc_factory(Arc::new(factory)).build().unwrap()
+    with_rpc(runtime_builder(), factory).build().unwrap()
+}
+
+pub(super) fn with_rpc(builder: RuntimeBuilder, factory: impl RaftRpcFactory) -> RuntimeBuilder {
+    // The unit tests would otherwise call the crate's private method, and not use the import.
+    RuntimeBuilderExt::rpc_factory(builder, Arc::new(factory))
 }
 
 /// Returns the options of a [`runtime`]. Small segments speed up the start, because a node

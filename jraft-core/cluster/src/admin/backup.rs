@@ -7,8 +7,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use jraft_core::backup::{self, Leaders, OpenDatabase, Part, StoppedDirectory, Target};
+use jraft_core::backup::{self, Target};
 use jraft_core::env::BoxFuture;
+use jraft_core::internal::{Leaders, OpenDatabase, Part, RuntimeExt, StoppedDirectory, TargetExt};
 use jraft_core::snapshot::{SnapshotTable, TABLE_NAME, encode_table};
 use jraft_core::storage::Disk;
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,7 @@ impl Admin {
     /// # Errors
     /// Fails if a machine is running, if the directories belong to different clusters, or if none
     /// has a usable copy of some shard. `dir` must be as for [`backup`](Self::backup).
+    #[doc(hidden)]
     pub async fn backup_stopped(
         &self,
         data_dirs: &[PathBuf],

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::admin::CliService;
-use jraft_core::admin::health::{self, GroupHealth, Inventory, Listing};
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::RuntimeExt;
+use jraft_core::internal::health::{self, GroupHealth, Inventory, Listing};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, NodeStatus};
 use jraft_core::{GroupId, RaftError, Status};

@@ -1,7 +1,7 @@
 //! Sends the backup of one shard to the machine that bootstraps it.
 
 use jraft_core::backup::OnBytes;
-use jraft_core::snapshot::DATABASE_FILE;
+use jraft_core::internal::DATABASE_FILE;
 
 use super::backup::FileInfo;
 use super::create::NewGroup;

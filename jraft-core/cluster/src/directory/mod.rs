@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use jraft_core::Runtime;
 use jraft_core::env::Env;
+use jraft_core::internal::RuntimeExt;
 use jraft_core::members::Endpoint;
 use parking_lot::Mutex;
 

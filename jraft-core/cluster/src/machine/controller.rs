@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use jraft_core::AppHandle;
 use jraft_core::admin::CliService;
-use jraft_core::admin::health::Inventory;
+use jraft_core::internal::CliServiceExt;
+use jraft_core::internal::health::Inventory;
 use jraft_core::members::Endpoint;
 
 use super::host::{Host, INTERVAL};

@@ -11,9 +11,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use jraft_core::backup::{OpenDatabase, StoppedDirectory};
+use jraft_core::internal::{MACHINE_FILE, OpenDatabase, RuntimeExt, StoppedDirectory};
 use jraft_core::members::Endpoint;
-use jraft_core::storage::{Disk, DiskLock, MACHINE_FILE};
+use jraft_core::storage::{Disk, DiskLock};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

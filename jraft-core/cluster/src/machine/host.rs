@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_core::env::{Env, MonoTime};
+use jraft_core::internal::PipeWriter;
 use jraft_core::members::Endpoint;
-use jraft_core::snapshot::PipeWriter;
 use jraft_core::{GroupId, Node, NodeOptions, Runtime};
 use parking_lot::Mutex;
 

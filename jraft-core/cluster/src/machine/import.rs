@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jraft_core::env::BoxFuture;
-use jraft_core::snapshot::pipe;
+use jraft_core::internal::{RaftGroupBuilderExt, pipe};
 use jraft_core::{GroupId, RaftGroupBuilder};
 
 use super::host::{Host, INTERVAL, Import, Upload};

@@ -15,6 +15,7 @@ use super::host::Host;
 use crate::app::{Replica, Sharded};
 use crate::error::{Error, Result, ensure};
 use crate::placement::{Change, Group};
+use jraft_core::internal::NodeExt;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, TryFutureExt};
 use jraft_core::env::{BoxFuture, SpawnTarget};
+use jraft_core::internal::RaftGroupBuilderExt;
 use jraft_core::task::Application;
 use jraft_core::{
     AppHandle, ApplyError, Node, RaftError, RaftGroupBuilder, RaftGroupService, Rejection, Status,

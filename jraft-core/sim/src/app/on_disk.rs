@@ -7,11 +7,12 @@
 use std::io;
 
 use bytes::Bytes;
+use jraft_core::internal::DATABASE_FILE;
 use jraft_core::sim::{
     Database, EntryWrites, Evaluation, EvaluationContext, PendingSync, Position, RawHandle,
     RoundEvaluator, StandaloneApp, apply_standalone, required_version,
 };
-use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{
     App, AppHandle, ApplyContext, ApplyError, Node, RaftGroupBuilder, RaftGroupService,
 };

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 
 use bytes::Bytes;
+use jraft_core::internal::EntryExt;
 use jraft_core::sim::ForwardingStateMachine;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::LogEntry;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, GroupClient, Request};
+use jraft_core::internal::ClientExt;
 use jraft_core::sim::RawHandle;
 use jraft_core::{
     Error, LogId, RaftError, RaftGroupService, Rejection, RequestId, Runtime, Status,

@@ -9,7 +9,8 @@ use crate::message::StartMethod;
 use crate::pb;
 
 /// The state that a node persists outside its log: its term and vote, and the other values that
-/// Raft's safety depends on after a restart.
+/// Raft's safety depends on after a restart. Those values are not a stable API, but
+/// [`encode`](Self::encode) and [`decode`](Self::decode) preserve them.
 ///
 /// A [`RaftMetaStorage`](super::RaftMetaStorage) stores it in the form of [`Self::encode`].
 ///
@@ -32,33 +33,42 @@ pub struct RaftMeta {
     /// The duration of the longest leader lease that this node has granted and that may still be
     /// valid, in milliseconds. After a restart, the node waits for this duration before it votes or
     /// campaigns.
+    #[doc(hidden)]
     pub longest_lease_ms: u64,
     /// The history ID from the latest committed configuration.
+    #[doc(hidden)]
     pub history_id: HistoryId,
     /// A configuration that an operator has forced, and that is not in the log yet.
+    #[doc(hidden)]
     pub forced_conf: Option<ForcedConfiguration>,
     /// Overrides the node's [incarnation](crate::ConfigurationEntry::incarnation) (the random ID of
     /// its data directory). The node generates this value when it detects that it has lost data.
     /// Until then it is 0, and the node uses the incarnation that the log storage reports.
+    #[doc(hidden)]
     pub incarnation: u64,
     /// Whether the node has lost entries or votes, and has not seen a committed configuration with
     /// its new incarnation since. Such a node does not vote.
+    #[doc(hidden)]
     pub lost_data: bool,
     /// The index that the log or the snapshot must reach at the next start, or 0.
     ///
     /// A node that has lost the end of its log sets this to the last index of its snapshot. The
     /// rest of the log looks complete, so nothing else would reveal a later loss of that snapshot.
+    #[doc(hidden)]
     pub min_last_index: LogIndex,
     /// A detected log divergence. While this field is set, the node does not participate in the
     /// group, so that the leader's conflicting entries cannot overwrite the node's log.
+    #[doc(hidden)]
     pub divergence: Option<LogDivergence>,
     /// How the node was started. `None` if no running node has written the metadata yet, as after a
     /// restore from a backup.
+    #[doc(hidden)]
     pub start_method: Option<StartMethod>,
 }
 
 /// Records that a leader sent an entry that conflicts with an entry committed on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct LogDivergence {
     /// The leader that sent the conflicting entry.
     pub leader: PeerId,
@@ -68,6 +78,7 @@ pub struct LogDivergence {
 
 /// A configuration that an operator has forced after permanent quorum loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct ForcedConfiguration {
     /// The new members.
     pub members: Configuration,

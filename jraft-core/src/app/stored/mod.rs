@@ -20,7 +20,7 @@ pub use self::store::{Call, CallKind, Recording, Store};
 pub use self::test_app::TestApp;
 pub use super::read::Interrupt;
 use super::{AppHandle, Application};
-use crate::command::Requirements;
+use crate::command::{CommandRequirements, Requirements};
 use crate::service::Location;
 use crate::state_machine::{ApplyContext, ApplyError, GroupTime, SnapshotReader};
 
@@ -178,7 +178,9 @@ impl<A: StoredApp> Application for Stored<A> {
         const { assert!(A::VERSION >= 1, "`StoredApp::VERSION` must be at least 1") };
         A::VERSION
     }
+}
 
+impl<A: StoredApp> CommandRequirements<A::Command> for Stored<A> {
     fn requirements(command: &A::Command) -> Requirements {
         Requirements { version: A::required_version(command), space: !A::frees_space(command) }
     }

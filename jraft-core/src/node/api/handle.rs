@@ -272,7 +272,7 @@ impl Node {
     }
 
     /// Keeps that snapshot for `time` from now, in place of the rest of its hour.
-    pub fn keep_backup_for(&self, time: Duration) {
+    pub(crate) fn keep_backup_for(&self, time: Duration) {
         self.inner.inbox.send(Event::KeepBackupFor(time));
     }
 

@@ -84,8 +84,7 @@ impl Runtime {
     /// Declares the addresses that identify the machines of a sharded cluster, and which of them is
     /// this process. A connection to one of them is closed if it reaches another machine.
     #[cfg(feature = "bolt")]
-    #[doc(hidden)]
-    pub fn set_machine_names(
+    pub(crate) fn set_machine_names(
         &self,
         own: Option<&Endpoint>,
         all: std::collections::BTreeSet<Endpoint>,
@@ -149,7 +148,7 @@ impl Runtime {
     /// # Errors
     /// Fails if `work` panics.
     #[cfg(feature = "wal")]
-    pub async fn with_disk<T: Send + 'static>(
+    pub(crate) async fn with_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn crate::storage::Disk) -> T + Send + 'static,
     ) -> Result<T, crate::storage::StorageError> {

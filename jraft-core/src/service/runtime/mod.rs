@@ -223,8 +223,7 @@ impl RuntimeBuilder {
     }
 
     /// Replaces the RPC layer, so that tests can observe and drop protocol messages.
-    #[doc(hidden)]
-    pub fn rpc_factory(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
+    pub(crate) fn rpc_factory(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
         self.net.transport = Some(Transport::Factory(factory));
         self
     }
@@ -328,9 +327,8 @@ impl Runtime {
         self.inner.manager.nodes_of(group)
     }
 
-    /// Returns the registry that routes requests to the nodes. Public only for protocol tests.
-    #[doc(hidden)]
-    pub fn node_manager(&self) -> &NodeManager {
+    /// Returns the registry that routes requests to the nodes.
+    pub(crate) fn node_manager(&self) -> &NodeManager {
         &self.inner.manager
     }
 

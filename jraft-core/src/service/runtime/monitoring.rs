@@ -75,15 +75,13 @@ impl Runtime {
     }
 
     /// Makes the status port and the log describe a sharded cluster, and not its single groups.
-    #[doc(hidden)]
-    pub fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>) {
+    pub(crate) fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>) {
         self.inner.repeats.details.hide();
         self.inner.monitoring.lock().cluster = Some(monitor);
     }
 
     /// Returns what the nodes of this process have in common.
-    #[doc(hidden)]
-    pub fn process_report(&self) -> ProcessReport {
+    pub(crate) fn process_report(&self) -> ProcessReport {
         let env = self.env();
         let now = env.clock.now();
         let nodes = self.nodes();

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jraft_core::PeerId;
-use jraft_core::admin::health::GroupHealth;
 use jraft_core::env::BoxFuture;
+use jraft_core::internal::health::GroupHealth;
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, ProblemKind, Verdict};
 

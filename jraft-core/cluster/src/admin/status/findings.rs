@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_core::PeerId;
-use jraft_core::admin::health::{self, GroupHealth};
+use jraft_core::internal::health::{self, GroupHealth};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{NodeReport, ProblemKind, Verdict};
 

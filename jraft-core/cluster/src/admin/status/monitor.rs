@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::admin::health::{ClusterMonitor, ClusterView};
 use jraft_core::env::{BoxFuture, MonoTime, SpawnTarget};
+use jraft_core::internal::RuntimeExt;
+use jraft_core::internal::health::{ClusterMonitor, ClusterView};
 use jraft_core::members::Endpoint;
 use jraft_core::status::{Samples, Verdict};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use jraft_core::admin::health::format_duration;
+use jraft_core::internal::health::format_duration;
 use jraft_core::members::Endpoint;
 use jraft_core::status::Verdict;
 use maud::{Markup, html};

@@ -7,8 +7,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use jraft_core::internal::DATABASE_FILE;
 use jraft_core::sim::{Database, EntryWrites, PendingSync, Position, RoundEvaluator};
-use jraft_core::snapshot::{DATABASE_FILE, SaveSnapshot, SnapshotReader};
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyContext, ApplyError, GroupTime};
 use jraft_tripwire::exempt;
 

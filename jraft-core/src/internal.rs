@@ -1,0 +1,282 @@
+//! What the other crates of this repository need from this one, and applications do not.
+//!
+//! `jraft-cluster`, `jraft-db`, `jraft-admin` and the tests use these items. They are not a stable
+//! API, and may change in any release. A method of a stable type is here as an extension trait, which
+//! calls the crate-private method of the same name. The documentation is on that method.
+#![allow(missing_docs, reason = "see the methods that these call")]
+#![allow(clippy::missing_errors_doc, reason = "see the methods that these call")]
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jraft_spi::env::BoxFuture;
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
+use jraft_spi::{Endpoint, GroupId, ParseError, PeerId};
+#[cfg(feature = "wal")]
+use jraft_spi::{Status, snapshot::SnapshotTable, storage::StorageError};
+#[cfg(feature = "wal")]
+use jraft_storage::Disk;
+#[cfg(feature = "wal")]
+pub use jraft_storage::MACHINE_FILE;
+
+use self::health::{ClusterMonitor, ClusterRecords, Inventory, ProcessReport};
+use crate::admin::{CliService, GroupResults};
+#[cfg(feature = "wal")]
+use crate::backup::{BackupError, Target};
+#[cfg(feature = "wal")]
+pub use crate::backup::{
+    download::Leaders,
+    stopped::{OpenDatabase, StoppedDatabase, StoppedDirectory, StoppedReplica},
+    target::Part,
+};
+use crate::client::Client;
+use crate::node::NodeManager;
+pub use crate::state_machine::DATABASE_FILE;
+pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
+use crate::{ApplyContext, Entry, Error, Node, RaftGroupBuilder, Runtime, RuntimeBuilder};
+
+/// What the status page, `jraft-cluster` and `jraft-admin` share.
+pub mod health {
+    pub use crate::admin::health::*;
+}
+
+/// Lets a caller release the snapshot that it has requested.
+pub trait NodeExt {
+    fn keep_backup_for(&self, time: Duration);
+}
+
+impl NodeExt for Node {
+    fn keep_backup_for(&self, time: Duration) {
+        Self::keep_backup_for(self, time);
+    }
+}
+
+/// The settings with which a cluster restores and prunes a shard.
+pub trait RaftGroupBuilderExt: Sized {
+    fn pause_timers(self) -> Self;
+
+    #[cfg(feature = "wal")]
+    fn recover_database_from<R: std::io::Read + Send + 'static>(
+        self,
+        open: impl Future<Output = std::io::Result<R>> + Send + 'static,
+    ) -> Self;
+}
+
+impl RaftGroupBuilderExt for RaftGroupBuilder {
+    fn pause_timers(self) -> Self {
+        Self::pause_timers(self)
+    }
+
+    #[cfg(feature = "wal")]
+    fn recover_database_from<R: std::io::Read + Send + 'static>(
+        self,
+        open: impl Future<Output = std::io::Result<R>> + Send + 'static,
+    ) -> Self {
+        Self::recover_database_from(self, open)
+    }
+}
+
+/// What a machine of a cluster, and the tests of the protocol, need from a runtime.
+pub trait RuntimeExt {
+    #[cfg(feature = "wal")]
+    fn with_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, StorageError>> + Send;
+
+    #[cfg(feature = "bolt")]
+    fn set_machine_names(&self, own: Option<&Endpoint>, all: std::collections::BTreeSet<Endpoint>);
+
+    fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>);
+
+    fn process_report(&self) -> ProcessReport;
+
+    fn node_manager(&self) -> &NodeManager;
+}
+
+impl RuntimeExt for Runtime {
+    #[cfg(feature = "wal")]
+    async fn with_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk) -> T + Send + 'static,
+    ) -> Result<T, StorageError> {
+        Self::with_disk(self, work).await
+    }
+
+    #[cfg(feature = "bolt")]
+    fn set_machine_names(&self, own: Option<&Endpoint>, all: std::collections::BTreeSet<Endpoint>) {
+        Self::set_machine_names(self, own, all);
+    }
+
+    fn set_cluster_monitor(&self, monitor: Weak<dyn ClusterMonitor>) {
+        Self::set_cluster_monitor(self, monitor);
+    }
+
+    fn process_report(&self) -> ProcessReport {
+        Self::process_report(self)
+    }
+
+    fn node_manager(&self) -> &NodeManager {
+        Self::node_manager(self)
+    }
+}
+
+/// The steps from which `jraft-admin` and `jraft-cluster` build their operations on many groups.
+pub trait CliServiceExt {
+    fn run_for_groups<F>(
+        &self,
+        operations: Vec<F>,
+        limit: usize,
+    ) -> impl Future<Output = GroupResults> + Send
+    where
+        F: Future<Output = (GroupId, Result<(), Error>)> + Send;
+
+    fn discover(
+        &self,
+        inventory: Inventory,
+        seeds: &[PeerId],
+        timeout: Duration,
+    ) -> impl Future<Output = Inventory> + Send;
+
+    fn list_processes<'a>(
+        &'a self,
+        inventory: &'a mut Inventory,
+        processes: Vec<Endpoint>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, ()>;
+
+    fn is_sharded_cluster<'a>(
+        &'a self,
+        seeds: &'a [Endpoint],
+        timeout: Duration,
+    ) -> BoxFuture<'a, bool>;
+
+    fn rebalance_listed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, GroupResults>;
+
+    fn records(&self, inventory: &Inventory) -> impl Future<Output = ClusterRecords> + Send;
+}
+
+impl CliServiceExt for CliService {
+    async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
+    where
+        F: Future<Output = (GroupId, Result<(), Error>)> + Send,
+    {
+        Self::run_for_groups(self, operations, limit).await
+    }
+
+    async fn discover(
+        &self,
+        inventory: Inventory,
+        seeds: &[PeerId],
+        timeout: Duration,
+    ) -> Inventory {
+        Self::discover(self, inventory, seeds, timeout).await
+    }
+
+    fn list_processes<'a>(
+        &'a self,
+        inventory: &'a mut Inventory,
+        processes: Vec<Endpoint>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, ()> {
+        Self::list_processes(self, inventory, processes, timeout)
+    }
+
+    fn is_sharded_cluster<'a>(
+        &'a self,
+        seeds: &'a [Endpoint],
+        timeout: Duration,
+    ) -> BoxFuture<'a, bool> {
+        Self::is_sharded_cluster(self, seeds, timeout)
+    }
+
+    fn rebalance_listed<'a>(&'a self, inventory: &'a Inventory) -> BoxFuture<'a, GroupResults> {
+        Self::rebalance_listed(self, inventory)
+    }
+
+    async fn records(&self, inventory: &Inventory) -> ClusterRecords {
+        Self::records(self, inventory).await
+    }
+}
+
+/// Writes the parts of a backup that has several groups, or that is of a stopped member.
+#[cfg(feature = "wal")]
+pub trait TargetExt {
+    fn staging_dir(&self) -> &std::path::Path;
+
+    fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+        &self,
+        parts: &[Part],
+        find_leaders: impl Fn() -> F + Send + Sync,
+    ) -> impl Future<Output = Result<Vec<SnapshotTable>, BackupError>> + Send;
+
+    fn copy(
+        &self,
+        replica: StoppedReplica,
+        part: &Part,
+    ) -> impl Future<Output = Result<SnapshotTable, BackupError>> + Send;
+}
+
+#[cfg(feature = "wal")]
+impl TargetExt for Target {
+    fn staging_dir(&self) -> &std::path::Path {
+        Self::staging_dir(self)
+    }
+
+    async fn download<F: Future<Output = Result<Leaders, Status>> + Send>(
+        &self,
+        parts: &[Part],
+        find_leaders: impl Fn() -> F + Send + Sync,
+    ) -> Result<Vec<SnapshotTable>, BackupError> {
+        Self::download(self, parts, find_leaders).await
+    }
+
+    async fn copy(
+        &self,
+        replica: StoppedReplica,
+        part: &Part,
+    ) -> Result<SnapshotTable, BackupError> {
+        Self::copy(self, replica, part).await
+    }
+}
+
+/// Lets a test observe and drop the messages of the protocol.
+pub trait RuntimeBuilderExt: Sized {
+    fn rpc_factory(self, factory: Arc<dyn RaftRpcFactory>) -> Self;
+}
+
+impl RuntimeBuilderExt for RuntimeBuilder {
+    fn rpc_factory(self, factory: Arc<dyn RaftRpcFactory>) -> Self {
+        Self::rpc_factory(self, factory)
+    }
+}
+
+/// Lets a test observe and drop the requests of a client.
+pub trait ClientExt: Sized {
+    fn with_rpc_client(
+        runtime: &Runtime,
+        transport: Arc<dyn RaftClientService>,
+        addresses: &str,
+    ) -> Result<Self, ParseError>;
+}
+
+impl ClientExt for Client {
+    fn with_rpc_client(
+        runtime: &Runtime,
+        transport: Arc<dyn RaftClientService>,
+        addresses: &str,
+    ) -> Result<Self, ParseError> {
+        Self::with_rpc_client(runtime, transport, addresses)
+    }
+}
+
+/// Gives the state machines of tests the group time and the version, which only an `App` has.
+pub trait EntryExt {
+    fn apply_context(&self) -> ApplyContext;
+}
+
+impl EntryExt for Entry<'_> {
+    fn apply_context(&self) -> ApplyContext {
+        Self::apply_context(self)
+    }
+}
