@@ -4,6 +4,11 @@
 //! the log which versions all members support. The tests
 //! `stopped_old_member_blocks_version_until_removed` and
 //! `recorded_version_persists_while_member_is_down` check this.
+//!
+//! For a `StoredApp`, the entry that raises the version also has the writes of its migrations,
+//! which are evaluated in a round of their own. If they fail, the entry has the error and no
+//! writes, so that every member can report it. The leader checks the members' versions both before
+//! and after the evaluation, because the operator may begin a rollback in between.
 
 use std::time::Duration;
 

@@ -13,6 +13,16 @@
 //! Only the creation of a cluster, its recovery and a change of its addresses bypass the placement
 //! group. Each starts a *generation*, with a new placement group. Its placement supersedes the
 //! earlier ones, unless they prove that it was based on outdated machines.
+//!
+//! Creation, restore and recovery are one mechanism. The placement gives a group an *origin*: the
+//! one data directory that bootstraps it, or the surviving copies that force a configuration. From
+//! there it grows like any group that has too few replicas. A recovery may start from an outdated
+//! placement, so that alone never justifies a deletion: a machine runs each replica that it stores
+//! until the group's own leader confirms its removal.
+//!
+//! A restore can multiply the number of shards. Slots are contiguous ranges, so each new shard has
+//! one parent in the backup. It starts as a single copy of that parent, and is *pruned* before it
+//! serves or grows.
 
 // The tests of `jraft-sim` check these rules: `member_keeps_replica_while_its_move_is_blocked` the
 // steps of a move, and `lost_machines_that_have_quorum_stop_when_partition_heals` the generations.

@@ -33,6 +33,9 @@
 //! writes slow down to its speed instead of pausing. Commits stop only if the buffer fills
 //! nevertheless, as on a stalled disk.
 //!
+//! An LSM tree would write less, but its deletions need space and slow down scans until a
+//! compaction.
+//!
 //! Each page has a checksum, which is verified whenever the page is read from the disk. Corruption
 //! therefore causes an error, never a wrong or missing row. Like any failed read or write, it stops
 //! all groups of the database. A lack of file descriptors or of kernel memory causes a retry.

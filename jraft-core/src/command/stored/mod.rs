@@ -5,6 +5,15 @@
 //! 2. Each [`entry`] has the writes and the reply of one command.
 //! 3. Every member, the leader too, stores the writes of the committed entries ([`replay`]).
 //!
+//! These invariants hold:
+//!
+//! - **An entry is replayed on the state on which it was evaluated.** Every log that holds the
+//!   entry holds the same entries before it, so any prefix of a round may commit.
+//! - **Evaluation changes nothing.** No transaction outlives a call of the worker, so reads,
+//!   checkpoints and exports see only committed state.
+//! - **An error is committed like a reply,** because a deposed leader may have evaluated the
+//!   command on stale state.
+//!
 //! This file has the rest of what the FSM worker asks of a database: checkpoints, exports and
 //! imports. The library state is not in the database. A checkpoint saves it, and after a restart
 //! the entries between the checkpoint and the position of the database update it again.

@@ -1,4 +1,13 @@
 //! The threads that run nodes, and the resources that the nodes of one process share.
+//!
+//! An event loop is a thread with a single-threaded executor for drivers, timers and sockets. Its
+//! groups share one RPC client, whose requests are ordinary bolt frames that leave in one write per
+//! connection, so SOFAJRaft peers need no special case. Their timers fire on a common grid.
+//!
+//! Each data directory has threads for log writes, reads and segment preallocation
+//! ([`directories`]). State machines and snapshot workers run in a [`pool`]. Further threads call
+//! the application's logger, and detect a blocked event loop. With a custom `Env`, the runtime
+//! starts no threads, and runs everything as tasks of that `Env`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
