@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use jraft_core::{App, AppHandle, RaftGroupService, block_on};
+use jraft_core::{App, AppHandle, ApplyContext, ApplyError, RaftGroupService, StoredApp, block_on};
+use jraft_db::rows::{Rows, Transaction};
 use jraft_test_support::process;
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
@@ -239,6 +240,36 @@ fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
     let member = start(&learner);
     let (exit, out, _) = admin.run(&["snapshot", &learner]);
     assert!(exit == 1 && out.contains("may lack acknowledged writes"), "{exit} {out}");
+    block_on(member.shutdown()).unwrap();
+}
+
+/// An application with a database.
+struct Keys;
+
+impl StoredApp for Keys {
+    type Store = Rows;
+    type Command = String;
+    type Reply = ();
+
+    fn apply(db: &Transaction, _: &ApplyContext, key: String) -> Result<(), ApplyError> {
+        db.put(key, "");
+        Ok(())
+    }
+}
+
+#[test]
+fn snapshot_of_database_saves_checkpoint_and_points_to_backup() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let [me] = world.addresses();
+    let builder = RaftGroupService::builder("unit", &*me).initial_conf(&*me).data_dir(dir.path());
+    let builder = builder.runtime(&world.runtime().build().unwrap());
+    let member = block_on(builder.start_stored::<Keys>()).unwrap();
+    block_on(member.handle().propose("key".to_owned())).unwrap();
+
+    let (exit, out, _) = Admin { peers: me }.run(&["snapshot"]);
+    assert!(exit == 1 && out.contains("use `jraft-admin backup DIR`"), "{exit} {out}");
+    let status = member.node().status();
+    assert_eq!(status.snapshot, status.last_log);
     block_on(member.shutdown()).unwrap();
 }
 
