@@ -150,6 +150,34 @@ fn each_fault_allows_one_new_incarnation() {
 }
 
 #[test]
+fn claim_of_lost_data_does_not_allow_new_incarnation() {
+    let (mut tracker, _) = tracker_and_disk();
+    let mut meta = RaftMeta::new(Term(1), None);
+    meta.lost_data = true;
+    for (incarnation, is_allowed) in [(0, true), (7, false)] {
+        meta.incarnation = incarnation;
+        tracker.on_meta_written(&meta);
+        tracker.on_log_synced(1, &Ok(()));
+        assert_eq!(tracker.incarnation(), incarnation);
+        assert_eq!(tracker.take_violation().is_none(), is_allowed);
+    }
+}
+
+#[test]
+fn lasting_corruption_excuses_only_one_lost_snapshot() {
+    let (mut tracker, _) = tracker_and_disk();
+    tracker.set_may_lose_data(true);
+    tracker.mark_corrupt();
+    for (index, is_excused) in [(4, true), (8, false)] {
+        let last = LogId::new(LogIndex(index), Term(1));
+        tracker.on_snapshot_sealed(last);
+        tracker.on_snapshot_published(last, index);
+        tracker.on_snapshot_opened(LogId::NONE, index + 1);
+        assert_eq!(tracker.take_violation().is_none(), is_excused);
+    }
+}
+
+#[test]
 fn failed_read_excuses_lost_snapshot_only_at_next_start() {
     let last = LogId::new(LogIndex(4), Term(1));
     for has_started_since in [false, true] {
