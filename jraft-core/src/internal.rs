@@ -1,8 +1,8 @@
 //! What the other crates of this repository need from this one, and applications do not.
 //!
 //! `jraft-cluster`, `jraft-db`, `jraft-admin` and the tests use these items. They are not a stable
-//! API, and may change in any release. A method of a stable type is here as an extension trait, which
-//! calls the crate-private method of the same name. The documentation is on that method.
+//! API, and may change in any release. A method of a stable type is here as an extension trait,
+//! which calls the crate-private method of the same name. The documentation is on that method.
 #![allow(missing_docs, reason = "see the methods that these call")]
 #![allow(clippy::missing_errors_doc, reason = "see the methods that these call")]
 

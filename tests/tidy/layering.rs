@@ -177,7 +177,11 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
         // The HTTP status port uses the sockets of `jraft_rpc`, and the root re-exports its traits.
         &["jraft-core/src/lib.rs", "jraft-core/src/service/", "jraft-core/src/monitor/http/"],
     ),
-    ("jraft_storage", "jraft-core/src/", &["jraft-core/src/lib.rs", "jraft-core/src/service/"]),
+    (
+        "jraft_storage",
+        "jraft-core/src/",
+        &["jraft-core/src/lib.rs", "jraft-core/src/internal.rs", "jraft-core/src/service/"],
+    ),
     // Only the node that drives the protocol may access the node state.
     ("NodeState", "jraft-core/src/", &["jraft-core/src/node/"]),
     (

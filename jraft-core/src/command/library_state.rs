@@ -216,7 +216,8 @@ impl LibraryState {
     /// Does the library's part for `notice`, before the application gets it.
     pub(super) fn notify(&mut self, notice: &FsmNotice) {
         match notice {
-            // A snapshot that is loaded at startup cannot be charged yet, and no command may follow.
+            // A snapshot that is loaded at startup cannot be charged yet, and no command may
+            // follow.
             FsmNotice::LeaderStart(_) | FsmNotice::StartFollowing { .. } => self.charge_tables(),
             FsmNotice::Error(reason) => self.forwarding.tracker.on_error(reason),
             FsmNotice::LeaderStop(_) | FsmNotice::StopFollowing { .. } => {}

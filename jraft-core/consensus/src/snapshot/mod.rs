@@ -70,7 +70,6 @@ pub(crate) mod request;
 pub(crate) mod send;
 pub mod stream;
 
-use std::mem;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
@@ -270,8 +269,8 @@ impl Snapshots {
 
     /// Records the snapshot that the running job has published.
     pub(crate) fn push(&mut self, last: LogId, bytes: u64) {
-        let replaces_restored =
-            self.checkpoints.as_mut().is_some_and(|checkpoints| mem::take(&mut checkpoints.is_due));
+        let checkpoints = self.checkpoints.as_mut();
+        let replaces_restored = checkpoints.is_some_and(|state| std::mem::take(&mut state.is_due));
         assert!(
             last.index > self.last.index || (replaces_restored && last == self.last),
             "a snapshot must be newer than the previous one"

@@ -78,8 +78,8 @@ pub(super) fn run(world: &Arc<World>) {
     await_healing(world);
 }
 
-/// Stalls `callback` of the first group on `node`. A member with a database compacts its log after a
-/// sync instead of a save, so that is stalled too.
+/// Stalls `callback` of the first group on `node`. A member with a database compacts its log after
+/// a sync instead of a save, so that is stalled too.
 fn stall_first_group(world: &Arc<World>, node: usize, callback: Callback) {
     world.inject(&Action::StallCallback(node, 0, callback, Some(UNTIL_HEALED)));
     if callback == Callback::Save && world.plan().on_disk {

@@ -164,8 +164,8 @@ impl SimStateMachine {
         self.publish(&self.machine_state);
     }
 
-    /// Returns the closure that persists the database. After a failure, later syncs succeed without effect, like
-    /// an fsync after the kernel has dropped the dirty pages.
+    /// Returns the closure that persists the database. After a failure, later syncs succeed
+    /// without effect, like an fsync after the kernel has dropped the dirty pages.
     fn sync_database(&mut self) -> PendingSync {
         let app_sync = self.app_database().map(Database::sync);
         let sync = self.connection().sync();
