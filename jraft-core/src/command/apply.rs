@@ -54,7 +54,11 @@ impl HostedMachine for AppHost {
         self.library.notify(notice);
         deliver_notice(&mut *self.app, notice);
         if let FsmNotice::LeaderStart(term) = notice {
-            self.library.start_leading(*term, self.app.wake_at());
+            self.library.start_leading(
+                *term,
+                self.app.wake_at(),
+                /* version_delay_timeouts */ 0,
+            );
         }
     }
 

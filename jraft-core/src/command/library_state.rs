@@ -241,14 +241,20 @@ impl LibraryState {
         }
     }
 
-    /// Starts the leader's background tasks for `term`.
-    pub(super) fn start_leading(&self, term: Term, wake_at: Option<GroupTime>) {
+    /// Starts the leader's background tasks for `term`. The leader raises the group's version only
+    /// after `version_delay_timeouts` election timeouts.
+    pub(super) fn start_leading(
+        &self,
+        term: Term,
+        wake_at: Option<GroupTime>,
+        version_delay_timeouts: u32,
+    ) {
         self.set_alarm(wake_at);
         // `member()` is `None` only during startup, before the node is attached to this state.
         if let Some(member) = self.forwarding.member() {
             member.node.inner().report_log_time(term, self.time);
             spawn_periodic_check(member.clone(), term);
-            spawn_version_recorder(member, term);
+            spawn_version_recorder(member, term, version_delay_timeouts);
         }
     }
 

@@ -170,11 +170,13 @@ const NEW_GROUP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// With the versions in the log, a leader knows them even after a restart, when some members may be
 /// down and unable to report theirs. The entry also marks the position in the log from which the
 /// replicated state follows the rules of the new versions. The task runs while this node is leader
-/// in `term` and has a version to record.
-pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
+/// in `term` and has a version to record. A leader with peers first waits for `delay_timeouts`
+/// election timeouts.
+pub(super) fn spawn_version_recorder(leader: Member, term: Term, delay_timeouts: u32) {
     let env = leader.node.inner().env.clone();
     let max_app_version = leader.forwarding.app_info.version;
-    let mut recorder = VersionRecorder { leader, started_at: env.clock.now(), max_app_version };
+    let mut recorder =
+        VersionRecorder { leader, started_at: env.clock.now(), delay_timeouts, max_app_version };
     env.clone().spawn_on_loop("version recorder", async move {
         while recorder.has_work() {
             let status = recorder.leader.node.status();
@@ -192,6 +194,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
 struct VersionRecorder {
     leader: Member,
     started_at: MonoTime,
+    delay_timeouts: u32,
     /// The version of this binary, or the recorded one after a migration has failed. A migration
     /// pauses all commands, so it is not repeated before the next leader starts.
     max_app_version: u32,
@@ -243,22 +246,15 @@ impl VersionRecorder {
             return if common > 0 { supported } else { recorded };
         }
 
-        let can_record = supported != recorded
-            && all_members_respond(&self.leader)
-            && !self.must_delay_migration();
+        let can_record =
+            supported != recorded && all_members_respond(&self.leader) && !self.is_leader_too_new();
         if can_record { supported } else { recorded }
     }
 
-    /// Returns whether this leader is too new to know that all members are running.
-    ///
-    /// Its predecessor may be stopping for a rollback, because the migration has failed there. That
-    /// member can respond for a moment longer, and then counts as reachable for an election
-    /// timeout.
-    fn must_delay_migration(&self) -> bool {
+    fn is_leader_too_new(&self) -> bool {
         let report = self.leader.node.report();
-        self.leader.forwarding.app_info.has_store
-            && !report.peers.is_empty()
-            && Duration::from_millis(report.leader_age_ms) < 2 * self.leader.node.election_timeout()
+        let delay = self.delay_timeouts * self.leader.node.election_timeout();
+        !report.peers.is_empty() && Duration::from_millis(report.leader_age_ms) < delay
     }
 
     /// Returns the version with which a new group starts, or 0 if it must wait.

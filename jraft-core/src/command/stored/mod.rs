@@ -40,6 +40,12 @@ use crate::state_machine::{
     PendingSync, Position, SaveSnapshot, SnapshotReader,
 };
 
+/// How many election timeouts a new leader waits before a migration, to know that all members run.
+///
+/// Its predecessor may be stopping for a rollback, because the migration has failed there. That
+/// member can respond for a moment longer, and then counts as reachable for an election timeout.
+const MIGRATION_DELAY_TIMEOUTS: u32 = 2;
+
 /// The database of a `StoredApp`, together with the library's state.
 pub(super) struct StoredHost {
     library: LibraryState,
@@ -99,7 +105,8 @@ impl HostedMachine for StoredHost {
         match notice {
             FsmNotice::LeaderStart(term) => {
                 self.database.on_leader_start(self.library.time);
-                self.library.start_leading(*term, self.database.wake_at());
+                let wake_at = self.database.wake_at();
+                self.library.start_leading(*term, wake_at, MIGRATION_DELAY_TIMEOUTS);
             }
             FsmNotice::LeaderStop(_) => self.database.on_leader_stop(),
             _ => {}
