@@ -80,6 +80,9 @@ pub struct NodeState {
 
 impl NodeState {
     /// Creates a node that has not started yet.
+    ///
+    /// # Panics
+    /// Panics if `setup` and `recovered_state` disagree on whether there is a database.
     pub fn new(setup: Setup, recovered_state: RecoveredState, now: MonoTime) -> Self {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         // The *incarnation* that the log storage reports is the random ID of the data directory.
