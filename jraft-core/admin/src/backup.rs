@@ -11,7 +11,7 @@ use jraft_core::{GroupId, RaftError, Status};
 use jraft_db::open_stopped;
 use serde_json::json;
 
-use crate::admin::Admin;
+use crate::admin::{Admin, endpoints};
 use crate::cluster::backup_output;
 use crate::output::{Failure, Output, list_names};
 use crate::progress;
@@ -120,7 +120,8 @@ impl Admin {
         let target = self.create_target(dir, bar).await?;
         let table = target.download_group(&name, members).await?;
         target.complete().await?;
-        Ok(group_output("saved", &table))
+        // A backup must succeed while a member is down. Any other process may have another group.
+        Ok(self.add_coverage(group_output("saved", &table), &inventory, &endpoints(members)))
     }
 
     async fn copy_stopped_group(

@@ -343,6 +343,9 @@ fn commands_fail_if_a_process_may_host_further_groups() {
     }
     let (_, status) = admin(&format!("{a},{down} status"));
     assert!(status.starts_with("Incomplete."), "{status}");
+    let dir = tempfile::tempdir().unwrap();
+    let backup = format!("{a},{down} backup {}", dir.path().display());
+    assert_prints(&backup, 1, &format!("not covered: any group that only {down} hosts"));
     let (_, json) = admin(&format!("{a},{down} groups --json"));
     assert!(serde_json::from_str::<Value>(&json).unwrap()["not_covered"][&down].is_string());
     process.stop();
