@@ -34,8 +34,11 @@ pub trait Fixture: 'static {
 /// Panics with the rule that the store has violated, or with its error.
 pub fn check<F: Fixture>(dir: &Path) {
     type Test<F> = fn(Subject<F>, &Path) -> io::Result<()>;
+    // Later tests rely on the earlier rules, so this order names the cause of a failure.
     let tests: [(&str, Test<F>); 13] = [
         ("transactions", transactions),
+        ("durability", durability),
+        ("exports", exports),
         ("replays", replays),
         ("rounds", rounds),
         ("failed calls", failed_calls),
@@ -43,8 +46,6 @@ pub fn check<F: Fixture>(dir: &Path) {
         ("conversions", conversions),
         ("interrupts", interrupts),
         ("views", views),
-        ("durability", durability),
-        ("exports", exports),
         ("streams", streams),
         ("groups", groups),
         ("concurrency", concurrency),
@@ -138,7 +139,9 @@ fn transactions<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     assert_eq!(subject.store.header()?, None, "a new store must have no header");
     assert_eq!(subject.read()?, ["", ""], "a new store must be empty");
     subject.write(0..1, "a")?;
-    assert_eq!(subject.read()?, ["a", "a"], "a commit must be visible");
+    let [row, header] = subject.read()?;
+    assert_eq!(row, "a", "a commit must be visible");
+    assert_eq!(header, "a", "`header` must return the header of the last commit");
 
     let transaction = subject.store.begin()?;
     let writes = subject.record_rows(&transaction, 0..1, "b")?;
@@ -349,6 +352,7 @@ fn durability<F: Fixture>(subject: Subject<F>, dir: &Path) -> io::Result<()> {
     let crashed = Subject::<F>::open(Location::new(dir.with_extension("crashed"), group("g")))?;
     let [row, header] = crashed.read()?;
     assert!(!row.is_empty(), "a commit before `sync` must survive a crash");
+    assert!(!header.is_empty(), "`open` must find the header of the last `sync`");
     assert_eq!(row, header, "the data and the header must be committed atomically");
     Ok(())
 }
@@ -363,7 +367,7 @@ fn exports<F: Fixture>(subject: Subject<F>, _: &Path) -> io::Result<()> {
     other.write(1000..3000, &value)?;
     other.replay(&[], "other header")?;
     let exported = subject.export()?;
-    assert!(other.export()? == exported, "an export must not depend on transactions or headers");
+    assert!(other.export()? == exported, "an export must depend only on the data");
 
     other.store.clear()?;
     other.store.import(&mut &exported[..])?;
