@@ -6,7 +6,9 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::{Context, Waker};
 
+use jraft_core::admin::CliService;
 use jraft_core::memory::Network;
+use jraft_core::store::Location;
 use jraft_core::{ApplyContext, ApplyError, CommandError, Error, StoredApp, block_on};
 use jraft_db::sqlite::{Sqlite, Transaction, View};
 use serde::{Deserialize, Serialize};
@@ -15,7 +17,7 @@ use tempfile::tempdir;
 use crate::groups::{Service, runtime, single, start};
 use crate::notes::{Cluster, Command, Faulty, MISTAKE, Notes, ORIGINAL, Table, WAKE_AT, WOKEN};
 use crate::notes::{add, on_each_table, put};
-use crate::support::{assert_contains, wait_until};
+use crate::support::{assert_contains, commit, wait_until};
 
 on_each_table!(
     error_or_panic_undoes_only_its_command,
@@ -29,6 +31,10 @@ on_each_table!(
     timer_fires_without_command_after_restart,
     fault_during_evaluation_halts_only_leader,
     failed_replay_names_its_entry,
+    data_without_header_is_kept_until_it_can_be_replaced,
+    data_without_header_is_cleared_before_log_is_replayed,
+    import_that_leaves_input_unread_fails,
+    panic_in_export_fails_hash_check,
     commit_and_sync_are_repeated_after_full_disk,
     local_read_needs_neither_leader_nor_checkpoint,
 );
@@ -194,6 +200,56 @@ fn failed_replay_names_its_entry<S: Table>() {
     std::fs::remove_file(fault).unwrap();
     cluster.start::<Faulty<S>, 1, ORIGINAL>(&[2]);
     assert_eq!(cluster.keys().len(), 40);
+}
+
+fn data_without_header_is_kept_until_it_can_be_replaced<S: Table>() {
+    let mut cluster = Cluster::of_one::<Faulty<S>>();
+    cluster.member(0).propose(add("a")).unwrap();
+    block_on(cluster.member(0).node().snapshot()).unwrap();
+    cluster.stop(&[0]);
+
+    let fault = cluster.inject(0, "header");
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[0]);
+    assert!(cluster.member(0).node().report().lost_database);
+    cluster.stop(&[0]);
+    std::fs::remove_file(fault).unwrap();
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[0]);
+    assert_eq!(cluster.keys(), ["a"]);
+}
+
+fn data_without_header_is_cleared_before_log_is_replayed<S: Table>() {
+    let mut cluster = Cluster::stopped("a:1");
+    let location = Location::new(cluster.data_dir(0).join("database"), "g".parse().unwrap());
+    let store = S::open(&location).unwrap();
+    commit(&store, |db| S::create(db).and_then(|()| S::put(db, "stale", "")).unwrap());
+    store.sync().unwrap();
+    drop(store);
+
+    cluster.inject(0, "header");
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[0]);
+    cluster.member(0).propose(add("a")).unwrap();
+    assert_eq!(cluster.keys(), ["a"]);
+}
+
+fn import_that_leaves_input_unread_fails<S: Table>() {
+    let mut cluster = Cluster::of_three::<Faulty<S>>();
+    cluster.make_leader(0);
+    cluster.member(0).propose(add("a")).unwrap();
+    cluster.contents();
+    cluster.stop(&[2]);
+    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
+
+    cluster.inject(2, "unread");
+    cluster.start::<Faulty<S>, 1, ORIGINAL>(&[2]);
+    wait_until(|| cluster.member(2).has_warning("returned before the end of its input"));
+}
+
+fn panic_in_export_fails_hash_check<S: Table>() {
+    let cluster = Cluster::of_one::<Faulty<S>>();
+    cluster.member(0).propose(add("panic in export")).unwrap();
+    let cli = CliService::new(&runtime(&cluster.network, /* is_low_on_space */ false));
+    let check = block_on(cli.check_hash(&"g".parse().unwrap(), &cluster.conf.parse().unwrap()));
+    assert_contains(check.unwrap(), "injected fault");
 }
 
 fn commit_and_sync_are_repeated_after_full_disk<S: Table>() {

@@ -101,12 +101,20 @@ impl Table for Sqlite {
 /// - `record`: the database fails during the next call of the application, which does not notice.
 /// - `replay`: no write of the key `poison` can be replayed.
 /// - `import`: the next import has stored its data, and then finds a resource busy.
+/// - `unread`: an import succeeds without reading its input.
+/// - `header`: the store does not find its header.
+///
+/// An export panics if the data has the key `panic in export`.
 pub(crate) struct Faulty<S> {
     store: S,
     data_dir: PathBuf,
 }
 
 impl<S> Faulty<S> {
+    fn has_fault(&self, fault: &str) -> bool {
+        self.data_dir.with_extension(fault).exists()
+    }
+
     fn fail_once(&self, fault: &str, kind: io::ErrorKind) -> io::Result<()> {
         match std::fs::remove_file(self.data_dir.with_extension(fault)) {
             Ok(()) => Err(io::Error::new(kind, "injected fault")),
@@ -141,7 +149,7 @@ impl<S: Table> Store for Faulty<S> {
     }
 
     fn replay(&self, transaction: &S::Transaction, writes: &[u8]) -> io::Result<()> {
-        if self.data_dir.with_extension("replay").exists() && text(writes).contains("poison") {
+        if self.has_fault("replay") && text(writes).contains("poison") {
             return Err(io::Error::other("injected fault"));
         }
         self.store.replay(transaction, writes)
@@ -153,6 +161,9 @@ impl<S: Table> Store for Faulty<S> {
     }
 
     fn header(&self) -> io::Result<Option<Vec<u8>>> {
+        if self.has_fault("header") {
+            return Ok(None);
+        }
         self.store.header()
     }
 
@@ -166,10 +177,14 @@ impl<S: Table> Store for Faulty<S> {
     }
 
     fn export(view: &S::View, output: &mut dyn Write) -> io::Result<()> {
+        assert!(!S::contents(view).contains_key("panic in export"), "injected fault");
         S::export(view, output)
     }
 
     fn import(&self, input: &mut dyn BufRead) -> io::Result<()> {
+        if self.has_fault("unread") {
+            return Ok(());
+        }
         self.store.import(input)?;
         self.fail_once("import", io::ErrorKind::ResourceBusy)
     }

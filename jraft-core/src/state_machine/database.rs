@@ -28,8 +28,8 @@ pub type PendingSync = Box<dyn FnOnce() -> Result<(), ApplyError> + Send>;
 /// methods run one at a time on the FSM worker, and may block.
 pub trait Database: Send + 'static {
     /// Opens the database, and returns the position that it has stored last. This is the first
-    /// call. Without a position, deletes what an interrupted import has left, and returns
-    /// [`Position::NONE`].
+    /// call. Without a position, returns [`Position::NONE`]. The later calls must then not see what
+    /// an interrupted import has left.
     ///
     /// # Errors
     /// An error keeps the node from starting.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use jraft_spi::{ConfigurationEntry, LogId};
 
 use super::error::ApplyError;
 use super::position::Position;
+use crate::sync::panic_text;
 
 type SaveFn = dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send;
 
@@ -37,6 +39,15 @@ impl SaveSnapshot {
     /// Returns the closure's [`ApplyError`], for example if a file cannot be written.
     pub fn run(self, writer: &mut SnapshotWriter<'_>) -> Result<(), ApplyError> {
         (self.0)(writer)
+    }
+
+    /// Like [`Self::run`], but returns a panic of the closure as an error.
+    pub(crate) fn run_catching_panic(
+        self,
+        writer: &mut SnapshotWriter<'_>,
+    ) -> Result<(), ApplyError> {
+        let result = catch_unwind(AssertUnwindSafe(|| self.run(writer)));
+        result.map_err(|panic| ApplyError::new(panic_text(&*panic)))?
     }
 }
 

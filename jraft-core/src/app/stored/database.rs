@@ -52,6 +52,8 @@ pub(in crate::app) struct StoredDatabase<A: StoredApp> {
     fault: Arc<OnceLock<String>>,
     /// The last migration that the database holds.
     schema_version: u32,
+    /// Whether the store was opened without a header, and has not been cleared since.
+    needs_clear: bool,
     /// Whether the store already has the data of the snapshot that is loaded next.
     is_imported: bool,
     /// The group time of the last writes, or at the start of this leadership.
@@ -82,6 +84,7 @@ impl<A: StoredApp> StoredDatabase<A> {
             was_migrated: Arc::new(AtomicBool::new(false)),
             fault: Arc::default(),
             schema_version: 0,
+            needs_clear: false,
             is_imported: false,
             time: GroupTime(0),
             is_leader: false,
@@ -144,8 +147,22 @@ impl<A: StoredApp> StoredDatabase<A> {
         Ok(Some((version, position)))
     }
 
+    /// Deletes data that has no header, before the store is first used.
+    ///
+    /// Such data is usually from an interrupted import. But a store that fails to find its header
+    /// looks the same, on all members at once. The data is therefore kept until the log or a
+    /// snapshot can replace it.
+    fn clear_if_needed(&mut self) -> io::Result<()> {
+        if self.needs_clear {
+            self.store().clear()?;
+            self.needs_clear = false;
+        }
+        Ok(())
+    }
+
     /// Replays `entries` in one transaction.
-    fn try_replay(&self, entries: &[EntryWrites]) -> Result<(), ReplayError> {
+    fn try_replay(&mut self, entries: &[EntryWrites]) -> Result<(), ReplayError> {
+        self.clear_if_needed().map_err(ReplayError::Transaction)?;
         let store = self.store();
         let transaction = store.begin().map_err(ReplayError::Transaction)?;
         for (position, entry) in entries.iter().enumerate() {
@@ -218,14 +235,22 @@ impl<A: StoredApp> StoredDatabase<A> {
         // The import needs the space, which a store may release only once the deletion is durable.
         store.sync()?;
         let input = UntilDiskFull { inner: input, location: &self.location };
-        if let Err(error) = store.import(&mut BufReader::with_capacity(IMPORT_BUFFER_BYTES, input))
-        {
+        let mut input = BufReader::with_capacity(IMPORT_BUFFER_BYTES, input);
+        if let Err(error) = store.import(&mut input).and_then(|()| check_consumed(&mut input)) {
             // This only frees space. The first error is the one that explains the failure.
             drop(store.clear());
             return Err(error);
         }
         store.sync()
     }
+}
+
+/// Fails if an import has left a part of `input` unread. The store would then lack data.
+fn check_consumed(input: &mut dyn BufRead) -> io::Result<()> {
+    if input.fill_buf()?.is_empty() {
+        return Ok(());
+    }
+    Err(io::Error::other("`Store::import` has returned before the end of its input"))
 }
 
 /// Writes `view` into a stream or a hash check.
@@ -268,19 +293,19 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
         let name = format!("the database of {:?}", self.location);
         let store = (self.open)(&self.location).map_err(|error| format!("{name}: {error}"))?;
         self.weak_store.get_or_init(|| Arc::downgrade(&store));
-        self.store = Some(Arc::clone(&store));
+        self.store = Some(store);
         let header = self.read_header().map_err(|error| format!("{name}: {error}"))?;
         if let Some((version, position)) = header {
             self.schema_version = version;
             self.was_migrated.store(version > 0, Ordering::Relaxed);
             return Ok(position);
         }
-        // Any data is from an interrupted import, which is repeated.
-        store.clear()?;
+        self.needs_clear = true;
         Ok(Position::NONE)
     }
 
     fn begin_round(&mut self) -> io::Result<Box<dyn RoundEvaluator + '_>> {
+        self.clear_if_needed()?;
         let store = self.store.as_deref().expect(OPENED_FIRST);
         Ok(Box::new(StoredRound::<A>::begin(store, &self.status, &mut self.on_time_backoff)?))
     }
@@ -313,7 +338,7 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     }
 
     fn export(&mut self) -> SaveSnapshot {
-        let view = self.store().view();
+        let view = self.clear_if_needed().and_then(|()| self.store().view());
         let fault = Arc::clone(&self.fault);
         SaveSnapshot::new(move |writer| {
             let result = view.and_then(|view| export::<A::Store>(&view, writer));
@@ -329,6 +354,7 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
     fn import(&mut self, input: &mut dyn BufRead) -> io::Result<()> {
         let result = self.replace_data(input);
         self.is_imported = result.is_ok();
+        self.needs_clear &= result.is_err();
         result
     }
 
@@ -339,6 +365,7 @@ impl<A: StoredApp> Database for StoredDatabase<A> {
         position: Position,
     ) -> Result<(), ApplyError> {
         self.full_disk_retry().run(|| self.try_load(snapshot, context, position))?;
+        self.needs_clear = false;
         self.is_imported = false;
         self.schema_version = context.version;
         Ok(())

@@ -51,7 +51,8 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the database is corrupt, or another process uses it. Must also fail if the store
-    /// did not create the files that it finds, because the library clears a store without a header.
+    /// did not create the files that it finds, because the library clears a store without a header
+    /// before it writes to it.
     fn open(location: &Location) -> io::Result<Self>
     where
         Self: Sized;
@@ -132,9 +133,9 @@ pub trait Store: Send + Sync + 'static {
 
     /// Stores the result of an [`export`](Self::export), which may be larger than memory.
     ///
-    /// The store is empty. `input` ends with the export, and the library detects its corruption.
-    /// The import may use several commits: the library discards data that has no header, also
-    /// after an error.
+    /// The store is empty. Read `input` to its end, which is that of the export. The library
+    /// detects its corruption, and fails an import that leaves a part unread. The import may use
+    /// several commits: the library discards data that has no header, also after an error.
     ///
     /// `input` comes from the network, so a read may block for seconds, or fail. Do not hold a lock
     /// that other groups need while you read.

@@ -46,7 +46,7 @@ fn hash_files(save: SaveSnapshot, metadata: &[u8]) -> Result<String, String> {
     let mut draft = NullDraft;
     let on_write = |_: usize| Ok(());
     let mut writer = SnapshotWriter::for_hash_check(&mut draft, &on_write);
-    save.run(&mut writer).map_err(|error| error.to_string())?;
+    save.run_catching_panic(&mut writer).map_err(|error| error.to_string())?;
     writer.write("jraft", metadata).map_err(|error| error.to_string())?;
     let files = writer.finish().map_err(|error| error.to_string())?;
 

@@ -13,7 +13,6 @@
 //! fsyncs.
 
 use std::io::{self, Read};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use jraft_consensus::effect::{SnapshotEvent, SnapshotWork};
@@ -37,7 +36,7 @@ use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, storage_error_status};
 use crate::state_machine::{SaveSnapshot, SnapshotWriter};
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::sync::{Mutex, Notify, panic_text};
+use crate::sync::{Mutex, Notify};
 
 /// A command for the snapshot worker.
 pub(crate) enum SnapshotCommand {
@@ -267,8 +266,7 @@ fn run_save(
     save: SaveSnapshot,
     mut writer: SnapshotWriter<'_>,
 ) -> Result<Vec<SnapshotFile>, Status> {
-    let result = catch_unwind(AssertUnwindSafe(|| save.run(&mut writer)));
-    result.map_err(|panic| save_error(panic_text(&*panic)))?.map_err(save_error)?;
+    save.run_catching_panic(&mut writer).map_err(save_error)?;
     writer.finish().map_err(save_error)
 }
 
