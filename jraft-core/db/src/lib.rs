@@ -41,5 +41,8 @@ pub fn open_stopped(
     if location.has_file(rows::FILE) {
         return jraft_core::internal::StoppedDatabase::open::<rows::Rows>(location);
     }
-    Err(std::io::Error::other(format!("found no database of a known store for {location:?}")))
+    Err(std::io::Error::other(format!(
+        "found no SQLite or rows database for {location:?}; that of a custom `Store` can be \
+         backed up only by the application, with `store::Backup::create`"
+    )))
 }

@@ -472,6 +472,9 @@ impl CliService {
 
     /// Saves a snapshot on `peer` and waits for it to finish.
     ///
+    /// A `StoredApp` saves only a checkpoint, which holds no data. For a copy of its state, take a
+    /// backup.
+    ///
     /// # Errors
     /// Returns [`Error::Rejected`] if the node is unreachable or cannot save a snapshot.
     /// Returns [`Error::Unknown`] if the request times out or the node shuts down.
