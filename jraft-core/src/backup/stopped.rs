@@ -80,7 +80,8 @@ pub struct StoppedDirectory {
     groups: Vec<GroupId>,
 }
 
-/// What a [`StoppedDirectory`] stores of one group. Save it with [`Target::copy`].
+/// What a [`StoppedDirectory`] stores of one group. Save it with
+/// [`TargetExt::copy`](crate::internal::TargetExt::copy).
 pub struct StoppedReplica {
     start_method: Option<StartMethod>,
     snapshot: Option<Arc<dyn SnapshotFiles>>,
