@@ -30,6 +30,7 @@ mod recovery;
 mod removed_files;
 mod restart;
 mod shared_directory;
+mod slow_disks;
 mod snapshot_file_meta;
 mod snapshot_install;
 mod snapshot_links;

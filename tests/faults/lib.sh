@@ -94,6 +94,29 @@ limit_rate() { # NAMESPACE DEVICE RATE: limits the egress rate; the burst size a
   in_namespace "$1" tc qdisc add dev "$2" root tbf rate "$3" burst 256kb latency 200ms
 }
 
+# The interface `to$1` normally connects member $1 to the shared bridge, which is named `net`. This
+# function inserts two tap devices between them. A high-priority process relays packets between the
+# tap devices, with a delay.
+delay_link() { # MEMBER ONE_WAY_MS
+  local bridge=delay$1 a=a$1 b=b$1 device
+  in_namespace "$client_ns" ip link add "$bridge" type bridge
+  for device in "$a" "$b"; do
+    in_namespace "$client_ns" ip tuntap add "$device" mode tap
+    in_namespace "$client_ns" ip link set "$device" txqueuelen 10000 # room for all proposals in flight
+  done
+  in_namespace "$client_ns" ip link set "to$1" master "$bridge"
+  in_namespace "$client_ns" ip link set "$a" master "$bridge"
+  in_namespace "$client_ns" ip link set "$b" master net
+  for device in "$bridge" "$a" "$b"; do in_namespace "$client_ns" ip link set "$device" up; done
+  in_namespace "$client_ns" nice -n -15 python3 "$script_dir/delay-link.py" "$2" "$a" "$b" 2>"$work_dir/link$1.err" &
+}
+set_round_trip() { # MS: delays the links between the members; needs `set_up_separate_hosts`
+  local i
+  require python3 python3
+  for i in 1 2 3; do delay_link "$i" "$(calc "$1 / 4" 1)"; done # a round trip crosses two links twice
+  sleep 1
+}
+
 # --- Disks
 
 mount_disk() { # MEMBER SIZE: mounts a dedicated file system for the member's data

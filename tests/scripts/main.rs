@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod script;
+mod slow_members;
 
 use std::fs;
 use std::path::PathBuf;

@@ -480,10 +480,7 @@ pub struct SentRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// RequestVote in a pre-vote.
-    PreVote {
-        /// The number of the pre-vote round. Several rounds can have the same term.
-        round: u64,
-    },
+    PreVote,
     /// RequestVote in an election.
     Vote,
     /// AppendEntries as a heartbeat.

@@ -75,6 +75,8 @@ pub(crate) struct Leadership {
     /// leadership transfer, the target may still campaign, and a lease would stop the voters from
     /// voting for the target.
     pub(crate) earliest_lease_request_at: MonoTime,
+    /// Whether the last periodic check found that no quorum responds.
+    pub(crate) lacked_quorum: bool,
     /// The number of periodic lease checks that found no valid lease. Used to log a warning.
     pub(crate) checks_without_lease: u32,
 }
@@ -125,6 +127,7 @@ impl Leadership {
             last_exclusion_at: now,
             earliest_readmission_at: now + setup.timing.election_timeout,
             earliest_lease_request_at: now,
+            lacked_quorum: false,
             checks_without_lease: 0,
             outbound: Sender::new(setup, term),
         };

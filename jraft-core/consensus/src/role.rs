@@ -12,6 +12,7 @@ use std::sync::Arc;
 use jraft_spi::{LogId, PeerId, Status, Term};
 
 use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
+use super::election::latency::VoteLatency;
 use super::election::no_leader::NoLeader;
 use super::election::priority::Priority;
 use super::health::PeerHealthSummary;
@@ -178,6 +179,7 @@ impl NodeState {
         // A leader is known, so late pre-vote responses must not start an election.
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
+        self.election.vote_latency = VoteLatency::default();
         self.election.priority =
             Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         self.leader = Some(leader.clone());

@@ -79,6 +79,11 @@ pub struct Timing {
     /// How long a leader relies on a peer's response, both for its quorum check and for lease
     /// reads: `leader_lease_time_ratio` percent of the election timeout.
     pub leader_lease: Duration,
+    /// Timeout for a heartbeat, a probe or a pre-vote: two election timeouts. Over a longer round
+    /// trip, no leader can keep its quorum.
+    pub(crate) round_trip_timeout: Duration,
+    /// Timeout for a vote request, which includes the voter's fsync: ten election timeouts.
+    pub(crate) vote_request_timeout: Duration,
     /// Timeout for an AppendEntries request with entries, not counting the time to transmit them.
     pub(crate) rpc_timeout: Duration,
     /// Timeout for a linearizable read. It is the same as in SOFAJRaft.
@@ -93,8 +98,11 @@ impl Timing {
         let election_ms = options.election_timeout_ms;
         let heartbeat_ms =
             (election_ms / u64::from(options.raft.election_heartbeat_factor.max(1))).max(10);
+        let election_timeout = Duration::from_millis(election_ms);
         Self {
-            election_timeout: Duration::from_millis(election_ms),
+            election_timeout,
+            round_trip_timeout: 2 * election_timeout,
+            vote_request_timeout: 10 * election_timeout,
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
             leader_lease: Duration::from_millis(
                 election_ms * u64::from(options.leader_lease_time_ratio) / 100,

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use jraft_consensus::replication::window::RequestWindow;
 use jraft_spi::env::{BoxFuture, Env, MonoTime};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
@@ -24,9 +25,9 @@ use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES
 use super::route::Route;
 use crate::command::{Backoff, CommandResult, RequestId, WakeTimer};
 
-/// The maximum number of requests in flight per category. Calls that are made meanwhile form the
-/// next batch.
-const MAX_REQUESTS_IN_FLIGHT: usize = 4;
+/// The number of requests per category that are sent without a pause. Calls that are made meanwhile
+/// form the next batch.
+const REQUESTS_PER_BURST: usize = 4;
 /// The payload of one request. A larger call is sent on its own.
 const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// The maximum distance between the first pending and the latest sequence number. The group stores
@@ -52,6 +53,8 @@ struct Attempt {
     /// The sender's history ID at that time.
     history_id: Option<NonZeroU64>,
     calls: Vec<PendingCall>,
+    /// The size of the request.
+    bytes: usize,
     first_sequence: Option<u64>,
 }
 
@@ -145,6 +148,8 @@ pub(super) struct Sender {
     /// command would probably end with an unknown outcome instead of a definite rejection.
     expiring: VecDeque<PendingCall>,
     attempts: BTreeMap<u64, Attempt>,
+    /// Indexed by [`Category`].
+    windows: [RequestWindow; 2],
     last_attempt_number: u64,
     /// One for each of the `attempts`.
     responses: FuturesUnordered<BoxFuture<'static, Response>>,
@@ -190,6 +195,7 @@ impl Sender {
             waiting: Default::default(),
             expiring: VecDeque::new(),
             attempts: BTreeMap::new(),
+            windows: [RequestWindow::new(REQUESTS_PER_BURST); 2],
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
@@ -266,20 +272,24 @@ impl Sender {
         }
     }
 
-    /// Sends the batches and the probe that are due. Returns when a pause ends, or when the next
-    /// probe is due.
+    /// Sends the batches and the probe that are due. Returns when the next request is due.
     fn send_due_requests(&mut self, now: MonoTime) -> Option<MonoTime> {
         if let Some(until) = self.pause.active_until(now) {
             return Some(until);
         }
-        while self.send_batch(Category::Queries, now) {}
+        let queries_at = self.send_batches(Category::Queries, now);
 
         // This also delays probes, which would move the route back to a leader that has failed.
         if let Some(until) = self.command_pause.active_until(now) {
-            return Some(until);
+            return queries_at.into_iter().chain([until]).min();
         }
-        while self.send_batch(Category::Commands, now) {}
+        let commands_at = self.send_batches(Category::Commands, now);
+        let probe_at = self.send_probe(now);
+        [queries_at, commands_at, probe_at].into_iter().flatten().min()
+    }
 
+    /// Sends the next probe if it is due. Otherwise returns when it is.
+    fn send_probe(&mut self, now: MonoTime) -> Option<MonoTime> {
         let probe = self.next_probe(now)?;
         if probe.at > now {
             return Some(probe.at);
@@ -364,22 +374,36 @@ impl Sender {
         self.waiting.iter().filter_map(VecDeque::front).min_by_key(|call| call.deadline)
     }
 
-    /// Sends the next batch of waiting calls. Returns `false` if no call can be sent.
-    fn send_batch(&mut self, category: Category, now: MonoTime) -> bool {
-        let Some(max_bytes) = self.max_bytes else { return false };
-        let in_flight =
-            self.attempts.values().filter(|attempt| attempt.category() == Some(category));
-        if self.waiting[category as usize].is_empty() || in_flight.count() >= MAX_REQUESTS_IN_FLIGHT
-        {
-            return false;
+    /// Sends as many waiting calls as the window has room for. Returns when it has room for more.
+    fn send_batches(&mut self, category: Category, now: MonoTime) -> Option<MonoTime> {
+        let max_bytes = self.max_bytes?;
+        while !self.waiting[category as usize].is_empty() {
+            let next_batch_at = self.next_batch_at(category)?;
+            if next_batch_at > now {
+                return Some(next_batch_at);
+            }
+            let calls = self.take_batch(category, max_bytes);
+            if calls.is_empty() {
+                break;
+            }
+            self.windows[category as usize].record_sent(now);
+            self.send(self.route.target.clone(), calls, now);
         }
+        None
+    }
 
-        let calls = self.take_batch(category, max_bytes);
-        if calls.is_empty() {
-            return false;
-        }
-        self.send(self.route.target.clone(), calls, now);
-        true
+    /// Returns the earliest time of the next batch, or `None` if it must wait for a response.
+    ///
+    /// The requests after a burst spread its work over the round trip. They must not add to that
+    /// work, which would only lengthen the queue of an overloaded group.
+    fn next_batch_at(&self, category: Category) -> Option<MonoTime> {
+        let is_of_category = |attempt: &&Attempt| attempt.category() == Some(category);
+        let in_flight = || self.attempts.values().filter(is_of_category);
+        let calls: usize = in_flight().map(|attempt| attempt.calls.len()).sum();
+        let bytes: usize = in_flight().map(|attempt| attempt.bytes.min(MAX_REQUEST_BYTES)).sum();
+        let has_room = calls < REQUESTS_PER_BURST * MAX_CALLS
+            && bytes < REQUESTS_PER_BURST * MAX_REQUEST_BYTES;
+        self.windows[category as usize].opens_at(in_flight().count()).filter(|_| has_room)
     }
 
     /// Takes the waiting calls that fit into one request, and numbers the new commands among them.
@@ -442,6 +466,7 @@ impl Sender {
         let encoded = calls.iter().map(|call| call.to_call(first_pending));
         let body = protocol::encode_request(self.request_header(&to), encoded);
         let request = UserMessage::new(protocol::request_name(&self.group), body);
+        let bytes = request.body.len();
 
         let timeout = self.attempt_timeout(&calls, now);
         let response = self.local.as_ref().and_then(|local| local.invoke(&to, &request, timeout));
@@ -457,7 +482,7 @@ impl Sender {
         self.responses
             .push(response.map(move |result| Response { attempt_number, result }).boxed());
         let attempt =
-            Attempt { to, sent_at: now, history_id: self.history_id, calls, first_sequence };
+            Attempt { to, sent_at: now, history_id: self.history_id, calls, bytes, first_sequence };
         self.attempts.insert(attempt_number, attempt);
         assert_eq!(self.attempts.len(), self.responses.len(), "each attempt awaits one response");
     }

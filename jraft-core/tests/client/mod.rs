@@ -5,4 +5,5 @@
 mod failover;
 mod fixture;
 mod requests;
+mod round_trips;
 mod second_faults;

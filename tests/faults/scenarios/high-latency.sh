@@ -7,29 +7,11 @@
 # steps down. The delay is emulated in user space, so a busy machine can increase it. If a round
 # trip takes 100 ms longer than at the start, the result is "not tested".
 
-require python3 python3; require ping iputils-ping
-
-# The interface `to$1` normally connects member $1 to the shared bridge, which is named `net`. This
-# function inserts two tap devices between them. A high-priority process relays packets between the
-# tap devices, with a delay.
-delay_link() { # MEMBER ONE_WAY_MS
-  local bridge=delay$1 a=a$1 b=b$1 device
-  in_namespace "$client_ns" ip link add "$bridge" type bridge
-  for device in "$a" "$b"; do
-    in_namespace "$client_ns" ip tuntap add "$device" mode tap
-    in_namespace "$client_ns" ip link set "$device" txqueuelen 10000 # room for all proposals in flight
-  done
-  in_namespace "$client_ns" ip link set "to$1" master "$bridge"
-  in_namespace "$client_ns" ip link set "$a" master "$bridge"
-  in_namespace "$client_ns" ip link set "$b" master net
-  for device in "$bridge" "$a" "$b"; do in_namespace "$client_ns" ip link set "$device" up; done
-  in_namespace "$client_ns" nice -n -15 python3 "$script_dir/delay-link.py" "$2" "$a" "$b" 2>"$work_dir/link$1.err" &
-}
+require ping iputils-ping
 
 begin_case "round-trip time of ${1:-250} ms"
 set_up_separate_hosts
-for i in 1 2 3; do delay_link "$i" "$(calc "${1:-250} / 4" 1)"; done # a round trip crosses two links twice
-sleep 1
+set_round_trip "${1:-250}"
 in_namespace "${ns[1]}" ping -c 2 10.77.0.2 >/dev/null # warms up the ARP cache
 round_trip=$(in_namespace "${ns[1]}" ping -c 5 -i 0.3 10.77.0.2 | awk -F/ '/^rtt/ {print $5}')
 [ -n "$round_trip" ] || abort "the delayed links deliver no packets: $(cat "$work_dir"/link?.err)"

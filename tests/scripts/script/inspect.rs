@@ -155,6 +155,13 @@ impl Scenario {
         Ok(if has_increased { "term increased" } else { "term unchanged" }.to_owned())
     }
 
+    /// `new-terms at-most 4`: compares the growth of the highest term since `mark` with a limit.
+    pub(super) fn new_terms(&mut self, words: &mut Words<'_>) -> CommandResult {
+        let term = (0..self.node_count()).filter_map(|node| self.node_term(node)).max();
+        let count = term.unwrap_or_default().saturating_sub(self.baseline.term);
+        compare_with_limit(words, count, "new terms")
+    }
+
     /// `requests at-most 30`, `requests prevote,vote at-most 4`: compares the number of requests
     /// sent since `mark` with a limit. If request kinds are listed, only those are counted.
     pub(super) fn requests(&mut self, words: &mut Words<'_>) -> CommandResult {

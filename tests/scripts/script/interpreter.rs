@@ -184,6 +184,7 @@ impl Scenario {
             "terms" => self.terms(),
             "mark" => self.set_mark(),
             "term-change" => self.term_change(),
+            "new-terms" => self.new_terms(words),
             "requests" => self.requests(words),
             "bytes" => self.bytes(words),
             "propose" => self.propose(words),

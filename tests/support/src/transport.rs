@@ -71,6 +71,7 @@ pub struct TestTransport {
 struct State {
     links: BTreeMap<String, Link>,
     choose_fault: Option<Box<ChooseFault>>,
+    round_trip: Duration,
     sent: Vec<Sent>,
     handler: Option<Arc<Handler>>,
     /// The server that listened last.
@@ -96,6 +97,11 @@ impl TestTransport {
     /// Sets all links to [`Link::Up`].
     pub fn heal(&self) {
         self.state.lock().links.clear();
+    }
+
+    /// Delays each request without a fault, and its response, by half of `round_trip`.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.state.lock().round_trip = round_trip;
     }
 
     /// Sets the function that chooses the fault of each application request.
@@ -132,6 +138,28 @@ impl TestTransport {
         let link = |address: &String| self.state.lock().links.get(address).copied();
         let own = self.sender.as_ref().and_then(link).filter(|link| *link == Link::Isolated);
         own.or_else(|| link(&to.to_string())).unwrap_or(Link::Up)
+    }
+
+    /// Runs `call` as if its receiver were half a round trip away.
+    fn call_over_link<T: Send + 'static>(
+        &self,
+        to: &Endpoint,
+        timeout: Duration,
+        call: impl FnOnce(&Endpoint) -> BoxFuture<'static, Result<T, RpcError>> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, RpcError>> {
+        let delay = self.state.lock().round_trip / 2;
+        if delay.is_zero() {
+            return call(to);
+        }
+        // The task keeps the order of the requests, whenever their futures are first polled.
+        let (arrival, address) = (sleep(delay), to.clone());
+        let task = tokio::spawn(async move {
+            arrival.await;
+            let response = call(&address).await;
+            sleep(delay).await;
+            response
+        });
+        with_timeout(to, timeout, async { task.await.expect("a call must not panic") })
     }
 
     fn record_and_choose_fault(&self, sent: Sent) -> Fault {
@@ -194,7 +222,10 @@ impl RaftClientService for TestTransport {
         let handler = self.state.lock().handler.clone();
         match (handler, &self.inner) {
             (Some(handler), _) if is_delivered => with_timeout(to, timeout, handler(to, request)),
-            (None, Some((_, inner))) if is_delivered => inner.call(to, request, timeout),
+            (None, Some((_, inner))) if is_delivered => {
+                let inner = Arc::clone(inner);
+                self.call_over_link(to, timeout, move |to| inner.call(to, request, timeout))
+            }
             _ => ready(Err(not_connected(to))),
         }
     }
@@ -210,7 +241,10 @@ impl RaftClientService for TestTransport {
         let inner = self.inner.clone().filter(|_| self.link_to(to) != Link::Isolated);
         let Some((_, inner)) = inner else { return ready(Err(not_connected(to))) };
         let delay = match fault {
-            Fault::None => return inner.invoke(to, request, timeout),
+            Fault::None => {
+                return self
+                    .call_over_link(to, timeout, move |to| inner.invoke(to, request, timeout));
+            }
             Fault::Refuse => return ready(Err(not_connected(to))),
             Fault::Fail(status) => return ready(Err(RpcError::Remote(status))),
             Fault::LoseRequest => return with_timeout(to, timeout, std::future::pending()),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use jraft_spi::env::MonoTime;
 
 use super::Candidacy;
+use super::latency::VoteLatency;
 use super::no_leader::NoLeader;
 use crate::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use crate::leadership::{LeaderOnly, Leadership};
@@ -29,8 +30,9 @@ impl NodeState {
 
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         self.leader = Some(self.me().clone());
-        // Discard the diagnostics about the period without a leader.
+        // Discard what is known about the period without a leader.
         self.election.no_leader = NoLeader::default();
+        self.election.vote_latency = VoteLatency::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
 
         let last = self.log.last().index;

@@ -13,6 +13,7 @@ use jraft_spi::message::{RaftRequest, RequestVoteRequest, RequestVoteResponse, V
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{ConfigurationEntry, LogId, PeerId, Term};
 
+use super::latency::VoteLatency;
 use super::no_leader::{CampaignBlocker, ElectionContext, VoteResult};
 use super::trace::ElectionEvent;
 use super::{Candidacy, PreVoteRound};
@@ -65,8 +66,7 @@ impl NodeState {
             return;
         }
 
-        self.election.pre_vote_round += 1;
-        let round = self.election.pre_vote_round;
+        let since = self.election.pre_vote.as_ref().map_or(step.now, |round| round.since);
         let mut ballot = self.new_election_ballot();
         let has_won = ballot.grant(self.me());
         let term = self.term.next();
@@ -74,7 +74,7 @@ impl NodeState {
             ElectionEvent::RequestingPreVotes { term, ballot: ballot.clone() },
             step,
         );
-        self.election.pre_vote = Some(PreVoteRound { ballot, round });
+        self.election.pre_vote = Some(PreVoteRound { ballot, since });
         // The node grants its pre-vote to itself, and rejects other candidates' pre-vote requests
         // until that grant expires.
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
@@ -83,7 +83,7 @@ impl NodeState {
             self.elect_self(Reason::SingleVoter, step);
             return;
         }
-        self.send_vote_requests(term, self.log.last(), RequestKind::PreVote { round }, step);
+        self.send_vote_requests(term, self.log.last(), RequestKind::PreVote, step);
     }
 
     /// Counts a pre-vote, and campaigns once a quorum has granted it.
@@ -92,7 +92,6 @@ impl NodeState {
     pub(crate) fn on_pre_vote_response(
         &mut self,
         sent: &SentRequest,
-        round: u64,
         response: RequestVoteResponse,
         step: &mut Step,
     ) {
@@ -110,7 +109,7 @@ impl NodeState {
         self.election.no_leader.record(&sent.peer, result);
 
         let Some(pre_vote) = &mut self.election.pre_vote else { return };
-        if pre_vote.round != round {
+        if sent.at < pre_vote.since {
             return;
         }
         let voter = sent.peer.clone();
@@ -154,7 +153,7 @@ impl NodeState {
 
         let own_vote_write_id = self.persist.writes.meta_write_id();
         let ballot = self.new_election_ballot();
-        self.election.candidacy = Some(Candidacy::new(ballot, own_vote_write_id));
+        self.election.candidacy = Some(Candidacy::new(ballot, own_vote_write_id, step.now));
         assert!(self.is_own_vote_pending(), "an election must begin with the write of a vote");
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote_write_id, request_votes, step);
@@ -173,7 +172,7 @@ impl NodeState {
     }
 
     /// Sends the deferred RequestVote messages, if this node is still a candidate in `term`.
-    pub(crate) fn request_votes(&self, term: Term, last_log: LogId, step: &mut Step) {
+    pub(crate) fn request_votes(&mut self, term: Term, last_log: LogId, step: &mut Step) {
         if self.role != Role::Candidate || self.term != term {
             return;
         }
@@ -182,6 +181,7 @@ impl NodeState {
             "a candidate must persist its vote before it campaigns"
         );
 
+        self.start_waiting_for_votes(step.now);
         let ballot = self.candidacy().ballot.clone();
         self.trace_election(ElectionEvent::RequestingVotes { term, ballot }, step);
         self.send_vote_requests(term, last_log, RequestKind::Vote, step);
@@ -196,6 +196,10 @@ impl NodeState {
         response: RequestVoteResponse,
         step: &mut Step,
     ) {
+        // A response that is too late for its election shows how long to wait in the next one.
+        if self.leader.is_none() {
+            self.election.vote_latency.record(sent.at, step.now);
+        }
         if self.role != Role::Candidate || sent.term != self.term {
             return;
         }
@@ -246,6 +250,10 @@ impl NodeState {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;
         }
+        if self.waits_for_slow_votes(step.now) {
+            return;
+        }
+        self.election.vote_latency = VoteLatency::default();
         let ballot = self.candidacy().ballot.clone();
         self.trace_election(ElectionEvent::VoteTimeout { ballot }, step);
 
@@ -262,7 +270,36 @@ impl NodeState {
         }
     }
 
+    /// Starts this candidate's wait for the other votes, now that its own is durable.
+    fn start_waiting_for_votes(&mut self, now: MonoTime) {
+        let voted_at = std::mem::replace(&mut self.candidacy_mut().waiting_since, now);
+        self.candidacy_mut().requests_in_flight = self.other_voters().len();
+        self.election.vote_latency.record(voted_at, now);
+        self.election.pre_vote_grant.grant(self.setup.me(), now);
+    }
+
+    /// Records that a vote request has a response or has failed.
+    pub(crate) fn on_vote_request_completed(&mut self, sent: &SentRequest) {
+        if sent.term == self.term
+            && let Some(candidacy) = &mut self.election.candidacy
+        {
+            candidacy.requests_in_flight = candidacy.requests_in_flight.saturating_sub(1);
+        }
+    }
+
+    /// Returns whether this node is a candidate that has waited for a vote for less time than votes
+    /// are known to take. It then neither gives up its election, nor supports another.
+    pub(super) fn waits_for_slow_votes(&self, now: MonoTime) -> bool {
+        let Some(candidacy) = &self.election.candidacy else { return false };
+        let min_wait = self.election.vote_latency.min_wait(self.timing());
+        candidacy.requests_in_flight > 0 && now.since(candidacy.waiting_since) < min_wait
+    }
+
     fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {
+        let pre_vote = kind == RequestKind::PreVote;
+        let timing = self.timing();
+        let timeout =
+            if pre_vote { timing.round_trip_timeout } else { timing.vote_request_timeout };
         for peer in self.other_voters() {
             let request = RaftRequest::RequestVote(RequestVoteRequest {
                 group: self.id().group.clone(),
@@ -270,14 +307,13 @@ impl NodeState {
                 peer: peer.clone(),
                 term,
                 last_log,
-                pre_vote: kind != RequestKind::Vote,
+                pre_vote,
                 needs_all_votes: self.needs_all_votes(),
                 initial_conf: self.bootstrap_conf().cloned(),
                 voter_incarnation: self.conf.incarnation(&peer),
                 history_id: self.history_id_for_candidate(),
             });
             let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
-            let timeout = self.timing().election_timeout;
             step.push(Effect::Send { to: peer, request, timeout, sent });
         }
     }
@@ -328,6 +364,7 @@ impl NodeState {
             (!self.promotable(), CampaignBlocker::NotVoter),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
+            (self.is_persisting_term_or_vote(), CampaignBlocker::PersistingVote),
             // A node with no entries and no snapshot campaigns only to bootstrap a new group.
             (
                 !self.has_log() && self.recent_candidate_with_log(now).is_some(),

@@ -7,6 +7,7 @@
 //! | --- | --- |
 //! | `campaign.rs` | the candidate: timeouts, the pre-vote, and counting votes |
 //! | `vote.rs` | the voter: granting or rejecting a vote |
+//! | `latency.rs` | how long a candidate waits for slow votes |
 //! | `become_leader.rs` | entering and leaving the leader role |
 //! | `step_down.rs` | the leader's periodic check of its quorum |
 //! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
@@ -33,6 +34,12 @@
 //!
 //! A node that granted a pre-vote rejects the pre-votes of other candidates for a tenth of an
 //! election timeout, which avoids most split votes.
+//!
+//! # Slow disks
+//!
+//! An fsync can take longer than the election timeout. While a node persists its term or its vote,
+//! it therefore neither campaigns nor grants a pre-vote. A voter's election timeout begins when its
+//! vote is sent. A candidate waits for its votes twice as long as votes have taken (`latency.rs`).
 //!
 //! # Leadership
 //!
@@ -68,6 +75,7 @@
 pub(crate) mod become_leader;
 pub(crate) mod campaign;
 pub(crate) mod early;
+pub(crate) mod latency;
 pub(crate) mod no_leader;
 pub(crate) mod priority;
 pub(crate) mod priority_transfer;
@@ -84,6 +92,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::RequestVoteResponse;
 use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
+use self::latency::VoteLatency;
 use self::no_leader::NoLeader;
 use self::priority::Priority;
 use self::priority_transfer::PriorityTransfer;
@@ -106,12 +115,12 @@ pub(super) struct ElectionState {
     pub(super) early_campaign_term: Option<Term>,
     /// The pre-vote in progress. The node remains a follower meanwhile.
     pub(super) pre_vote: Option<PreVoteRound>,
-    /// The number of the latest pre-vote round.
-    pub(super) pre_vote_round: u64,
     /// The latest pre-vote that this node granted, to itself or to another candidate.
     pub(super) pre_vote_grant: PreVoteGrant,
     /// The election in progress, while the node is a candidate.
     pub(super) candidacy: Option<Candidacy>,
+    /// How long votes have taken, and therefore how long a candidate waits for them.
+    pub(super) vote_latency: VoteLatency,
     /// Tracks why this node has no leader, for diagnostics.
     pub(super) no_leader: NoLeader,
     /// The last candidate with a non-empty log, and when it requested a vote. That proves that the
@@ -130,9 +139,9 @@ impl ElectionState {
             last_leader_request_arrival: now,
             early_campaign_term: None,
             pre_vote: None,
-            pre_vote_round: 0,
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
             candidacy: None,
+            vote_latency: VoteLatency::default(),
             no_leader: NoLeader::default(),
             candidate_with_log: None,
             priority: Priority::new(setup, conf, /* lost_leader */ None),
@@ -145,7 +154,9 @@ impl ElectionState {
 #[derive(Debug)]
 pub(super) struct PreVoteRound {
     pub(super) ballot: Ballot,
-    pub(super) round: u64,
+    /// When this round began, or the first of the failed rounds that directly precede it. The
+    /// responses to all requests since then count, because a round trip can outlast a round.
+    pub(super) since: MonoTime,
 }
 
 /// An election in progress.
@@ -155,6 +166,10 @@ pub(super) struct Candidacy {
     /// The write that persists the candidate's vote for itself. That vote counts once the write is
     /// durable.
     pub(super) own_vote_write_id: WriteId,
+    /// When that write began, or, once it is durable, when the other votes were requested.
+    waiting_since: MonoTime,
+    /// The number of vote requests that have neither a response nor an error.
+    requests_in_flight: usize,
     /// The incarnations of the voters that granted their vote.
     pub(super) incarnations: Incarnations,
     /// The supported versions and the wall-clock times that those voters reported with their votes.
@@ -164,10 +179,12 @@ pub(super) struct Candidacy {
 }
 
 impl Candidacy {
-    fn new(ballot: Ballot, own_vote_write_id: WriteId) -> Self {
+    fn new(ballot: Ballot, own_vote_write_id: WriteId, now: MonoTime) -> Self {
         Self {
             ballot,
             own_vote_write_id,
+            waiting_since: now,
+            requests_in_flight: 0,
             incarnations: Incarnations::default(),
             reports: PeerReports::default(),
             is_log_stale: false,

@@ -72,6 +72,7 @@ pub(crate) enum CampaignBlocker {
     DatabaseLost,
     DiskStalled,
     DiskFull,
+    PersistingVote,
     /// This node has no log, but has seen that another member has one, so it must not bootstrap the
     /// group again.
     GroupExists,
@@ -354,7 +355,7 @@ impl CampaignBlocker {
     const fn cause(self) -> Cause {
         match self {
             Self::DataLoss | Self::DatabaseLost | Self::GroupExists => Cause::DataLoss,
-            Self::DiskStalled => Cause::DiskHung,
+            Self::DiskStalled | Self::PersistingVote => Cause::DiskHung,
             Self::DiskFull => Cause::DiskFull,
             Self::Halted => Cause::StateMachineFailed,
             Self::LeaseActive => Cause::WaitingForLease,
@@ -370,6 +371,7 @@ impl CampaignBlocker {
             Self::DatabaseLost => "its database is lost or stale",
             Self::DiskStalled => "its disk is stalled",
             Self::DiskFull => "its disk is full",
+            Self::PersistingVote => "its disk has not yet persisted its term and vote",
             Self::GroupExists => "it has no data, but another member does",
             Self::Halted => "its state machine has halted, so it defers to other members",
             Self::LeaseActive => "it has just started, or has granted a lease to a leader",
@@ -392,6 +394,7 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
         }
         Some(VoteRejection::BootstrapDenied) => ": it knows of a member that has data",
         Some(VoteRejection::DataLoss) => ": it lost data, and has not been readmitted",
+        Some(VoteRejection::PersistingVote) => ": its disk has not yet persisted its term and vote",
         None => "",
     }
 }

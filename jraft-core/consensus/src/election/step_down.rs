@@ -8,6 +8,7 @@ use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
 
 use crate::effect::Step;
+use crate::leadership::LeaderOnly;
 use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
@@ -15,15 +16,16 @@ use crate::reason::Reason;
 impl NodeState {
     /// Runs the leader's periodic checks, every half election timeout.
     ///
-    /// Steps down if no quorum responded within the leader lease. Otherwise a leader in a minority
-    /// would keep its clients waiting, although the majority may have elected another one.
+    /// Steps down if two checks in a row find that no quorum responded within the leader lease.
+    /// Otherwise a leader in a minority would keep its clients waiting, although the majority may
+    /// have elected another one.
     ///
     /// Corresponds to SOFAJRaft's `handleStepDownTimeout`, which only checks the quorum.
     pub(crate) fn on_step_down_tick(&mut self, step: &mut Step) {
         if self.leadership.is_none() {
             return;
         }
-        let reason = self.detect_stalled_disk(step).or_else(|| self.detect_quorum_loss(step.now));
+        let reason = self.detect_stalled_disk(step).or_else(|| self.confirm_quorum_loss(step.now));
         if let Some(reason) = reason {
             self.step_down(self.term, reason, step);
             assert_eq!(self.role, Role::Follower, "a leader that fails a check must step down");
@@ -34,6 +36,17 @@ impl NodeState {
         self.maybe_transfer_to_higher_priority(step);
         self.update_incarnations(step);
         self.resume_lease_requests_and_warn_if_no_lease(step);
+    }
+
+    /// Returns the reason to step down if the previous check found no quorum either.
+    ///
+    /// One check is not enough. The responses may be on their way over a long link, or may wait in
+    /// this node's own queue because its process was short of CPU time.
+    fn confirm_quorum_loss(&mut self, now: MonoTime) -> Option<Reason> {
+        let loss = self.detect_quorum_loss(now);
+        let leadership = self.leadership.required_mut();
+        let is_repeated = std::mem::replace(&mut leadership.lacked_quorum, loss.is_some());
+        loss.filter(|_| is_repeated)
     }
 
     /// Returns the reason to step down if no quorum responded within the leader lease.

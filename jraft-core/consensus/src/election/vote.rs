@@ -59,6 +59,7 @@ impl NodeState {
         if request.term > self.term {
             let reason = Reason::HigherTermVote(request.server.clone());
             self.step_down(request.term, reason, step);
+            self.reject_obsolete_vote(step);
         }
 
         if let Some(rejection) = self.check_candidate_log(request, step.now) {
@@ -97,7 +98,7 @@ impl NodeState {
     /// Responds to a RequestVote after the vote has been persisted. Rejects it instead if the term
     /// has changed or the node has become inactive in the meantime.
     pub(crate) fn respond_to_persisted_vote(
-        &self,
+        &mut self,
         term: Term,
         candidate: &PeerId,
         reply: ReplyTo,
@@ -106,7 +107,19 @@ impl NodeState {
         let granted = self.role.is_active()
             && self.term == term
             && self.voted_for.as_ref() == Some(candidate);
+        if granted && self.leader.is_none() {
+            // The candidate can win only from now on, so its time begins here.
+            self.election.last_leader_contact = step.now;
+            self.election.pre_vote_grant.grant(candidate, step.now);
+        }
         self.respond_to_vote(reply, (!granted).then_some(VoteRejection::AlreadyVoted), step);
+    }
+
+    /// Returns whether this node's term or vote may not be durable yet. The election of that term
+    /// can then still succeed. A new one would void it, and would have to wait for the same disk.
+    pub(super) fn is_persisting_term_or_vote(&self) -> bool {
+        let writes = &self.persist.writes;
+        !writes.is_durable(writes.meta_write_id())
     }
 
     /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
@@ -163,14 +176,20 @@ impl NodeState {
         if let Some(rejection) = self.check_candidate_log(request, now) {
             return Some(rejection);
         }
-        self.prefers_other_candidate(request, now).then_some(VoteRejection::AlreadyVoted)
+        if self.prefers_other_candidate(request, now) || self.waits_for_slow_votes(now) {
+            return Some(VoteRejection::AlreadyVoted);
+        }
+        self.is_persisting_term_or_vote().then_some(VoteRejection::PersistingVote)
     }
 
-    /// Grants a pre-vote, and abandons this node's own pre-vote round.
+    /// Grants a pre-vote, and abandons this node's own round unless it takes precedence. If the
+    /// requests of two nodes cross, one of the two must go on.
     fn grant_pre_vote(&mut self, request: &RequestVoteRequest, step: &mut Step) {
         let candidate = request.server.clone();
         self.election.pre_vote_grant.grant(&candidate, step.now);
-        self.election.pre_vote = None;
+        if !self.takes_precedence_over(request) {
+            self.election.pre_vote = None;
+        }
         self.trace_election(ElectionEvent::GrantedPreVote { candidate, term: request.term }, step);
     }
 
@@ -178,14 +197,18 @@ impl NodeState {
     /// requester.
     ///
     /// A campaigning node grants a pre-vote to itself. That grant counts only if this node takes
-    /// precedence over the requester: either this node has already won its pre-vote round, or the
-    /// logs are equal and this node has the smaller address.
+    /// precedence over the requester.
     fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
         let Some(granted_to) = self.election.pre_vote_grant.candidate(now) else { return false };
-        let takes_precedence = self.role == Role::Candidate
-            || (request.last_log == self.log.last() && granted_to < candidate);
-        granted_to != candidate && (granted_to != self.me() || takes_precedence)
+        granted_to != candidate && (granted_to != self.me() || self.takes_precedence_over(request))
+    }
+
+    /// Returns whether this node should campaign rather than the requester: either it has already
+    /// won its pre-vote round, or the logs are equal and it has the smaller address.
+    fn takes_precedence_over(&self, request: &RequestVoteRequest) -> bool {
+        self.role == Role::Candidate
+            || (request.last_log == self.log.last() && *self.me() < request.server)
     }
 
     /// Handles a leadership transfer to this node: campaigns immediately, without a pre-vote.

@@ -44,6 +44,14 @@ struct DiskLag {
     started_at: MonoTime,
     /// The time of the last commit in that period.
     last_commit_at: MonoTime,
+    /// The shortest time in which a follower has persisted entries that this disk lacks.
+    peer_latency: Option<Duration>,
+}
+
+impl DiskLag {
+    const fn new(now: MonoTime) -> Self {
+        Self { started_at: now, last_commit_at: now, peer_latency: None }
+    }
 }
 
 /// The disk-full condition.
@@ -67,15 +75,20 @@ pub(crate) struct OverShare {
 }
 
 impl DiskWatchdog {
-    /// Records that a write is pending while a follower is ahead of this disk or waits for it.
+    /// Records that a write is pending while a follower waits for this disk.
     pub(crate) fn record_lag(&mut self, now: MonoTime) {
-        self.lag.get_or_insert(DiskLag { started_at: now, last_commit_at: now });
+        self.lag.get_or_insert(DiskLag::new(now));
+    }
+
+    /// Records that a follower is ahead of this disk, and took `latency` to persist the entries.
+    pub(crate) fn record_peer_ahead(&mut self, latency: Duration, now: MonoTime) {
+        let lag = self.lag.get_or_insert(DiskLag::new(now));
+        lag.peer_latency = Some(lag.peer_latency.map_or(latency, |other| other.min(latency)));
     }
 
     /// Records the commit of entries that are not durable locally.
     pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
-        let started_at = self.lag.map_or(now, |lag| lag.started_at);
-        self.lag = Some(DiskLag { started_at, last_commit_at: now });
+        self.lag.get_or_insert(DiskLag::new(now)).last_commit_at = now;
     }
 
     /// Starts timing a write, unless one is already being timed.
@@ -119,6 +132,13 @@ impl DiskWatchdog {
     /// Returns how long a follower has been ahead or waiting while no local write completed.
     pub(crate) fn stall_duration(&self, now: MonoTime) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| now.since(lag.started_at))
+    }
+
+    /// Returns whether the stall is less than twice as long as a write of the fastest follower. If
+    /// all disks are equally slow, some follower is ahead of the leader most of the time.
+    pub(crate) fn is_as_slow_as_peers(&self, now: MonoTime) -> bool {
+        let peer_latency = self.lag.and_then(|lag| lag.peer_latency);
+        peer_latency.is_some_and(|latency| self.stall_duration(now) < 2 * latency)
     }
 
     /// Returns the part of [`Self::stall_duration`] during which the group kept committing entries.

@@ -26,9 +26,10 @@
 //!
 //! A stalled disk on the leader triggers no election: heartbeats need no disk, and a quorum of
 //! followers is enough to commit an entry. A leader therefore monitors its own disk. If no write
-//! completes for an election timeout while the quorum makes progress, the leader steps down and
-//! sends TimeoutNow to the most up-to-date follower. If all disks stall, nothing commits and the
-//! leader does not step down, unless a lagging voter has waited for its disk for several timeouts.
+//! completes for an election timeout, and for twice as long as a follower's write takes, while the
+//! quorum makes progress, the leader steps down and sends TimeoutNow to the most up-to-date
+//! follower. If all disks stall, nothing commits and the leader does not step down, unless a
+//! lagging voter has waited for its disk for several timeouts.
 //! A node keeps running when its disk is full, and rejects new entries until there is space.
 //!
 //! # State machines

@@ -1,8 +1,9 @@
 //! Decides when a leader steps down because its own disk has stalled.
 
+use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
-use crate::effect::Step;
+use crate::effect::{SentRequest, Step};
 use crate::leadership::LeaderOnly;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
@@ -30,6 +31,18 @@ impl NodeState {
         Some(Reason::DiskStalled { stalled_for, full })
     }
 
+    /// Records how long a voter took to persist the log up to `last`, if this disk is behind it.
+    pub(crate) fn compare_disk_with_peer(
+        &mut self,
+        last: LogIndex,
+        sent: &SentRequest,
+        now: MonoTime,
+    ) {
+        if last > self.log.durable() && self.conf.contains(&sent.peer) {
+            self.health.disk.record_peer_ahead(now.since(sent.at), now);
+        }
+    }
+
     /// Records an event if the local disk has stalled, or a peer has become unresponsive.
     fn record_stalls(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
@@ -53,7 +66,8 @@ impl NodeState {
     /// Returns whether the leader must step down because its disk is stalled.
     ///
     /// The disk must have completed no write for an election timeout while a follower was ahead of
-    /// it or waited for it, and one of these must hold:
+    /// it or waited for it. It must be slower than the followers' disks, and one of these must
+    /// hold:
     ///
     /// - The group kept committing entries for an election timeout, so the other disks work.
     /// - All entries are committed, but the leader rejects proposals because its in-memory log or
@@ -64,7 +78,7 @@ impl NodeState {
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
         let stalled_for = self.health.disk.stall_duration(now);
-        if stalled_for < timeout {
+        if stalled_for < timeout || self.health.disk.is_as_slow_as_peers(now) {
             return false;
         }
 

@@ -140,6 +140,7 @@ impl Leadership {
         for replicator in self.replicators.values_mut() {
             if conf.contains(&replicator.peer)
                 && !replicator.contact.was_request_sent_since(last_read_at)
+                && replicator.heartbeats.has_room(step.now)
             {
                 self.outbound.send_heartbeat(replicator, log, step);
             }

@@ -66,7 +66,6 @@ impl Leadership {
         for replicator in self.replicators.values_mut() {
             // Send a new heartbeat even if one is in flight, because the earlier heartbeat carries
             // the previous request.
-            replicator.clear_heartbeat_in_flight();
             self.outbound.send_heartbeat(replicator, log, step);
         }
     }

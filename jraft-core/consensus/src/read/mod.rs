@@ -16,9 +16,9 @@
 //!    *t* (test `reads::read_is_confirmed_only_by_later_requests`).
 //! 3. The read completes when the read index is applied on the reader's node.
 //!
-//! A follower requests the read index from the leader (`read_index.rs`), with at most four
-//! requests in flight. Several reads can share one request. A read never joins a request that has
-//! already been sent, because that request's result could be stale (test
+//! A follower requests the read index from the leader (`read_index.rs`), with a limited number
+//! of requests in flight. Several reads can share one request. A read never joins a request that
+//! has already been sent, because that request's result could be stale (test
 //! `reads::follower_batches_read_index_requests`).
 //!
 //! # Leases

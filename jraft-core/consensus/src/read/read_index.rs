@@ -16,9 +16,10 @@ use crate::node_state::NodeState;
 use crate::node_status::Role;
 use crate::reason::Reason;
 use crate::recovery::history_id::HistoryMismatch;
+use crate::replication::window::RequestWindow;
 
 /// A follower's ReadIndex requests in flight, and the reads that wait for its next request.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PendingReads {
     /// The sequence number of the last request sent.
     pub(crate) last_request_number: u64,
@@ -28,6 +29,18 @@ pub(crate) struct PendingReads {
     /// because the leader may have chosen the read index for that request before these reads
     /// arrived.
     pub(crate) waiting: Vec<ReadResponder>,
+    window: RequestWindow,
+}
+
+impl Default for PendingReads {
+    fn default() -> Self {
+        Self {
+            last_request_number: 0,
+            in_flight: BTreeMap::new(),
+            waiting: Vec::new(),
+            window: RequestWindow::new(/* burst */ 4),
+        }
+    }
 }
 
 impl PendingReads {
@@ -37,9 +50,6 @@ impl PendingReads {
         in_flight.chain(std::mem::take(&mut self.waiting)).collect()
     }
 }
-
-/// Maximum number of ReadIndex requests in flight. Further reads are batched into the next one.
-const MAX_READ_INDEX_IN_FLIGHT: usize = 4;
 
 impl NodeState {
     /// Determines the read index for local readers.
@@ -78,10 +88,12 @@ impl NodeState {
     fn send_read_index(&mut self, step: &mut Step) {
         let Some(leader) = self.leader.clone() else { return };
         let pending = &mut self.read.pending;
-        if pending.waiting.is_empty() || pending.in_flight.len() >= MAX_READ_INDEX_IN_FLIGHT {
+        if pending.waiting.is_empty() || !pending.window.is_open(pending.in_flight.len(), step.now)
+        {
             return;
         }
 
+        pending.window.record_sent(step.now);
         pending.last_request_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
         // Allow a lease read only if the leader has explicitly requested a lease, which is a

@@ -53,12 +53,14 @@ impl Leadership {
 }
 
 impl NodeState {
-    /// Sends a heartbeat to every peer.
+    /// Sends the periodic heartbeats.
     pub(crate) fn on_heartbeat_tick(&mut self, step: &mut Step) {
         self.maintain_group_time(step.now);
         let Some(leadership) = &mut self.leadership else { return };
         for replicator in leadership.replicators.values_mut() {
-            leadership.outbound.send_heartbeat(replicator, &self.log, step);
+            if replicator.heartbeats.is_due(&self.setup.timing, step.now) {
+                leadership.outbound.send_heartbeat(replicator, &self.log, step);
+            }
         }
     }
 

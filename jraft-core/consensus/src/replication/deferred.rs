@@ -141,6 +141,15 @@ impl AfterPersist {
         self.queue.pop_front_if(|(write_id, _)| *write_id <= durable).map(|(_, deferred)| deferred)
     }
 
+    /// Removes and returns the vote that waits for its write, if that is of a term before `term`.
+    fn take_vote_before(&mut self, term: Term) -> Option<Deferred> {
+        let position = self.queue.iter().position(|(_, deferred)| match deferred {
+            Deferred::Vote { term: vote_term, .. } => *vote_term < term,
+            _ => false,
+        })?;
+        self.queue.remove(position).map(|(_, vote)| vote)
+    }
+
     /// Removes and returns all messages.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Deferred> {
         std::mem::take(&mut self.queue).into_iter().map(|(_, deferred)| deferred)
@@ -199,6 +208,16 @@ impl NodeState {
             self.release_deferred(deferred, step);
         }
         self.clear_disk_full_if_unblocked(step);
+    }
+
+    /// Rejects a vote request of an earlier term whose vote is still being persisted.
+    ///
+    /// Its candidate thereby learns at once that this voter is slow and not unreachable, and waits
+    /// longer in its next election.
+    pub(crate) fn reject_obsolete_vote(&mut self, step: &mut Step) {
+        if let Some(vote) = self.persist.writes.take_vote_before(self.term) {
+            self.release_deferred(vote, step);
+        }
     }
 
     /// Sends a deferred message, or performs a deferred action. If the term has changed since it

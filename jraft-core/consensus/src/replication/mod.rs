@@ -54,6 +54,8 @@
 //!   exponential backoff.
 //! - A leader that evaluates commands queues at most 16 MiB of them (`admission/rounds.rs`).
 //! - Each peer has a window of requests and bytes in flight (`flow_control.rs`).
+//! - Heartbeats for reads, and a follower's requests to the leader, have a window that grows with
+//!   the round trip (`window.rs`).
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 
 pub mod append;
@@ -62,12 +64,14 @@ pub(crate) mod commit_broadcast;
 pub(crate) mod contact;
 pub(crate) mod deferred;
 pub(crate) mod flow_control;
+pub(crate) mod heartbeats;
 mod log_read;
 pub(crate) mod persist;
 pub(crate) mod propose;
 pub(crate) mod replicator;
 pub(crate) mod responses;
 pub(crate) mod sender;
+pub mod window;
 
 use jraft_spi::LogIndex;
 

@@ -14,6 +14,7 @@ use jraft_spi::{LogIndex, PeerId};
 
 use super::contact::Contact;
 use super::flow_control::FlowControl;
+use super::heartbeats::Heartbeats;
 use crate::effect::Step;
 use crate::health::progress::{Progress, Target};
 use crate::ids::Version;
@@ -78,7 +79,7 @@ pub(crate) struct Replicator {
     paused_until: Option<MonoTime>,
     /// Whether entries are being read from disk.
     is_reading: bool,
-    heartbeat_in_flight: bool,
+    pub(crate) heartbeats: Heartbeats,
     loss: Loss,
     /// The times and results of the latest requests to the peer.
     pub(crate) contact: Contact,
@@ -131,7 +132,7 @@ impl Replicator {
             inflight_bytes: 0,
             paused_until: None,
             is_reading: false,
-            heartbeat_in_flight: false,
+            heartbeats: Heartbeats::new(),
             loss: Loss::None,
             contact: Contact::new(now),
             progress: Progress::default(),
@@ -433,7 +434,7 @@ impl Replicator {
     pub(crate) fn needs_commit_index(&self, committed: LogIndex) -> bool {
         self.state == ReplicatorState::Replicate
             && self.inflights.is_empty()
-            && !self.heartbeat_in_flight
+            && self.heartbeats.is_idle()
             && self.commit_sent < committed.min(self.matched)
     }
 
@@ -473,21 +474,10 @@ impl Replicator {
         seq
     }
 
-    /// Marks a heartbeat as in flight. Returns `false` if one already is.
-    pub(crate) const fn try_start_heartbeat(&mut self) -> bool {
-        let is_idle = !self.heartbeat_in_flight;
-        self.heartbeat_in_flight = true;
-        is_idle
-    }
-
-    /// Records that the heartbeat completed or was abandoned.
-    pub(crate) const fn clear_heartbeat_in_flight(&mut self) {
-        self.heartbeat_in_flight = false;
-    }
-
     /// Records the response, in this term, to a heartbeat sent at `sent_at`. The caller has already
     /// called `on_response`.
     pub(crate) fn on_heartbeat_response(&mut self, sent_at: MonoTime, now: MonoTime) {
+        self.heartbeats.record_response(sent_at, now);
         self.flow_control.record_round_trip(now.since(sent_at), now);
         if matches!(self.loss, Loss::Detected(at) if at <= sent_at) {
             self.loss = Loss::Notified;

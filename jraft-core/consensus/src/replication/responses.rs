@@ -67,7 +67,10 @@ impl NodeState {
 
         let Some(leadership) = &mut self.leadership else { return };
         match leadership.on_response(sent, result, &self.log, step) {
-            Some(last) if counts_toward_quorum => self.acknowledge(last, &sent.peer, step),
+            Some(last) if counts_toward_quorum => {
+                self.compare_disk_with_peer(last, sent, step.now);
+                self.acknowledge(last, &sent.peer, step);
+            }
             Some(_) => {}
             None => self.append_no_op_if_only_probed(&sent.peer, step),
         }
@@ -78,9 +81,6 @@ impl NodeState {
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
         assert!(last <= self.log.last().index, "an acknowledged entry must be in the leader's log");
         let leadership = self.leadership.required_mut();
-        if last > self.log.durable() && self.conf.contains(peer) {
-            self.health.disk.record_lag(step.now);
-        }
         let new_quorum_index = leadership.ballot_box.commit_at(last, peer, &self.conf);
         if new_quorum_index.is_some_and(|index| index > self.log.durable()) {
             self.health.disk.record_commit_without_own_disk(step.now);
@@ -146,6 +146,12 @@ impl Leadership {
     ) -> Option<LogIndex> {
         let new_version = self.next_replicator_version(); // Used only if the replicator is reset.
         let replicator = self.replicators.get_mut(&sent.peer)?;
+        // The timeout of a lost heartbeat says nothing about a peer that has responded since.
+        let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
+        if is_heartbeat && result.is_err() && replicator.heartbeats.is_overtaken(sent.at) {
+            return None;
+        }
+
         let response = result.as_ref().ok().filter(|response| response.term == self.outbound.term);
         let is_current_term = response.is_some();
         if let Some(response) = response {
@@ -156,7 +162,7 @@ impl Leadership {
 
         match sent.kind {
             RequestKind::Heartbeat { version } => {
-                replicator.clear_heartbeat_in_flight();
+                replicator.heartbeats.record_completed(sent.at);
                 replicator.is_ready = is_current_term && result.as_ref().is_ok_and(reports_ready);
                 if is_current_term {
                     replicator.on_heartbeat_response(sent.at, step.now);
@@ -248,7 +254,6 @@ impl Sender {
             // still missing. Pause replication and send a new heartbeat, since one in flight may
             // predate the peer's restart.
             replicator.pause(new_version, step.now + self.setup.timing.heartbeat_interval);
-            replicator.clear_heartbeat_in_flight();
             self.send_heartbeat(replicator, log, step);
             return;
         }

@@ -138,24 +138,22 @@ impl Sender {
         let seq = replicator.record_sent(/* count */ 0, /* bytes */ 0);
         let request_kind = RequestKind::Append { version: replicator.version(), seq };
         // No entries are sent while a probe is in flight, so a lost probe must time out quickly.
-        let timeout = self.setup.timing.election_timeout;
+        let timeout = self.setup.timing.round_trip_timeout;
         let payload = Payload::empty(AppendKind::Probe, LogId::new(prev, term));
         self.send(replicator, payload, request_kind, timeout, log, step);
     }
 
-    /// Sends a heartbeat with the commit index, unless another heartbeat is in flight. Heartbeats
-    /// never queue behind entries, either here or in the transport.
+    /// Sends a heartbeat with the commit index. Heartbeats never queue behind entries, either here
+    /// or in the transport.
     pub(crate) fn send_heartbeat(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
-        if !replicator.try_start_heartbeat() {
-            return;
-        }
+        replicator.heartbeats.record_sent(step.now);
         let request_kind = RequestKind::Heartbeat { version: replicator.version() };
         // A heartbeat can overtake entries in flight, so `prev` must be the match index, which the
         // peer is known to have. If that entry is compacted, `prev` is empty and the heartbeat only
         // signals liveness.
         let matched = replicator.matched();
         let prev = log.term_at(matched).map_or(LogId::NONE, |term| LogId::new(matched, term));
-        let timeout = self.setup.timing.election_timeout / 2;
+        let timeout = self.setup.timing.round_trip_timeout;
         let payload = Payload::empty(AppendKind::Heartbeat, prev);
         self.send(replicator, payload, request_kind, timeout, log, step);
     }

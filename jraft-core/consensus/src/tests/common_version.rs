@@ -180,7 +180,7 @@ fn new_leader_inherits_common_version_until_members_respond() {
     group.exchange_reports(1, &[2]);
     group.isolate(1);
     group.advance_ms(3000);
-    group.fire(1, TimerKind::StepDown);
+    group.check_quorum_twice(1);
     group.assert_version(1, 0, 1, None);
     group.heal();
     group.elect(1);

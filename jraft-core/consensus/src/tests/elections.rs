@@ -11,7 +11,7 @@ use jraft_spi::{NodeOptions, RaftError, Status};
 use super::convergence::assert_timers_match_roles;
 use super::disk::DiskImage;
 use super::messages::vote_response;
-use super::net::{Packet, Payload};
+use super::net::Packet;
 use super::support::{Group, at, data, log, peer};
 use crate::effect::{FsmNotice, TimerKind};
 use crate::node_status::Role;
@@ -70,20 +70,9 @@ fn election_timeout_alone_does_not_change_term() {
         assert_role(&group, 0, Role::Follower, 0);
     }
     assert_eq!(group.disk(0).durable, original_image);
-    let old_requests = group.take(|_| true);
+    group.net.clear();
     group.fire(0, TimerKind::Election);
     group.deliver_if(Packet::is_request);
-    // Responses to earlier pre-vote rounds do not count.
-    for packet in old_requests.iter().filter(|packet| packet.to == 1) {
-        group.deliver_packet(Packet {
-            from: 1,
-            to: 0,
-            payload: Payload::Response(Ok(vote_response(
-                /* term */ 0, /* granted */ true,
-            ))),
-            ..packet.clone()
-        });
-    }
     assert_role(&group, 0, Role::Follower, 0);
     group.deliver_if(|packet| packet.from == 1);
     assert_role(&group, 0, Role::Candidate, 1);
@@ -362,7 +351,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         group.settle();
         group.elect(1);
         // The old leader steps down, and the outcome of its uncommitted tasks is unknown.
-        group.fire(0, TimerKind::StepDown);
+        group.check_quorum_twice(0);
         assert_role(&group, 0, Role::Follower, 1);
         assert_eq!(
             (group.outcome(committed_task), group.outcome(lost_task)),

@@ -139,7 +139,7 @@ fn estimate_of_later_term_wins() {
     group.report_log_time(1, 0);
     group.run_heartbeats(1, 6, 100);
     group.assert_time_error(2, -HOUR_MS, -HOUR_MS);
-    group.fire(0, TimerKind::StepDown);
+    group.check_quorum_twice(0);
     group.crash(1);
     group.heal();
     group.elect(2);

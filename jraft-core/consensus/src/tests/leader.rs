@@ -401,14 +401,14 @@ fn leader_steps_down_after_lease_timeout_without_responses() {
     group.advance_ms(800);
     group.deliver_if(|packet| packet.from == 1);
     group.advance_ms(900);
-    group.fire(0, TimerKind::StepDown);
+    group.check_quorum_twice(0);
     assert_eq!(
         group.state(0).role(),
         Role::Leader,
         "the leader must not step down 900 ms after a response"
     );
     group.advance_ms(1);
-    group.fire(0, TimerKind::StepDown);
+    group.check_quorum_twice(0);
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 
@@ -476,7 +476,7 @@ fn learners_are_replicated_but_not_counted() {
     group.advance_ms(950);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    group.fire(0, TimerKind::StepDown);
+    group.check_quorum_twice(0);
     assert_eq!(group.state(0).role(), Role::Follower);
 }
 

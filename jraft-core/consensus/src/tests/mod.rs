@@ -23,6 +23,7 @@ mod halted;
 mod health;
 mod histories;
 mod invariants;
+mod late_responses;
 mod leader;
 mod leases;
 mod log_install;

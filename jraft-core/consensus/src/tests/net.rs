@@ -33,7 +33,7 @@ impl Packet {
     /// Returns the name of the request kind. A response has the kind of its request.
     pub(super) fn kind(&self) -> &'static str {
         match self.sent.kind {
-            RequestKind::PreVote { .. } => "PreVote",
+            RequestKind::PreVote => "PreVote",
             RequestKind::Vote => "Vote",
             RequestKind::Heartbeat { .. } => "Heartbeat",
             RequestKind::Append { .. } => "Append",

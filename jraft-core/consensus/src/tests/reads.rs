@@ -260,7 +260,7 @@ fn leader_without_quorum_fails_reads() {
     }
     // Stepping down fails the pending reads too.
     let read = group.read_index(0);
-    group.fire(0, TimerKind::StepDown);
+    group.check_quorum_twice(0);
     assert_eq!(Group::read_result(&read), Some(Err("Leader stepped down".to_owned())));
 }
 

@@ -208,7 +208,7 @@ fn heartbeats_and_probes_have_own_timeouts() {
     // Unlike `act` and `run_iteration`, `step` leaves the effects in the outbox.
     let applied = group.members[0].applied;
     group.step(0, |state, step| state.after_events(applied, step));
-    assert_eq!(outbox_timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);
+    assert_eq!(outbox_timeouts(&group, AppendKind::Probe), [Duration::from_millis(2 * election)]);
     group.run_iteration(0);
     group.finish_disk_operations(0);
     group.deliver_if(Packet::is_request);
@@ -223,6 +223,6 @@ fn heartbeats_and_probes_have_own_timeouts() {
     group.step(0, |state, step| state.on_heartbeat_tick(step));
     assert_eq!(
         outbox_timeouts(&group, AppendKind::Heartbeat),
-        [Duration::from_millis(election / 2)]
+        [Duration::from_millis(2 * election)]
     );
 }

@@ -336,15 +336,17 @@ fn stop_reason(i: usize, cause: impl FnOnce(&mut Group)) -> Status {
 
 #[test]
 fn callbacks_get_sofajraft_status_codes() {
-    let after_timeout = |i, timer| {
-        stop_reason(i, |group| {
-            group.advance_ms(3000);
-            group.fire(i, timer);
-        })
-    };
+    let election_timeout = stop_reason(1, |group| {
+        group.advance_ms(3000);
+        group.fire(1, TimerKind::Election);
+    });
     let leader_lost = Status::new(RaftError::ERAFTTIMEDOUT, "Lost connection from leader a:1.");
-    assert_eq!(after_timeout(1, TimerKind::Election), leader_lost);
-    assert_eq!(after_timeout(0, TimerKind::StepDown).error(), RaftError::ERAFTTIMEDOUT);
+    assert_eq!(election_timeout, leader_lost);
+    let quorum_lost = stop_reason(0, |group| {
+        group.advance_ms(3000);
+        group.check_quorum_twice(0);
+    });
+    assert_eq!(quorum_lost.error(), RaftError::ERAFTTIMEDOUT);
 
     let higher_term_response = stop_reason(0, |group| {
         group.fire(0, TimerKind::Heartbeat);

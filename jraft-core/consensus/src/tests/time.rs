@@ -51,6 +51,13 @@ impl Group {
         });
     }
 
+    /// Fires the step-down timer twice, because a leader without a quorum steps down only at the
+    /// second check.
+    pub(super) fn check_quorum_twice(&mut self, i: usize) {
+        self.fire(i, TimerKind::StepDown);
+        self.fire(i, TimerKind::StepDown);
+    }
+
     pub(super) fn advance_ms(&mut self, millis: u64) {
         self.now = self.now + Duration::from_millis(millis);
     }

@@ -169,11 +169,13 @@ pub enum VoteRejection {
     BootstrapDenied = 6,
     /// The node has lost data, and no leader has readmitted it to the quorum yet.
     DataLoss = 7,
+    /// The node is still persisting its term or vote, so the election of that term can succeed.
+    PersistingVote = 8,
 }
 
 impl VoteRejection {
     /// All reasons, in wire order.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::HasLeader,
         Self::NewerLog,
         Self::NotMember,
@@ -181,6 +183,7 @@ impl VoteRejection {
         Self::AlreadyVoted,
         Self::BootstrapDenied,
         Self::DataLoss,
+        Self::PersistingVote,
     ];
 
     /// Returns the reason for a wire value, or `None` if this version does not know it.

@@ -16,9 +16,35 @@ use super::batch::{self, BatchCommand, BatchResponse};
 use super::leader;
 use crate::command::member::Member;
 use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicU32, Ordering};
 
-/// Timeout for one request. If it expires, the sender determines the result from its own log.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum timeout of a request.
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum timeout of a request.
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of a request to the leader. If it expires, the sender determines the result from its
+/// own log, and further commands wait for that.
+///
+/// The response follows the commit, which a slow disk or link can delay by seconds. A timeout that
+/// always allowed for that would delay the retry of a lost request, so it follows the last request.
+#[derive(Clone, Default)]
+pub(crate) struct RequestTimeout {
+    /// How long the last request took to commit or to time out, in milliseconds.
+    last_latency_ms: Arc<AtomicU32>,
+}
+
+impl RequestTimeout {
+    pub(super) fn get(&self) -> Duration {
+        let latency = Duration::from_millis(self.last_latency_ms.load(Ordering::Relaxed).into());
+        (4 * latency).clamp(MIN_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT)
+    }
+
+    fn record(&self, latency: Duration) {
+        let millis = latency.as_millis().try_into().unwrap_or(u32::MAX);
+        self.last_latency_ms.store(millis, Ordering::Relaxed);
+    }
+}
 
 /// What a request carried.
 pub(super) enum Sent {
@@ -95,20 +121,38 @@ impl Request<'_> {
                 node.submit_batch(CommandBatch { header, payloads, queued_at, responder });
             }
             Self::Remote(leader, request) => {
-                let confirm = node.batch_confirmer();
-                let respond = move |result| {
-                    let response = classify(result);
-                    if let BatchResponse::Outcome(BatchOutcome::Committed(last)) = response {
-                        confirm(last);
-                    }
-                    responses.add(sent, response);
-                };
-                let respond = Box::new(respond);
-                node.client.invoke_then(leader, request, REQUEST_TIMEOUT, &node.env, respond);
+                send_to_leader(member, leader, request, sent, responses)
             }
             Self::Rejected(response) => responses.add(sent, response),
         }
     }
+}
+
+fn send_to_leader(
+    member: &Member,
+    leader: &Endpoint,
+    request: UserMessage,
+    sent: Sent,
+    responses: Arc<Responses>,
+) {
+    let node = member.node.inner();
+    let confirm = node.batch_confirmer();
+    let request_timeout = member.forwarding.request_timeout.clone();
+    let timeout = request_timeout.get();
+    let clock = Arc::clone(&node.env.clock);
+    let sent_at = clock.now();
+    let respond = move |result| {
+        if matches!(result, Err(RpcError::TimedOut { .. })) {
+            request_timeout.record(timeout);
+        }
+        let response = classify(result);
+        if let BatchResponse::Outcome(BatchOutcome::Committed(last)) = response {
+            request_timeout.record(clock.now().since(sent_at));
+            confirm(last);
+        }
+        responses.add(sent, response);
+    };
+    node.client.invoke_then(leader, request, timeout, &node.env, Box::new(respond));
 }
 
 fn classify(result: Result<UserMessage, RpcError>) -> BatchResponse {

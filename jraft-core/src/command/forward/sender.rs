@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::batch::{BatchResponse, InvalidCommand};
 use super::queue::{Command, CommandResults};
-use super::request::{REQUEST_TIMEOUT, Sent};
+use super::request::Sent;
 use super::stream::Stream;
 use super::tracker::Progress;
 use crate::command::backoff::Backoff;
@@ -192,20 +192,28 @@ impl Sender {
         if !self.is_stream_open() && self.is_retry_due(now) {
             self.recover(now);
         }
-        while let Some(stream) = &mut self.stream
-            && stream.can_send()
-            && !self.unsent.is_empty()
-        {
-            stream.send_batch(&self.member, &mut self.unsent, now);
-        }
+        let next_batch_at = self.send_batches(now);
 
         let retry_deadline = if self.is_stream_open() { None } else { self.end_retries(now) };
-        let deadlines = [unsent_deadline, in_flight_deadline, retry_deadline];
+        let deadlines = [unsent_deadline, in_flight_deadline, retry_deadline, next_batch_at];
         self.set_timer(deadlines.into_iter().flatten().min(), now);
 
         if self.is_draining() && (self.status.leader.is_none() || self.is_idle()) {
             self.drain = Drain::Done;
         }
+    }
+
+    /// Sends as many commands as the stream has room for. Returns when it has room for more.
+    fn send_batches(&mut self, now: MonoTime) -> Option<MonoTime> {
+        let stream = self.stream.as_mut()?;
+        while !self.unsent.is_empty() {
+            let next_batch_at = stream.next_batch_at()?;
+            if next_batch_at > now {
+                return Some(next_batch_at);
+            }
+            stream.send_batch(&self.member, &mut self.unsent, now);
+        }
+        None
     }
 
     /// Moves the queued commands to `unsent`.
@@ -249,7 +257,7 @@ impl Sender {
         match sent {
             Sent::Batch { numbers, .. } => stream.confirm(*numbers.end(), last_index),
             // Leave time for this member to apply the fence.
-            Sent::Fence => self.retry_at = Some(now + REQUEST_TIMEOUT),
+            Sent::Fence => self.retry_at = Some(now + self.member.forwarding.request_timeout.get()),
         }
         self.backoff = Backoff::default();
         self.last_error = None;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use jraft_consensus::admission::batch::BatchHeader;
+use jraft_consensus::replication::window::RequestWindow;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogIndex, PeerId, Term};
@@ -19,9 +20,9 @@ use super::request::{Responses, Route, Sent};
 use super::tracker::Progress;
 use crate::command::member::Member;
 
-/// The maximum number of batches in flight to another member. Commands that are queued meanwhile
-/// form the next batch, so a small window gives large batches.
-const MAX_BATCHES_IN_FLIGHT: usize = 4;
+/// The number of batches that a member sends to another one without a pause. Commands that are
+/// queued meanwhile form the next batch, so a small window gives large batches.
+const BATCHES_PER_BURST: usize = 4;
 /// The bytes in flight after which a member sends no further batch. This also limits the leader,
 /// whose commands would otherwise delay other members and groups in the queue of the log worker.
 const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
@@ -38,6 +39,7 @@ pub(super) struct Stream {
     in_flight: usize,
     /// The size of the commands in those requests.
     bytes_in_flight: usize,
+    window: RequestWindow,
     responses: Arc<Responses>,
 }
 
@@ -63,14 +65,20 @@ pub(super) struct Confirmed {
 
 impl Stream {
     pub(super) fn open(member: &Member, leader: PeerId, header: BatchHeader) -> Self {
+        let route = Route::to(&leader, member);
+        let burst = match route {
+            Route::Local => usize::MAX,
+            Route::Remote { .. } => BATCHES_PER_BURST,
+        };
         Self {
-            route: Route::to(&leader, member),
+            route,
             leader,
             header,
             state: StreamState::Open,
             confirmed: None,
             in_flight: 0,
             bytes_in_flight: 0,
+            window: RequestWindow::new(burst),
             responses: Arc::default(),
         }
     }
@@ -125,13 +133,12 @@ impl Stream {
         self.confirmed = None;
     }
 
-    pub(super) fn can_send(&self) -> bool {
-        let window = match self.route {
-            Route::Local => usize::MAX,
-            Route::Remote { .. } => MAX_BATCHES_IN_FLIGHT,
-        };
+    /// Returns the earliest time of the next batch, or `None` if it must wait for a response or for
+    /// another stream.
+    pub(super) fn next_batch_at(&self) -> Option<MonoTime> {
         let max_bytes = threshold("forwarded_bytes_in_flight", MAX_BYTES_IN_FLIGHT);
-        self.is_open() && self.in_flight < window && self.bytes_in_flight < max_bytes
+        let has_room = self.is_open() && self.bytes_in_flight < max_bytes;
+        self.window.opens_at(self.in_flight).filter(|_| has_room)
     }
 
     /// Sends the first commands of `unsent`, which must not be empty, as one batch.
@@ -164,6 +171,7 @@ impl Stream {
 
         self.in_flight += 1;
         self.bytes_in_flight += bytes;
+        self.window.record_sent(now);
         self.header.sequence += 1;
     }
 
