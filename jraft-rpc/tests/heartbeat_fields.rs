@@ -1,5 +1,6 @@
 //! The extension fields of heartbeats and their responses. SOFAJRaft ignores these fields.
 
+use jraft_spi::message::Fitness;
 use crate::support::{append, decode};
 use jraft_rpc::bolt::{Accepts, Class, Frame};
 use jraft_rpc::convert::{
@@ -33,6 +34,8 @@ const REPORT: MemberReport = MemberReport {
     is_unready: true,
     is_low_on_space: true,
     lost_checkpoint: Some(LogIndex(4000)),
+    fitness: Some(Fitness { unreachable_voters: 0b101, quorum_round_trip_ms: 80, write_ms: 7 }),
+    is_quarantined: true,
 };
 
 /// Returns the encoded content of a request with these versions, and the versions decoded from it.
@@ -99,10 +102,10 @@ fn heartbeats_carry_supported_versions() {
 
 #[test]
 fn heartbeats_carry_health_of_peer() {
-    for is_peer_unhealthy in [false, true] {
+    for (is_peer_unhealthy, commit_latency_ms) in [(false, 0), (true, 1500)] {
         let RaftRequest::AppendEntries(heartbeat) = append(5, 0) else { unreachable!() };
         let request =
-            RaftRequest::AppendEntries(AppendEntriesRequest { is_peer_unhealthy, ..heartbeat });
+            RaftRequest::AppendEntries(AppendEntriesRequest { is_peer_unhealthy, commit_latency_ms, ..heartbeat });
         let bytes = encode_request(&request, 0).to_frame(1, 1);
         let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT, &bytes) else {
             panic!("expected a request")
@@ -111,6 +114,7 @@ fn heartbeats_carry_health_of_peer() {
         assert_eq!(decoded.unwrap(), request);
         let by_schema = jraft_spi::pb::AppendEntriesRequest::decode(frame.content).unwrap();
         assert_eq!(by_schema.peer_unhealthy, is_peer_unhealthy.then_some(true));
+        assert_eq!(by_schema.commit_latency_ms.unwrap_or(0), commit_latency_ms);
     }
 }
 
@@ -178,6 +182,8 @@ fn clamps_out_of_range_values() {
         applied: None,
         is_unready: false,
         is_low_on_space: false,
+        fitness: None,
+        is_quarantined: false,
         lost_checkpoint: None,
     };
     let (_, decoded) = round_trip_response(extreme_report);

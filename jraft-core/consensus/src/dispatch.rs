@@ -62,6 +62,7 @@ impl NodeState {
                 }
             }
             Event::EarlyCampaign(since) => self.on_early_campaign(since, step),
+            Event::Pings(round_trips) => self.on_pings(&round_trips),
 
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),

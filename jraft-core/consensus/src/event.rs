@@ -19,6 +19,7 @@ use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
 };
+use super::election::handover::fitness::RoundTrips;
 use super::health::FsmMethod;
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
@@ -69,6 +70,9 @@ pub enum Event {
     /// Starts a pre-vote before the election timeout, as `Effect::CampaignEarly` has requested.
     /// Ignored if a request from a leader has arrived since the given time.
     EarlyCampaign(MonoTime),
+    /// The latest results of this node's pings. Sent when they change, and every second while a
+    /// voter does not respond.
+    Pings(RoundTrips),
 
     // The log on disk.
     /// The write with this ID and all earlier writes are durable.
@@ -124,7 +128,7 @@ pub enum Event {
     /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
     /// The watchdog reports that this state machine method has been running for the given
-    /// duration, which is at least [`LONG_CALL_THRESHOLD`](crate::health::LONG_CALL_THRESHOLD).
+    /// duration, which is at least [`SLOW_CALL_THRESHOLD`](crate::health::SLOW_CALL_THRESHOLD).
     StuckCall(FsmMethod, Duration),
     /// The call that `StuckCall` reported has returned.
     CallReturned,

@@ -15,6 +15,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogIndex, PeerId, PeerMap, Term};
 
 use super::effect::{ChangeResponder, ReadResponder, Responder, Step};
+use super::election::handover::LeaderHandover;
+use super::election::handover::reason::HandoverReason;
 use super::health::log_hash_check::LogHashCheck;
 use super::health::{PeerHealth, PeerHealthSummary};
 use super::ids::Version;
@@ -55,6 +57,8 @@ pub(crate) struct Leadership {
     pub(crate) reads: VecDeque<ReadBatch>,
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
+    /// What decides whether this leader starts a transfer on its own.
+    pub(crate) handover: LeaderHandover,
     /// The membership change in progress.
     pub(crate) change: Option<Box<Change>>,
     /// The incarnations that peers reported in this term.
@@ -120,6 +124,7 @@ impl Leadership {
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,
+            handover: LeaderHandover::default(),
             change: None,
             incarnations: Incarnations::default(),
             awaiting_readmission: Vec::new(),
@@ -290,6 +295,8 @@ pub(crate) struct Transfer {
     pub(crate) started: MonoTime,
     pub(crate) deadline: MonoTime,
     pub(crate) cause: Cause,
+    /// The reason, if the transfer is a handover.
+    pub(crate) handover: Option<HandoverReason>,
     /// `None` if this node started the transfer itself.
     pub(crate) responder: Option<Responder>,
 }

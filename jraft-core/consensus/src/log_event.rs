@@ -11,6 +11,7 @@ use jraft_spi::message::VoteRejection;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, Status, Term};
 
+use super::election::handover::reason::HandoverReason;
 use super::election::no_leader::rejection_suffix;
 use super::election::trace::ElectionEvent;
 use super::health::PeerHealthSummary;
@@ -57,6 +58,8 @@ pub enum LogEvent {
     VoteGranted { candidate: PeerId, term: Term },
     #[error("rejected vote request from {candidate} for term {term}{}", rejection_suffix(Some(*reason)))]
     VoteRejected { candidate: PeerId, term: Term, reason: VoteRejection },
+    #[error("handing over the leadership to {successor}, because {reason}")]
+    HandingOver { successor: PeerId, reason: HandoverReason },
     #[error("received leadership transfer")]
     TimeoutNowReceived { leader: PeerId, cause: Cause },
     #[error("peer {peer} has not responded for {} ms{}", since_contact.as_millis(), error_suffix(error))]
@@ -308,6 +311,7 @@ impl LogEvent {
             | Self::PeerUnresponsive { .. }
             | Self::PeerRecovered { .. } => Level::RecorderOnly,
             Self::AdminRequest { .. }
+            | Self::HandingOver { .. }
             | Self::Role { .. }
             | Self::StartFollowing { .. }
             | Self::Election(_)

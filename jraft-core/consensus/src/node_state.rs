@@ -309,7 +309,7 @@ impl NodeState {
     /// Returns where and why the state machine halted, if it did.
     #[inline]
     pub fn halted(&self) -> Option<&Halted> {
-        self.health.halt.as_ref().map(|halt| &halt.halted)
+        self.health.halt.as_ref()
     }
 
     /// If the state machine has halted, returns the reason with which requests are rejected.

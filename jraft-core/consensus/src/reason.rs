@@ -14,6 +14,7 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
 
+use super::election::handover::reason::HandoverReason;
 use super::recovery::history_id::HistoryMismatch;
 use crate::node_status::Role;
 
@@ -79,6 +80,9 @@ pub enum Reason {
     /// Holds the target of the transfer, and why the transfer was started.
     #[error("Raft leader is transferring leadership to {0}")]
     TransferringTo(PeerId, Cause),
+    /// The leader has stepped down in favor of this successor, because a transfer timed out.
+    #[error("handing over to {0}, because {1}")]
+    HandingOver(PeerId, HandoverReason),
 
     // Failed leadership transfers.
     #[error("leadership transfer to {target} timed out after {} ms{}", elapsed.as_millis(), error_suffix(error))]
@@ -275,7 +279,7 @@ impl Reason {
             Self::NotConfirmed | Self::Replaying => RaftError::EAGAIN,
             Self::ReadLagExceeded | Self::NoSuccessor => RaftError::UNKNOWN,
             Self::DiskStalled { .. } => RaftError::EIO,
-            Self::TransferringTo(..) => RaftError::ETRANSFERLEADERSHIP,
+            Self::TransferringTo(..) | Self::HandingOver(..) => RaftError::ETRANSFERLEADERSHIP,
             Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
             | Self::VoterHalted(..)
@@ -329,6 +333,7 @@ impl Reason {
             Self::DiskStalled { full: Some(_), .. } => Cause::DiskFull,
             Self::DiskStalled { full: None, .. } => Cause::DiskHung,
             Self::TransferringTo(_, cause) => *cause,
+            Self::HandingOver(_, reason) => reason.cause(),
             Self::Shutdown => Cause::ShutDown,
             Self::Removed => Cause::Removed,
             Self::ResetPeers => Cause::ResetPeers,
@@ -348,7 +353,14 @@ impl Reason {
     /// suitable follower. Without TimeoutNow, the followers would wait for an election timeout
     /// before they campaign.
     pub(crate) const fn sends_timeout_now(&self) -> bool {
-        matches!(self, Self::Shutdown | Self::Removed | Self::Failed(_) | Self::DiskStalled { .. })
+        matches!(
+            self,
+            Self::Shutdown
+                | Self::Removed
+                | Self::Failed(_)
+                | Self::DiskStalled { .. }
+                | Self::HandingOver(..)
+        )
     }
 
     /// Converts this reason to the status that callers and peers receive.

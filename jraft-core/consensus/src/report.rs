@@ -113,6 +113,13 @@ impl NodeReport {
         unhealthy.map(|(id, _)| id)
     }
 
+    /// Returns the members that should not be made the leader: those that are unhealthy or
+    /// [unfit](PeerReport::unfit_to_lead). Empty except on the leader.
+    pub fn peers_unfit_to_lead(&self) -> impl Iterator<Item = &PeerId> {
+        let unfit = self.peers.iter().filter(|(_, peer)| peer.unfit_to_lead.is_some());
+        self.unhealthy_peers().chain(unfit.map(|(id, _)| id))
+    }
+
     /// Returns a warning if the node's wall clock differs from the group time by more than 10 s.
     ///
     /// Such a node is still ready, because the group time does not depend on its wall clock.
@@ -138,7 +145,7 @@ impl NodeReport {
 pub enum Check {
     /// The node is an active member that has its data, and its state machine has not halted.
     Member,
-    /// The node is in contact with a leader.
+    /// The node is in contact with a leader in both directions, or is a leader that can serve.
     Leader,
     /// The disk is not full.
     Disk,
@@ -307,6 +314,11 @@ pub struct PeerReport {
     pub problem: Option<String>,
     /// Whether the member passed all its own checks at its last response.
     pub ready: bool,
+    /// Why priorities and load balancing do not move the leadership to the member, if they do not:
+    /// it has recently given it up, is connected to fewer voters than another member, or is much
+    /// slower.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unfit_to_lead: Option<String>,
     /// Time since the member's last response.
     pub last_contact_ms: u64,
     /// Whether the member has responded within the election timeout.

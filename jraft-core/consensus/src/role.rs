@@ -180,6 +180,7 @@ impl NodeState {
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
         self.election.vote_latency = VoteLatency::default();
+        self.election.handover.failed_leader_pings = 0;
         self.election.priority =
             Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         self.leader = Some(leader.clone());

@@ -42,6 +42,12 @@ causes! {
     DiskFull = "disk_full",
     /// The leader's disk stalled while other members made progress or waited for it.
     DiskHung = "disk_hung",
+    /// The leader's entries did not reach a quorum, or its database stalled.
+    NoProgress = "no_progress",
+    /// Another member was connected to more voters than the leader.
+    PoorlyConnected = "poorly_connected",
+    /// Another member could commit much faster than the leader.
+    Slow = "slow",
     /// The leader's host was suspended.
     Suspended = "suspended",
     /// The leader's clock jumped forward.

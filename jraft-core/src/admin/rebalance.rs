@@ -197,7 +197,7 @@ impl CliService {
 /// leader's report, the members' health is unknown, and leadership stays where it is.
 fn is_healthy_voter(group: &Group, view: &NodeReport, voter: &PeerId) -> bool {
     view.status.is_leader()
-        && view.unhealthy_peers().all(|peer| peer != voter)
+        && view.peers_unfit_to_lead().all(|peer| peer != voter)
         && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
 }
 

@@ -37,12 +37,15 @@ pub(super) fn find_cause(term_end: &TermEnd<'_>) -> Finding {
 /// is in the leader's own records, or in the TimeoutNow request to its successor, which includes
 /// the cause of the transfer.
 fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
-    const FAILURES: [Cause; 5] = [
+    const FAILURES: [Cause; 8] = [
         Cause::InternalError,
         Cause::StorageFailed,
         Cause::StateMachineFailed,
         Cause::DiskFull,
         Cause::DiskHung,
+        Cause::NoProgress,
+        Cause::PoorlyConnected,
+        Cause::Slow,
     ];
     let step_down = term_end.step_down_record().map(|(_, step_down)| step_down);
     let self_reported = step_down.filter(|step_down| FAILURES.contains(&step_down.cause));
@@ -54,6 +57,9 @@ fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
         Cause::StateMachineFailed => "its state machine failed",
         Cause::DiskFull => "its disk is full",
         Cause::DiskHung => "its disk stalled",
+        Cause::NoProgress => "its entries did not reach a quorum, or its database stalled",
+        Cause::PoorlyConnected => "another member was connected to more voters",
+        Cause::Slow => "another member could commit at least four times as fast",
         _ => return None,
     };
     let reason = match cause {
@@ -63,6 +69,7 @@ fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
     let text = match (cause, reason) {
         // The reason already names the failure.
         (Cause::DiskFull | Cause::DiskHung, Some(reason)) => reason,
+        (Cause::NoProgress | Cause::PoorlyConnected | Cause::Slow, _) => summary.to_owned(),
         (_, Some(reason)) => format!("{summary}: {reason}"),
         (_, None) => summary.to_owned(),
     };

@@ -91,7 +91,10 @@ impl AppStatus {
             report.active_app_version == 0 && self.failure(AppPart::Migration).is_some();
 
         // Commands that wait for their round are not in the log, so no member appears to lag.
-        if let Some((method @ (FsmMethod::Evaluate | FsmMethod::Migrate), elapsed)) = running_call
+        if let Some((
+            method @ (FsmMethod::BeginRound | FsmMethod::Evaluate | FsmMethod::Migrate),
+            elapsed,
+        )) = running_call
             && elapsed >= LONG_CALL_THRESHOLD
         {
             let method = method.name();

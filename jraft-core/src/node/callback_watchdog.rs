@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_consensus::Role;
 use jraft_consensus::event::Event;
-use jraft_consensus::health::{FsmMethod, LONG_CALL_THRESHOLD};
+use jraft_consensus::health::{FsmMethod, SLOW_CALL_THRESHOLD};
 use jraft_spi::sim::threshold;
 use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::metrics::leader_change::LeaderChangeLogger;
 use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
+use super::pings::PingSampler;
 use crate::sync::atomic::Ordering;
 
 /// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.
@@ -25,6 +26,7 @@ struct PeriodicChecks {
     reply_shortages: usize,
     leader_change: LeaderChangeLogger,
     load_sampler: LoadSampler,
+    ping_sampler: PingSampler,
 }
 
 impl PeriodicChecks {
@@ -32,6 +34,7 @@ impl PeriodicChecks {
         self.was_call_long = node.check_current_call(self.was_call_long);
         self.leader_change.poll(node);
         self.load_sampler.poll(node);
+        self.ping_sampler.poll(node);
         if let Some(snapshots) = &node.storage.snapshots {
             snapshots.saves.report(&node.inbox);
         }
@@ -47,8 +50,8 @@ impl PeriodicChecks {
 
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
-    /// callback or save, logs leader changes, samples the node's load, and evicts stored replies
-    /// and request IDs if the runtime is short of memory for them.
+    /// callback or save, logs leader changes, samples the node's load and links, and evicts stored
+    /// replies and request IDs if the runtime is short of memory for them.
     pub(super) fn register_periodic_checks(self: &Arc<Self>) {
         let node = Arc::downgrade(self);
         let mut checks = PeriodicChecks {
@@ -56,6 +59,7 @@ impl NodeImpl {
             reply_shortages: self.event_loop.limits.reply_shortages.load(Ordering::Relaxed),
             leader_change: LeaderChangeLogger::default(),
             load_sampler: LoadSampler::default(),
+            ping_sampler: PingSampler::default(),
         };
         self.event_loop.check_every_second(Box::new(move || match Weak::upgrade(&node) {
             Some(node) if node.view.role() != Role::Shutdown => {
@@ -73,21 +77,21 @@ impl NodeImpl {
         call.map(|call| (call.method, now.since(call.started_at)))
     }
 
-    /// Reports the current state machine call as a migration, which may take any time.
-    pub(crate) fn mark_call_as_migration(&self) {
+    /// Reports that the current state machine call has advanced to `method`.
+    pub(crate) fn mark_call_as(&self, method: FsmMethod) {
         let mut running_call = self.lifecycle.running_fsm_call.lock();
         if let Some(call) = &mut *running_call {
-            call.method = FsmMethod::Migrate;
+            call.method = method;
         }
     }
 
     /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at
-    /// least [`LONG_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is
+    /// least [`SLOW_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is
     /// the result of the previous check. The end of a long call is reported with
     /// [`Event::CallReturned`].
     fn check_current_call(&self, was_long: bool) -> bool {
         let long_call =
-            self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
+            self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= SLOW_CALL_THRESHOLD);
         match long_call {
             Some((method, elapsed)) => self.inbox.send(Event::StuckCall(method, elapsed)),
             None if was_long => self.inbox.send(Event::CallReturned),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jraft_spi::env::{Env, Rng, SeededRng};
 
 use super::limits::ProcessLimits;
+use super::pings::Pings;
 use super::scheduler::{Job, Scheduler};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
@@ -28,6 +29,7 @@ pub(crate) struct EventLoop {
     pub(crate) timer: Timer,
     pub(crate) limits: Arc<ProcessLimits>,
     pub(super) scheduler: Scheduler,
+    pub(super) pings: Arc<Pings>,
     /// The number of running nodes.
     nodes: AtomicUsize,
     /// The checks that the checking task has not taken yet. `None` if that task is not running.
@@ -39,6 +41,7 @@ impl EventLoop {
         Arc::new(Self {
             timer: Timer::start(&env),
             scheduler: Scheduler::start(&env),
+            pings: Arc::default(),
             env,
             limits,
             nodes: AtomicUsize::new(0),

@@ -18,6 +18,7 @@ mod lifecycle;
 mod limits;
 pub(crate) mod metrics;
 mod node_impl;
+mod pings;
 mod proposal_queue;
 mod query;
 mod scheduler;

@@ -72,6 +72,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
             if request.is_peer_unhealthy {
                 put_extension(&mut fields, PEER_UNHEALTHY_KEY, 1);
             }
+            if request.commit_latency_ms > 0 {
+                put_extension(&mut fields, COMMIT_LATENCY_KEY, request.commit_latency_ms.into());
+            }
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Probe => {
@@ -223,6 +226,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         kind,
         entries: EntryBatch::new(entries),
         is_peer_unhealthy: raw_request.is_peer_unhealthy,
+        commit_latency_ms: raw_request.commit_latency_ms,
         lease: raw_request.lease,
         history_id: raw_request.history_id.value(),
         versions: SupportedVersions::from_numbers(
@@ -281,6 +285,7 @@ struct RawRequest<'a> {
     metas_bytes: usize,
     data: Option<Range<usize>>,
     is_peer_unhealthy: bool,
+    commit_latency_ms: u32,
     lease: Option<LeaseRequest>,
     history_id: HistoryIdField,
     /// The protocol version. Like `app_version`, it is 0 if the field is absent.
@@ -311,6 +316,7 @@ impl<'a> RawRequest<'a> {
                 8 => raw_request.committed = Some(reader.int64(key)?),
                 9 => raw_request.data = Some(reader.range(key)?),
                 PEER_UNHEALTHY => raw_request.is_peer_unhealthy = reader.int64(key)? != 0,
+                COMMIT_LATENCY => raw_request.commit_latency_ms = reader.int64(key)? as u32,
                 LEASE_NUMBER => lease_number = Some(reader.int64(key)?.cast_unsigned()),
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
                 PROTOCOL_VERSION => raw_request.protocol_version = reader.int64(key)? as u32,
@@ -394,6 +400,8 @@ const START_METHOD: u64 = 122;
 const START_METHOD_KEY: [u8; 2] = [0xd0, 0x07];
 const PEER_UNHEALTHY: u64 = 130;
 const PEER_UNHEALTHY_KEY: [u8; 2] = [0x90, 0x08];
+const COMMIT_LATENCY: u64 = 131;
+const COMMIT_LATENCY_KEY: [u8; 2] = [0x98, 0x08];
 
 /// Decodes the metadata of a data entry whose fields are in the order in which leaders write them.
 /// Returns `None` for any other input. This fast path covers nearly all entries, and is twice as

@@ -8,9 +8,9 @@
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
-    AppendEntriesResponse, AppliedHash, ApplyProgress, GetFileResponse, InstallSnapshotResponse,
-    MemberReport, RaftRequest, RaftResponse, ReadIndexResponse, RequestVoteResponse,
-    SupportedVersions, TimeEstimate, TimeoutNowResponse, VoteRejection,
+    AppendEntriesResponse, AppliedHash, ApplyProgress, Fitness, GetFileResponse,
+    InstallSnapshotResponse, MemberReport, RaftRequest, RaftResponse, ReadIndexResponse,
+    RequestVoteResponse, SupportedVersions, TimeEstimate, TimeoutNowResponse, VoteRejection,
 };
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{LogIndex, RaftError, Status, Term, pb};
@@ -34,6 +34,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
         RaftResponse::AppendEntries(append) => {
             let report = ReportFields::from_report(append.report);
             let (applied_index, halt_reason) = encode_apply_progress(&append.state_machine);
+            let fitness = append.report.fitness;
             let append = pb::AppendEntriesResponse {
                 term: Some(append.term.0.cast_signed()),
                 success: Some(append.success),
@@ -51,6 +52,10 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 low_on_space: append.report.is_low_on_space.then_some(true),
                 unready: append.report.is_unready.then_some(true),
                 lost_checkpoint: append.report.lost_checkpoint.map(|index| index.0),
+                unreachable_voters: fitness.map(|fitness| fitness.unreachable_voters),
+                quorum_round_trip_ms: fitness.map(|fitness| fitness.quorum_round_trip_ms),
+                write_ms: fitness.map(|fitness| fitness.write_ms),
+                quarantined: append.report.is_quarantined.then_some(true),
                 applied_index,
                 halt_reason,
             };
@@ -305,6 +310,12 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
             is_low_on_space: append.low_on_space.unwrap_or_default(),
             is_unready: append.unready.unwrap_or_default(),
             lost_checkpoint: append.lost_checkpoint.map(|index| LogIndex(index.min(MAX_INDEX))),
+            fitness: append.unreachable_voters.map(|unreachable_voters| Fitness {
+                unreachable_voters,
+                quorum_round_trip_ms: append.quorum_round_trip_ms.unwrap_or_default(),
+                write_ms: append.write_ms.unwrap_or_default(),
+            }),
+            is_quarantined: append.quarantined.unwrap_or_default(),
             ..fields.into_report()
         },
         state_machine: match (append.applied_index, append.halt_reason) {
@@ -370,10 +381,7 @@ impl ReportFields {
             group_time: (self.group_time_term.zip(self.group_time_us))
                 .map(|(term, micros)| TimeEstimate { term: Term(term), micros }),
             halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
-            applied: None,
-            is_unready: false,
-            is_low_on_space: false,
-            lost_checkpoint: None,
+            ..MemberReport::default()
         }
     }
 }

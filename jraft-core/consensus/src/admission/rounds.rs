@@ -29,7 +29,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
-use jraft_spi::{Cause, LogEntry, LogId, LogIndex, Status};
+use jraft_spi::{LogEntry, LogId, LogIndex, Status};
 
 use super::Admission;
 use super::batch::{AppendedBatch, BatchResponder, CommandBatch};
@@ -301,6 +301,7 @@ impl Admission {
             }
         };
         self.rounds_failing_since = None;
+        state.set_cannot_evaluate(false);
         if state.last_log() != base || round_rejection_error(state).is_some() {
             return;
         }
@@ -339,7 +340,7 @@ impl Admission {
     }
 
     /// Rejects the queue. If rounds keep failing, as when another process has locked this member's
-    /// database, also transfers the leadership.
+    /// database, this leader also hands over.
     fn on_evaluation_failed(
         &mut self,
         status: &Status,
@@ -350,9 +351,7 @@ impl Admission {
 
         let now = step.raft.now;
         let since = *self.rounds_failing_since.get_or_insert(now);
-        if now.since(since) >= MAX_FAILING_TIME {
-            state.transfer_to_best_successor(Cause::StateMachineFailed, &mut step.raft);
-        }
+        state.set_cannot_evaluate(now.since(since) >= MAX_FAILING_TIME);
     }
 
     /// Rejects the queued proposals, while this node remains the leader.

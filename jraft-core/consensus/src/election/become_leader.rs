@@ -92,8 +92,11 @@ impl NodeState {
     /// Sends TimeoutNow to the best successor, if there is one, so that the group need not wait for
     /// an election timeout.
     fn ask_successor_to_campaign(&mut self, reason: &Reason, step: &mut Step) {
-        let Some(successor) = self.best_successor(step.now) else { return };
-        let successor = successor.peer.clone();
+        let successor = match reason {
+            Reason::HandingOver(successor, _) => Some(successor),
+            _ => self.best_successor(step.now).map(|successor| &successor.peer),
+        };
+        let Some(successor) = successor.cloned() else { return };
         self.leadership.required_mut().release_lease(&self.log, step);
         self.send_timeout_now(successor, reason.cause(), step);
     }

@@ -11,7 +11,8 @@
 //! | `become_leader.rs` | entering and leaving the leader role |
 //! | `step_down.rs` | the leader's periodic check of its quorum |
 //! | `transfer.rs`, `successor.rs` | leadership transfer, and the choice of its target |
-//! | `priority.rs`, `priority_transfer.rs` | election priorities |
+//! | `handover/` | when a leader transfers its leadership on its own |
+//! | `priority.rs` | election priorities |
 //! | `early.rs` | campaigning at once when the leader's process has exited |
 //! | `reset_timeout.rs` | changing the election timeout of a running node |
 //! | `no_leader.rs`, `trace.rs` | diagnostics: why there is no leader, and each step of an election |
@@ -75,10 +76,10 @@
 pub(crate) mod become_leader;
 pub(crate) mod campaign;
 pub(crate) mod early;
+pub mod handover;
 pub(crate) mod latency;
 pub(crate) mod no_leader;
 pub(crate) mod priority;
-pub(crate) mod priority_transfer;
 mod reset_timeout;
 pub(crate) mod step_down;
 pub(crate) mod successor;
@@ -92,10 +93,10 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::RequestVoteResponse;
 use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
+use self::handover::Handover;
 use self::latency::VoteLatency;
 use self::no_leader::NoLeader;
 use self::priority::Priority;
-use self::priority_transfer::PriorityTransfer;
 use super::effect::SentRequest;
 use super::ids::WriteId;
 use super::peer_reports::PeerReports;
@@ -128,8 +129,8 @@ pub(super) struct ElectionState {
     pub(super) candidate_with_log: Option<(PeerId, MonoTime)>,
     /// Decides in which rounds this node's election priority allows it to campaign.
     pub(super) priority: Priority,
-    /// The backoff between attempts to transfer leadership to a member with a higher priority.
-    pub(super) priority_transfer: PriorityTransfer,
+    /// The backoff between handovers, and the measurements that they depend on.
+    pub(super) handover: Handover,
 }
 
 impl ElectionState {
@@ -145,7 +146,7 @@ impl ElectionState {
             no_leader: NoLeader::default(),
             candidate_with_log: None,
             priority: Priority::new(setup, conf, /* lost_leader */ None),
-            priority_transfer: PriorityTransfer::new(now),
+            handover: Handover::default(),
         }
     }
 }

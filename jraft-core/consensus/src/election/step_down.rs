@@ -1,8 +1,8 @@
 //! The leader's periodic check, which makes it step down if it has lost its quorum (Raft thesis
 //! 6.2).
 //!
-//! The transition itself, `step_down`, is in the module `role`. A leader also gives up its role if
-//! its disk or its state machine fails, as [`health`](crate::health) describes.
+//! The transition itself, `step_down`, is in the module `role`. A leader also steps down if its
+//! disk stalls ([`health`](crate::health)), and [hands over](super::handover) for lesser problems.
 
 use jraft_spi::PeerId;
 use jraft_spi::env::MonoTime;
@@ -32,8 +32,8 @@ impl NodeState {
             return;
         }
 
-        self.transfer_if_unhealthy(step);
-        self.maybe_transfer_to_higher_priority(step);
+        self.review_fitness(step.now);
+        self.hand_over_if_due(step);
         self.update_incarnations(step);
         self.resume_lease_requests_and_warn_if_no_lease(step);
     }
@@ -72,13 +72,6 @@ impl NodeState {
             !replicator.is_awaiting_readmission()
                 && replicator.contact.has_responded_within(self.timing().leader_lease, now)
         })
-    }
-
-    /// Starts a leadership transfer if this leader's state machine has halted, or it lacks space.
-    fn transfer_if_unhealthy(&mut self, step: &mut Step) {
-        self.transfer_if_halted(step);
-        self.transfer_if_over_share(step);
-        self.transfer_if_low_on_space(step);
     }
 
     /// Records new [incarnations](crate::recovery) in the configuration, and readmits a voter that

@@ -48,19 +48,12 @@ impl NodeState {
     }
 
     /// Checks that a transfer can start now, and returns its target.
-    pub(crate) fn resolve_transfer_target(
+    fn resolve_transfer_target(
         &self,
         target: Option<PeerId>,
         now: MonoTime,
     ) -> Result<PeerId, Reason> {
-        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
-        if leadership.transfer.is_some() {
-            return Err(Reason::TransferInProgress);
-        }
-        leadership.check_no_membership_change()?;
-        if !self.conf.is_stable() {
-            return Err(Reason::TransferDuringConfChange);
-        }
+        self.check_can_transfer()?;
         match target {
             None => self
                 .best_successor(now)
@@ -71,18 +64,25 @@ impl NodeState {
         }
     }
 
+    /// Fails unless this node is the leader, and neither a transfer nor a membership change is in
+    /// progress.
+    pub(super) fn check_can_transfer(&self) -> Result<(), Reason> {
+        let Some(leadership) = &self.leadership else { return Err(Reason::NotLeader) };
+        if leadership.transfer.is_some() {
+            return Err(Reason::TransferInProgress);
+        }
+        leadership.check_no_membership_change()?;
+        if !self.conf.is_stable() {
+            return Err(Reason::TransferDuringConfChange);
+        }
+        Ok(())
+    }
+
     /// Starts a transfer that this leader has decided on itself, so that no caller waits for the
     /// result. It is aborted after one election timeout.
     pub(crate) fn start_own_transfer(&mut self, target: PeerId, cause: Cause, step: &mut Step) {
         let timeout = self.timing().election_timeout;
         self.start_transfer(target, timeout, cause, /* responder */ None, step);
-    }
-
-    /// Starts a leadership transfer, if this node is the leader and another member can lead.
-    pub(crate) fn transfer_to_best_successor(&mut self, cause: Cause, step: &mut Step) {
-        if let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) {
-            self.start_own_transfer(successor, cause, step);
-        }
     }
 
     fn start_transfer(
@@ -98,8 +98,16 @@ impl NodeState {
         let deadline = step.now + timeout;
         let stage = TransferStage::CatchingUp;
         let catch_up_index = self.log.last().index;
-        leadership.transfer =
-            Some(Transfer { target, stage, catch_up_index, started, deadline, cause, responder });
+        leadership.transfer = Some(Transfer {
+            target,
+            stage,
+            catch_up_index,
+            started,
+            deadline,
+            cause,
+            handover: None,
+            responder,
+        });
     }
 
     /// Moves the transfer to its next stage if possible, or aborts it at its deadline.
@@ -109,12 +117,7 @@ impl NodeState {
         let target = transfer.target.clone();
         let cause = transfer.cause;
         if step.now >= transfer.deadline {
-            let elapsed = step.now.since(transfer.started);
-            let successor = leadership.replicators.get(&target);
-            let error = successor.and_then(|successor| successor.contact.last_error());
-            let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
-            let reason = Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent };
-            self.abort_transfer(reason, step);
+            self.on_transfer_timeout(step);
             return;
         }
 
@@ -139,6 +142,26 @@ impl NodeState {
         }
     }
 
+    /// Aborts the transfer, or steps down if it is a handover that must not fail.
+    fn on_transfer_timeout(&mut self, step: &mut Step) {
+        let leadership = self.leadership.required();
+        let transfer = leadership.transfer.as_ref().expect("a transfer must be in progress");
+        let target = transfer.target.clone();
+        if let Some(handover) = transfer.handover
+            && let Some(reason) = self.forced_handover(handover, &target, step.now)
+        {
+            self.step_down(self.term, reason, step);
+            return;
+        }
+
+        let elapsed = step.now.since(transfer.started);
+        let successor = leadership.replicators.get(&target);
+        let error = successor.and_then(|successor| successor.contact.last_error());
+        let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
+        let reason = Reason::TransferTimedOut { target, elapsed, error, timeout_now_sent };
+        self.abort_transfer(reason, step);
+    }
+
     /// Returns whether the successor is close enough, and the leader's first entry is committed.
     fn can_stop_serving(&self, leadership: &Leadership, transfer: &Transfer) -> bool {
         let is_caught_up = |successor: &Replicator| {
@@ -158,7 +181,7 @@ impl NodeState {
             && leadership.is_lease_released(successor, &self.conf, now)
     }
 
-    fn transfer_mut(&mut self) -> &mut Transfer {
+    pub(super) fn transfer_mut(&mut self) -> &mut Transfer {
         let transfer = self.leadership.required_mut().transfer.as_mut();
         transfer.expect("a transfer must be in progress")
     }
@@ -219,6 +242,7 @@ impl NodeState {
         }
 
         let target = sent.peer.clone();
+        let handover = transfer.handover;
         match result {
             // A leader that was removed from the group receives no vote request, so it steps down
             // now.
@@ -240,9 +264,9 @@ impl NodeState {
             failure => {
                 let reason = Reason::TimeoutNowRejected(target.clone(), failure.err());
                 self.abort_transfer(reason, step);
-                // If this leader started the transfer because its own state machine halted, it now
-                // tries another successor.
-                self.try_next_successor_if_halted(target, step);
+                if let Some(handover) = handover {
+                    self.on_handover_rejected(handover, target, step);
+                }
             }
         }
     }

@@ -250,7 +250,8 @@ impl NodeState {
             leader: request.server.clone(),
             cause: request.cause,
         });
-        self.election.priority_transfer.on_timeout_now(step.now);
+        let timeout = self.timing().election_timeout;
+        self.election.handover.backoff.on_timeout_now(timeout, step.now);
         self.elect_self(Reason::TimeoutNow, step);
         assert_eq!(self.role, Role::Candidate, "a node that accepts TimeoutNow must campaign");
     }

@@ -26,6 +26,8 @@ pub(crate) struct DiskWatchdog {
     pub(crate) is_low_on_space: bool,
     /// The write that is being timed. There is at most one.
     timed_write: Option<TimedWrite>,
+    /// When the last timed write completed, and how long it took.
+    last_write: Option<(MonoTime, Duration)>,
 }
 
 /// A write in progress.
@@ -70,8 +72,6 @@ pub(crate) struct OverShare {
     /// The error that this node returns meanwhile.
     pub(crate) reason: Status,
     pub(crate) since: MonoTime,
-    /// How long the condition must have lasted before the next attempt to transfer leadership.
-    pub(crate) transfer_after: Duration,
 }
 
 impl DiskWatchdog {
@@ -103,9 +103,21 @@ impl DiskWatchdog {
     /// Records that all writes up to `write_id` have completed. If they include the timed write,
     /// returns its duration.
     pub(crate) fn finish_timing(&mut self, write_id: WriteId, now: MonoTime) -> Option<Duration> {
-        self.timed_write
-            .take_if(|timed_write| timed_write.write_id <= write_id)
-            .map(|timed_write| now.since(timed_write.started_at))
+        let write = self.timed_write.take_if(|timed_write| timed_write.write_id <= write_id)?;
+        let duration = now.since(write.started_at);
+        self.last_write = Some((now, duration));
+        Some(duration)
+    }
+
+    /// Returns how long a write currently takes, or zero if the disk is idle.
+    ///
+    /// A completed write counts for `memory` plus its own duration. One slow write before a pause
+    /// therefore does not make the disk look slow for ever.
+    pub(crate) fn write_latency(&self, memory: Duration, now: MonoTime) -> Duration {
+        let recent = self.last_write.filter(|(at, duration)| now.since(*at) <= memory + *duration);
+        let completed = recent.map(|(_, duration)| duration);
+        let in_progress = self.timed_write.as_ref().map(|write| now.since(write.started_at));
+        completed.max(in_progress).unwrap_or_default()
     }
 
     /// Returns how long the timed write has been in progress, if that exceeds `limit`. Reports each

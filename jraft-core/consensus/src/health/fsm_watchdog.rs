@@ -1,13 +1,14 @@
-//! Detects a state machine that is stuck in a call, and moves the leadership away from it.
+//! Tracks a state machine that has halted, or is stuck in a call.
 
 use std::time::Duration;
-
-use jraft_spi::Cause;
 
 use crate::effect::Step;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
+use crate::node_status::Halted;
 
+/// How long a call may run before the Raft state is told about it.
+pub const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// How long a call may run before the first warning. A further warning is due each time the elapsed
 /// time doubles.
 pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
@@ -17,6 +18,8 @@ pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
 pub enum FsmMethod {
     /// The worker applies committed entries.
     Apply,
+    /// The worker prepares the database of a `StoredApp` for [`Self::Evaluate`].
+    BeginRound,
     /// The worker evaluates commands of a `StoredApp`.
     Evaluate,
     /// The worker runs a migration, which may take any time.
@@ -30,6 +33,7 @@ impl FsmMethod {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Apply => "on_apply",
+            Self::BeginRound => "begin",
             Self::Evaluate => "apply",
             Self::Migrate => "migrate",
             Self::Other(name) => name,
@@ -37,12 +41,14 @@ impl FsmMethod {
     }
 }
 
-/// Counts the warnings about the current state machine call.
+/// Tracks the current state machine call, once that is slow.
 ///
 /// Committing entries does not depend on the state machine. Without this watchdog, a leader whose
 /// state machine is stuck would stay leader, although its proposals never complete.
 #[derive(Debug, Default)]
 pub(crate) struct FsmWatchdog {
+    /// The method, and for how long it had run when it was last reported.
+    call: Option<(FsmMethod, Duration)>,
     warnings: u32,
 }
 
@@ -51,48 +57,65 @@ impl FsmWatchdog {
         self.warnings > 0
     }
 
-    /// Records that the current call has run for `elapsed`. If a warning about it is now due,
-    /// returns the number of that warning, starting at 1.
-    pub(crate) fn observe(&mut self, elapsed: Duration) -> Option<u32> {
-        if elapsed < LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings) {
-            return None;
-        }
-        self.warnings += 1;
-        Some(self.warnings)
+    /// Returns whether the call is so long that a leader should hand over. A successor that is
+    /// stuck on the same entry has had its first warning by then, and rejects the transfer.
+    ///
+    /// A migration never is. The next leader would start it again, so it would never commit.
+    pub(crate) fn requires_handover(&self) -> bool {
+        self.warnings > 1 && self.call.is_some_and(|(method, _)| method != FsmMethod::Migrate)
     }
 
-    pub(crate) const fn on_call_returned(&mut self) {
-        self.warnings = 0;
+    /// Returns the duration of the call, unless it runs a command or a migration of a `StoredApp`.
+    /// Those would take as long on any other leader.
+    pub(crate) const fn time_in_store(&self) -> Duration {
+        match self.call {
+            None | Some((FsmMethod::Evaluate | FsmMethod::Migrate, _)) => Duration::ZERO,
+            Some((_, elapsed)) => elapsed,
+        }
+    }
+
+    /// Records that a call of `method` has run for `elapsed`. Returns whether a warning is due,
+    /// which it is at [`LONG_CALL_THRESHOLD`], and again whenever the duration doubles.
+    fn observe(&mut self, method: FsmMethod, elapsed: Duration) -> bool {
+        let is_new_call = self.call.is_some_and(|(_, earlier)| elapsed < earlier);
+        if is_new_call {
+            self.on_call_returned();
+        }
+        self.call = Some((method, elapsed));
+
+        let is_due = elapsed >= LONG_CALL_THRESHOLD * 2_u32.saturating_pow(self.warnings);
+        self.warnings += u32::from(is_due);
+        is_due
+    }
+
+    pub(crate) fn on_call_returned(&mut self) {
+        *self = Self::default();
     }
 }
 
 impl NodeState {
+    /// Records that the state machine has halted. Only a restart clears this.
+    pub(crate) fn on_halted(&mut self, halted: Halted, step: &mut Step) {
+        step.record(LogEvent::Halted(halted.clone()));
+        self.health.halt = Some(halted);
+        self.hand_over_if_due(step);
+    }
+
     pub(crate) fn on_stuck_call(&mut self, method: FsmMethod, elapsed: Duration, step: &mut Step) {
         if self.on_long_state_machine_call(method, elapsed, step) {
             step.record(LogEvent::StuckCall(method.name(), elapsed));
         }
     }
 
-    /// Handles a state machine call that has run for `elapsed`. Returns whether to log a warning. A
-    /// warning is due when the call exceeds a threshold, and again whenever its duration doubles.
-    ///
-    /// A leader starts a leadership transfer at the second warning about the same call. If the
-    /// target's state machine is stuck on the same entry, the target has detected its own stall by
-    /// then, and rejects the transfer. In that case this node remains the leader, and retries at
-    /// the next warning.
-    ///
-    /// A migration causes no transfer. The next leader would start it again, so a long one would
-    /// never commit.
+    /// Handles a state machine call that has run for `elapsed`. Returns whether to log a warning.
     pub(crate) fn on_long_state_machine_call(
         &mut self,
         method: FsmMethod,
         elapsed: Duration,
         step: &mut Step,
     ) -> bool {
-        let Some(warning_number) = self.health.fsm.observe(elapsed) else { return false };
-        if warning_number > 1 && method != FsmMethod::Migrate {
-            self.transfer_to_best_successor(Cause::StateMachineFailed, step);
-        }
-        true
+        let is_warning_due = self.health.fsm.observe(method, elapsed);
+        self.hand_over_if_due(step);
+        is_warning_due
     }
 }

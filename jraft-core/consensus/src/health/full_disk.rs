@@ -15,7 +15,8 @@
 //! more entries after its latest snapshot than its share allows (`log::LogShare`). The
 //! cause does not matter. Compaction itself limits the entries that a snapshot covers.
 
-use jraft_spi::{Cause, LogIndex, RaftError, Status};
+use jraft_spi::env::MonoTime;
+use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::disk_watchdog::{FullDisk, OverShare};
 use crate::effect::Step;
@@ -70,9 +71,7 @@ impl NodeState {
                 );
                 let reason = Status::new(RaftError::EBUSY, message);
                 step.record(LogEvent::DiskFull(reason.clone()));
-                let transfer_after = self.timing().election_timeout * MAX_TIMEOUTS_OVER_SHARE;
-                self.health.disk.over_share =
-                    Some(OverShare { reason, since: step.now, transfer_after });
+                self.health.disk.over_share = Some(OverShare { reason, since: step.now });
             }
             None if was_rejecting => {
                 self.health.disk.over_share = None;
@@ -82,16 +81,11 @@ impl NodeState {
         }
     }
 
-    /// Starts a leadership transfer if this leader has exceeded its share for too long, because the
-    /// other members may be able to compact. A member that cannot rejects the transfer, so the
-    /// interval between the attempts doubles.
-    pub(crate) fn transfer_if_over_share(&mut self, step: &mut Step) {
-        let Some(over_share) = &mut self.health.disk.over_share else { return };
-        let elapsed = step.now.since(over_share.since);
-        if elapsed >= over_share.transfer_after {
-            over_share.transfer_after = elapsed * 2;
-            self.transfer_to_best_successor(Cause::DiskFull, step);
-        }
+    /// Returns whether this node has exceeded its share for so long that another member should
+    /// lead, which may be able to compact.
+    pub(crate) fn is_over_share_for_long(&self, now: MonoTime) -> bool {
+        let limit = self.timing().election_timeout * MAX_TIMEOUTS_OVER_SHARE;
+        self.health.disk.over_share.as_ref().is_some_and(|share| now.since(share.since) >= limit)
     }
 
     /// Returns the size of the entries that a snapshot could free without any further entry.

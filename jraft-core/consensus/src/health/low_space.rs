@@ -11,9 +11,10 @@
 //! writes could abort every repair and every backup.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Cause, PeerId, RaftError, Status};
+use jraft_spi::{PeerId, RaftError, Status};
 
 use crate::effect::Step;
+use crate::leadership::LeaderOnly;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 
@@ -75,18 +76,12 @@ impl NodeState {
         Some(Status::new(RaftError::ENOSPC, message))
     }
 
-    /// Transfers leadership if the group continues to fill this leader's disk.
-    pub(crate) fn transfer_if_low_on_space(&mut self, step: &mut Step) {
-        let is_preparing_entries =
-            self.leadership.as_ref().is_some_and(|leader| leader.is_preparing_entries);
+    /// Returns whether this leader is low on space, and the group continues to fill its disk.
+    pub(crate) fn is_filling_own_disk(&self, now: MonoTime) -> bool {
+        let is_preparing_entries = self.leadership.required().is_preparing_entries;
         // Entries take extra space only while they are prepared, and a transfer would discard them.
-        if self.health.disk.is_low_on_space
+        self.health.disk.is_low_on_space
             && !is_preparing_entries
-            && self.space_shortage(step.now).is_none()
-            && let Some(successor) = self.best_successor(step.now)
-            && !self.is_low_on_space(&successor.peer)
-        {
-            self.transfer_to_best_successor(Cause::DiskFull, step);
-        }
+            && self.space_shortage(now).is_none()
     }
 }

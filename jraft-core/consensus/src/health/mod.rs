@@ -2,14 +2,15 @@
 //!
 //! Raft assumes that a node either works or has crashed. A real node can also keep running while
 //! its disk is full or stalled, or while its state machine cannot apply an entry. This module
-//! detects those conditions, so that such a node gives up leadership and is reported as unhealthy.
+//! detects those conditions, so that such a node is reported as unhealthy, and
+//! [hands over](crate::election::handover) if it is the leader.
 //!
 //! | file | topic |
 //! | --- | --- |
 //! | `readiness.rs`, `progress.rs` | when a member counts as healthy, and how far it may lag |
 //! | `disk_watchdog.rs`, `stalled_leader.rs` | a slow or stalled disk, and a leader that has one |
 //! | `full_disk.rs`, `low_space.rs` | a disk that is full, or almost full |
-//! | `halt.rs`, `fsm_watchdog.rs` | a state machine that has halted, or is stuck in a call |
+//! | `fsm_watchdog.rs` | a state machine that has halted, or is stuck in a call |
 //! | `applied_hashes.rs`, `log_hash_check.rs` | members that have applied different entries |
 //! | `report.rs` | the node's report and metrics |
 //!
@@ -53,7 +54,6 @@ pub mod applied_hashes;
 pub(crate) mod disk_watchdog;
 mod fsm_watchdog;
 pub(crate) mod full_disk;
-pub(crate) mod halt;
 pub(crate) mod log_hash_check;
 mod low_space;
 pub(crate) mod progress;
@@ -70,10 +70,10 @@ use jraft_spi::{LogIndex, PeerId, Term};
 use self::applied_hashes::AppliedHashes;
 use self::disk_watchdog::DiskWatchdog;
 use self::fsm_watchdog::FsmWatchdog;
-pub use self::fsm_watchdog::{FsmMethod, LONG_CALL_THRESHOLD};
-use self::halt::Halt;
+pub use self::fsm_watchdog::{FsmMethod, LONG_CALL_THRESHOLD, SLOW_CALL_THRESHOLD};
 use self::progress::{Progress, Target};
 use super::log::LogShare;
+use crate::node_status::Halted;
 
 /// The health of the local disk and state machine.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ pub(super) struct HealthState {
     pub(super) fsm: FsmWatchdog,
     pub(super) shares: Shares,
     /// Set when the state machine has halted.
-    pub(super) halt: Option<Halt>,
+    pub(super) halt: Option<Halted>,
     pub(super) applied_hashes: AppliedHashes,
     /// The index at which the members' state machines were found to have different hashes, or zero.
     pub(super) state_diverged_at: LogIndex,
@@ -92,6 +92,8 @@ pub(super) struct HealthState {
     pub(super) applied: LogIndex,
     /// The commit index in the last heartbeat from a leader.
     pub(super) leader_commit: Option<Target>,
+    /// The leader's estimate of the time in which an entry is committed and persisted here.
+    pub(super) commit_latency_ms: u32,
     /// The leader's view of this node.
     pub(super) reported: ReportedHealth,
 }

@@ -138,11 +138,17 @@ impl NodeState {
             }
             return Some("no known leader".to_owned());
         };
-        let since_contact = now.since(self.election.last_leader_contact);
-        if self.leadership.is_some() || since_contact <= self.timing().election_timeout {
-            return None;
+        if self.leadership.is_some() {
+            let reason = self.lack_of_progress(now)?;
+            return Some(format!("node is the leader, but cannot serve: {reason}"));
         }
-        Some(format!("no contact with leader {leader} for {} ms", since_contact.as_millis()))
+        let since_contact = now.since(self.election.last_leader_contact);
+        if since_contact > self.timing().election_timeout {
+            let millis = since_contact.as_millis();
+            return Some(format!("no contact with leader {leader} for {millis} ms"));
+        }
+        self.cannot_call_leader()
+            .then(|| format!("receives the requests of leader {leader}, but cannot call it"))
     }
 
     fn log_problem(&self, now: MonoTime, applied: LogIndex) -> Option<String> {
@@ -208,6 +214,7 @@ impl NodeState {
         now: MonoTime,
     ) {
         self.health.leader_commit = Some(Target { index: heartbeat.committed, at: now });
+        self.health.commit_latency_ms = heartbeat.commit_latency_ms;
         if !heartbeat.is_peer_unhealthy {
             self.health.reported = ReportedHealth::Healthy { term: self.term, at: now };
         } else if !self.was_healthy_before_leader_change(now) {

@@ -109,7 +109,8 @@ impl NodeState {
 
         if let Some(leadership) = &self.leadership {
             for peer in leadership.replicators.values() {
-                let progress = peer_report(peer, self.last_log().index, self.timing(), now);
+                let mut progress = peer_report(peer, self.last_log().index, self.timing(), now);
+                progress.unfit_to_lead = self.objection_to(&peer.peer, now).map(str::to_owned);
                 report.peers.insert(peer.peer.clone(), progress);
             }
             report.state_divergence = leadership.log_hash_check.describe_mismatches();
@@ -121,6 +122,12 @@ impl NodeState {
             }
         }
         report.failure_tolerance = self.failure_tolerance(report.failed_checks.is_empty(), now);
+    }
+
+    /// Returns how long the links and disks take to commit an entry and to persist it here, in
+    /// milliseconds. This is the last estimate of a leader, and excludes the time in queues.
+    pub const fn commit_latency_ms(&self) -> u32 {
+        self.health.commit_latency_ms
     }
 
     /// Returns whether the log has entries that are not durable yet.
@@ -162,6 +169,7 @@ fn peer_report(
         reachable: replicator.contact.has_responded_within(timing.election_timeout, now),
         problem: replicator.problem(timing, now).map(str::to_owned),
         ready: replicator.is_ready,
+        unfit_to_lead: None,
         round_trip_us: replicator.flow_control().round_trip().map(|nanos| nanos / 1000),
         inflight_bytes: replicator.inflight_bytes() as u64,
         window_bytes: replicator.flow_control().window() as u64,

@@ -9,8 +9,8 @@
 //! - The *group time* is a clock that the members share, and that does not jump with any wall clock
 //!   (`group_time.rs` and [`group_clock`]).
 //!
-//! The leader also uses the reports to choose a successor that can apply entries and has disk
-//! space.
+//! The leader also uses the reports to decide on a [handover](crate::election::handover), and to
+//! choose its successor.
 
 pub mod group_clock;
 pub(crate) mod group_time;
@@ -19,7 +19,7 @@ pub mod versions;
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{MemberReport, SupportedVersions, TimeEstimate};
+use jraft_spi::message::{Fitness, MemberReport, SupportedVersions, TimeEstimate};
 use jraft_spi::{LogIndex, PeerId, PeerMap};
 
 use self::group_clock::{GroupClock, GroupTimeState, wall_clock_offset};
@@ -112,6 +112,14 @@ impl PeerReports {
 
     pub(crate) fn is_low_on_space(&self, peer: &PeerId) -> bool {
         self.0.get(peer).is_some_and(|entry| entry.report.is_low_on_space)
+    }
+
+    pub(crate) fn fitness(&self, peer: &PeerId) -> Option<Fitness> {
+        self.0.get(peer)?.report.fitness
+    }
+
+    pub(crate) fn is_quarantined(&self, peer: &PeerId) -> bool {
+        self.0.get(peer).is_some_and(|entry| entry.report.is_quarantined)
     }
 
     pub(crate) fn has_lost_database(&self, peer: &PeerId) -> bool {

@@ -88,10 +88,7 @@ impl NodeState {
             wall_ms: step.wall_ms,
             group_time: self.group_time_estimate(step.now),
             halted_at: self.halted().map(|halted| halted.index),
-            applied: None,
-            is_unready: false,
-            is_low_on_space: false,
-            lost_checkpoint: None,
+            ..MemberReport::default()
         }
     }
 
@@ -102,6 +99,8 @@ impl NodeState {
             is_unready: !self.is_ready(step.now),
             is_low_on_space: self.health.disk.is_low_on_space,
             lost_checkpoint: self.lost_checkpoint(),
+            fitness: self.own_fitness(step.now),
+            is_quarantined: self.election.handover.backoff.is_quarantined(step.now),
             ..self.member_report(step)
         }
     }

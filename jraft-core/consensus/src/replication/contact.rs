@@ -156,6 +156,11 @@ impl Contact {
         self.replication_error = None;
     }
 
+    /// Returns whether the peer has responded to the last entries with an error.
+    pub(crate) const fn rejects_entries(&self) -> bool {
+        matches!(self.replication_error, Some(RpcError::Remote(_)))
+    }
+
     pub(crate) const fn is_reachable(&self) -> bool {
         self.reachable
     }

@@ -26,7 +26,12 @@ pub(crate) struct Heartbeats {
 impl Heartbeats {
     pub(crate) const fn new() -> Self {
         let window = RequestWindow::new(/* burst */ 1);
-        Self { in_flight: VecDeque::new(), window, round_trip: Duration::ZERO, last_completed: MonoTime::ZERO }
+        Self {
+            in_flight: VecDeque::new(),
+            window,
+            round_trip: Duration::ZERO,
+            last_completed: MonoTime::ZERO,
+        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -16,6 +16,7 @@ use super::contact::Contact;
 use super::flow_control::FlowControl;
 use super::heartbeats::Heartbeats;
 use crate::effect::Step;
+use crate::election::handover::starvation::EntryWait;
 use crate::health::progress::{Progress, Target};
 use crate::ids::Version;
 use crate::log_event::LogEvent;
@@ -84,6 +85,10 @@ pub(crate) struct Replicator {
     /// The times and results of the latest requests to the peer.
     pub(crate) contact: Contact,
     progress: Progress,
+    /// Set while the peer responds to heartbeats, and waits for entries.
+    pub(crate) entry_wait: Option<EntryWait>,
+    /// See `AppendEntriesRequest::commit_latency_ms`.
+    pub(crate) commit_latency_ms: u32,
     /// Whether the peer accepted the last heartbeat, and reported no failed readiness check.
     pub(crate) is_ready: bool,
     /// What the peer last reported about its state machine.
@@ -136,6 +141,8 @@ impl Replicator {
             loss: Loss::None,
             contact: Contact::new(now),
             progress: Progress::default(),
+            entry_wait: None,
+            commit_latency_ms: 0,
             is_ready: false,
             state_machine: ApplyProgress::Unknown,
             commit_sent: LogIndex::ZERO,

@@ -164,8 +164,11 @@ impl Leadership {
             RequestKind::Heartbeat { version } => {
                 replicator.heartbeats.record_completed(sent.at);
                 replicator.is_ready = is_current_term && result.as_ref().is_ok_and(reports_ready);
-                if is_current_term {
+                if let Some(response) = response {
+                    let timeout = self.outbound.setup.timing.election_timeout;
+                    let peer_last = response.last_log_index.filter(|_| response.success);
                     replicator.on_heartbeat_response(sent.at, step.now);
+                    replicator.record_peer_last(peer_last, log.last().index, timeout, step.now);
                 }
                 if let Ok(response) = result {
                     probe_if_heartbeat_rejected(replicator, version, new_version, response, step);

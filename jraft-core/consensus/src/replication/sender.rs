@@ -190,6 +190,7 @@ impl Sender {
             kind,
             entries,
             is_peer_unhealthy,
+            commit_latency_ms: if is_heartbeat { replicator.commit_latency_ms } else { 0 },
             lease: self.lease,
             history_id: self.history_id,
             versions: if is_heartbeat { self.versions } else { SupportedVersions::MIN },

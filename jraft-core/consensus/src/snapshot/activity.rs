@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use jraft_spi::Cause;
+use jraft_spi::env::MonoTime;
 
 use crate::effect::Step;
 use crate::log_event::LogEvent;
@@ -32,12 +32,11 @@ impl NodeState {
                 checkpoints.max_export_bytes.max(activity.exported_bytes);
         }
 
-        let Some(reason) = self.stalled_save_reason() else { return };
-        if previous.stalled_for.is_none() {
+        self.snapshots.is_stall_repeated = previous.stalled_for.and(activity.stalled_for).is_some();
+        if let Some(reason) = self.stalled_save_reason()
+            && previous.stalled_for.is_none()
+        {
             step.record(LogEvent::SnapshotFailed(reason.status()));
-        } else if self.is_repair_blocked(step) {
-            // Not at the first report, so that the alternatives have been tried.
-            self.transfer_to_best_successor(Cause::StateMachineFailed, step);
         }
     }
 
@@ -46,13 +45,15 @@ impl NodeState {
         self.snapshots.activity.stalled_for.map(Reason::SaveStalled)
     }
 
-    /// Returns whether a peer of this leader needs a snapshot that only a save can provide.
-    fn is_repair_blocked(&self, step: &Step) -> bool {
+    /// Returns whether a peer of this leader needs a snapshot that only a stalled save can provide.
+    /// The first report of a stall does not count, so that the alternatives are tried first.
+    pub(crate) fn is_repair_blocked_by_save(&self, now: MonoTime) -> bool {
         let Some(leadership) = &self.leadership else { return false };
-        leadership.responsive_peers(step.now).any(|replicator| {
-            let is_downloading_files = replicator.is_installing() && !self.has_database();
-            let has_lost_database = leadership.reports.has_lost_database(&replicator.peer);
-            (replicator.needs_snapshot() || has_lost_database) && !is_downloading_files
-        })
+        self.snapshots.is_stall_repeated
+            && leadership.responsive_peers(now).any(|replicator| {
+                let is_downloading_files = replicator.is_installing() && !self.has_database();
+                let has_lost_database = leadership.reports.has_lost_database(&replicator.peer);
+                (replicator.needs_snapshot() || has_lost_database) && !is_downloading_files
+            })
     }
 }

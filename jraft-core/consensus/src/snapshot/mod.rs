@@ -148,6 +148,8 @@ pub(crate) struct Snapshots {
     /// No download is reserved before this time.
     no_install_before: MonoTime,
     pub(crate) activity: SaveActivity,
+    /// Whether both `activity` and the report before it show a stall.
+    is_stall_repeated: bool,
     /// When the last snapshot was saved or installed, or the node started.
     pub(crate) last_completed_at: MonoTime,
     /// The duration of the last save.
@@ -257,6 +259,7 @@ impl Snapshots {
             no_save_before: now,
             no_install_before: now,
             activity: SaveActivity::default(),
+            is_stall_repeated: false,
             last_completed_at: now,
             save_duration: None,
             install_duration: None,

@@ -375,7 +375,7 @@ fn leader_that_is_low_on_space_completes_its_round_before_a_transfer() {
     let role_after_check = |group: &mut Group| {
         group.act(0, |state, step| {
             state.on_low_space(/* is_low */ true, step);
-            state.transfer_if_low_on_space(step);
+            state.hand_over_if_due(step);
         });
         group.settle();
         group.state(0).role()

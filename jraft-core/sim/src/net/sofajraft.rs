@@ -20,6 +20,7 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
             append.history_id = HistoryId::UNKNOWN;
             append.lease = None;
             append.is_peer_unhealthy = false;
+            append.commit_latency_ms = 0;
             if append.entries.entries().iter().any(has_incarnations) {
                 let entries = append.entries.entries().iter().cloned().map(strip_entry);
                 append.entries = EntryBatch::new(entries.collect());
@@ -71,6 +72,8 @@ pub fn strip_response(mut response: RaftResponse) -> RaftResponse {
             append.incarnation = 0;
             append.lease = 0;
             append.report.is_unready = false;
+            append.report.fitness = None;
+            append.report.is_quarantined = false;
             append.state_machine = Default::default();
         }
         _ => {}

@@ -19,7 +19,7 @@ use crate::snapshot::SnapshotUri;
 
 pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
 pub use report::{
-    AppliedHash, ApplyProgress, MemberReport, StartMethod, SupportedVersions, TimeEstimate,
+    AppliedHash, ApplyProgress, Fitness, MemberReport, StartMethod, SupportedVersions, TimeEstimate,
 };
 
 /// A request to a node, from another node or from an admin client.
@@ -228,6 +228,9 @@ pub struct AppendEntriesRequest {
     /// Whether the leader considers the target node unhealthy, for example because its responses
     /// do not arrive. Only set in heartbeats (extension).
     pub is_peer_unhealthy: bool,
+    /// The leader's estimate of the time that the links and disks take to commit an entry and to
+    /// persist it on the target node, in milliseconds. Only set in heartbeats (extension).
+    pub commit_latency_ms: u32,
     /// Asks the follower to grant the leader lease, or releases the lease (extension).
     pub lease: Option<LeaseRequest>,
     /// The common version: the highest protocol version and the highest application version that

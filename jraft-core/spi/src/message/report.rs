@@ -88,6 +88,24 @@ pub struct MemberReport {
     /// The index of its latest checkpoint, if it has lost its database and needs a snapshot that
     /// ends after that index. Only set in heartbeat responses.
     pub lost_checkpoint: Option<LogIndex>,
+    /// How well it could serve as the leader, once it has measured that. Only set in heartbeat
+    /// responses.
+    pub fitness: Option<Fitness>,
+    /// Whether it has recently given up the leadership because of a problem of its own. Only set in
+    /// heartbeat responses.
+    pub is_quarantined: bool,
+}
+
+/// A member's measurements of its links and its disk, by which a leader compares the voters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Fitness {
+    /// The voters that do not respond to the member's pings. Bit `n` stands for the voter at
+    /// position `n` of the member's latest configuration.
+    pub unreachable_voters: u64,
+    /// The time in which a quorum of the voters responds to its pings, in milliseconds.
+    pub quorum_round_trip_ms: u32,
+    /// How long a write to its log or to its database currently takes, in milliseconds.
+    pub write_ms: u32,
 }
 
 /// How far a member's state machine has applied the log.

@@ -404,6 +404,8 @@ pub struct AppendEntriesRequest {
     pub group_time_us: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "130")]
     pub peer_unhealthy: ::core::option::Option<bool>,
+    #[prost(uint32, optional, tag = "131")]
+    pub commit_latency_ms: ::core::option::Option<u32>,
     #[prost(uint64, optional, tag = "122")]
     pub start_method: ::core::option::Option<u64>,
 }
@@ -441,6 +443,14 @@ pub struct AppendEntriesResponse {
     pub lost_checkpoint: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "132")]
     pub low_on_space: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "133")]
+    pub unreachable_voters: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "134")]
+    pub quorum_round_trip_ms: ::core::option::Option<u32>,
+    #[prost(uint32, optional, tag = "135")]
+    pub write_ms: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "136")]
+    pub quarantined: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "140")]
     pub applied_index: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "141")]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_consensus::admission::rounds::Round;
+use jraft_consensus::health::FsmMethod;
 use jraft_consensus::log::EntrySlice;
 use jraft_spi::sim::threshold;
 use jraft_spi::{LogEntry, LogId, RaftError, Status};
@@ -64,6 +65,7 @@ impl StoredHost {
         for (id, entry) in &uncommitted {
             builder.repeat(*id, entry)?;
         }
+        node.mark_call_as(FsmMethod::Evaluate);
         let deadline = node.env.clock.now() + MAX_ROUND_TIME;
         for payload in &round.payloads {
             builder.add(payload)?;
@@ -182,7 +184,7 @@ impl RoundBuilder<'_> {
     fn migrate(&mut self, header: &[u8], version: u32) -> io::Result<Verdict> {
         let mut context = self.next_context(header);
         context.entry.version = version;
-        self.node.mark_call_as_migration();
+        self.node.mark_call_as(FsmMethod::Migrate);
         let is_upgrade = !self.leader.forwarding.awaits_first_migration();
         match self.evaluator.migrate(&context, self.version)? {
             // A migration can take minutes, in which the operator may have begun a rollback.

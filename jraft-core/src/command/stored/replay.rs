@@ -5,6 +5,7 @@
 //! No code of the application runs here, so a member whose binary differs still gets the same
 //! state.
 
+use jraft_consensus::health::FsmMethod;
 use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status, Term};
 
 use super::StoredHost;
@@ -28,7 +29,7 @@ impl StoredHost {
         if version > self.library.version
             && let Some(member) = self.library.forwarding.member()
         {
-            member.node.inner().mark_call_as_migration();
+            member.node.inner().mark_call_as(FsmMethod::Migrate);
         }
         let stored_len = self.store_writes(&batch, remaining, version)?;
         batch.truncate(stored_len);

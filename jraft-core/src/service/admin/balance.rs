@@ -196,8 +196,11 @@ fn plan_local_transfers(reports: &[NodeReport]) -> Vec<(NodeId, PeerId)> {
     for groups in by_voters.values() {
         // Only a leader knows which members are healthy. A process that is unhealthy in one group,
         // for example because it is still catching up after a restart, receives no leadership.
-        let unhealthy: BTreeSet<&Endpoint> =
-            groups.values().flat_map(|view| view.unhealthy_peers()).map(PeerId::endpoint).collect();
+        let unhealthy: BTreeSet<&Endpoint> = groups
+            .values()
+            .flat_map(|view| view.peers_unfit_to_lead())
+            .map(PeerId::endpoint)
+            .collect();
         let placement = |view: &&NodeReport| {
             let is_healthy = |voter: &PeerId| !unhealthy.contains(voter.endpoint());
             Some(Placement::new(

@@ -31,7 +31,7 @@ impl FsmWorker {
         }
 
         let result =
-            watched_call(&*self.host, FsmMethod::Evaluate, || self.machine.evaluate(round));
+            watched_call(&*self.host, FsmMethod::BeginRound, || self.machine.evaluate(round));
         let cause = match result {
             Ok(Ok(payloads)) => return Ok(payloads),
             Ok(Err(error)) if can_retry(&error) => {

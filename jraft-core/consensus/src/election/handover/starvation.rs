@@ -1,0 +1,85 @@
+//! Detects a peer that responds to heartbeats, but receives no entries.
+//!
+//! That happens if the network loses only large packets, as with a wrong MTU. Each heartbeat
+//! response names the end of the peer's log, also from SOFAJRaft. Unlike an acknowledgement, this
+//! does not wait for the peer's disk, so a slow disk is not mistaken for a broken link.
+
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{LogIndex, PeerId};
+
+use crate::leadership::LeaderOnly;
+use crate::node_state::NodeState;
+use crate::replication::flow_control::transmission_timeout;
+use crate::replication::replicator::Replicator;
+
+/// A peer is starved once it has waited for this many election timeouts, beyond the time that the
+/// entries in flight take over a slow link.
+const MAX_WAIT_TIMEOUTS: u32 = 3;
+
+/// A period in which a peer lacks entries that it could accept, and receives none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EntryWait {
+    /// The end of the peer's log.
+    peer_last: LogIndex,
+    /// When the first and the latest heartbeat response in this period arrived.
+    since: MonoTime,
+    until: MonoTime,
+}
+
+impl Replicator {
+    /// Records the end of the peer's log, from a heartbeat response. `last` is that of the leader.
+    pub(crate) fn record_peer_last(
+        &mut self,
+        peer_last: Option<LogIndex>,
+        last: LogIndex,
+        election_timeout: Duration,
+        now: MonoTime,
+    ) {
+        let previous = self.entry_wait.take();
+        let Some(peer_last) =
+            peer_last.filter(|index| *index < last && self.awaits_entries(*index))
+        else {
+            return;
+        };
+        // Without heartbeats, entries are not expected to arrive either.
+        let continues = |wait: &EntryWait| {
+            wait.peer_last == peer_last && now.since(wait.until) <= election_timeout
+        };
+        let since = previous.filter(continues).map_or(now, |wait| wait.since);
+        self.entry_wait = Some(EntryWait { peer_last, since, until: now });
+    }
+
+    /// Returns whether only the network keeps further entries from a peer whose log ends at
+    /// `peer_last`.
+    fn awaits_entries(&self, peer_last: LogIndex) -> bool {
+        let is_persisting = self.position().is_some_and(|position| position < peer_last);
+        !is_persisting
+            && !self.contact.rejects_entries()
+            && !self.needs_snapshot()
+            && !self.is_reading()
+    }
+
+    fn is_starved(&self, election_timeout: Duration) -> bool {
+        let limit =
+            election_timeout * MAX_WAIT_TIMEOUTS + transmission_timeout(self.inflight_bytes());
+        self.entry_wait.is_some_and(|wait| wait.until.since(wait.since) >= limit)
+    }
+}
+
+impl NodeState {
+    /// Returns whether this leader cannot commit, because voters that it needs are starved.
+    pub(super) fn is_quorum_starved(&self, now: MonoTime) -> bool {
+        let replicators = &self.leadership.required().replicators;
+        let timeout = self.timing().election_timeout;
+        let is_starved = |voter: &&PeerId| {
+            replicators.get(voter).is_some_and(|replicator| replicator.is_starved(timeout))
+        };
+        let voters = &self.conf.conf;
+        let live = voters.peers().iter().filter(|voter| self.is_alive(voter, now));
+        let live_count = live.clone().count();
+        let starved_count = live.filter(is_starved).count();
+        live_count >= voters.quorum() && live_count - starved_count < voters.quorum()
+    }
+}
