@@ -1,5 +1,7 @@
 //! Creates a [`Rejection`] from a SOFAJRaft error code, and from what is known about the node.
 
+use std::fmt::Display;
+
 use jraft_consensus::{NodeStatus, Rejection};
 use jraft_spi::{LogIndex, RaftError, Status};
 
@@ -85,6 +87,16 @@ pub(crate) fn request_id_reused(index: LogIndex) -> Rejection {
          its own ID"
     );
     Rejection::RequestIdReused { index, status: Status::new(RaftError::EINVAL, message) }
+}
+
+/// Returns the rejection of a command by `caller`, a member or a client, because the `pending`
+/// commands before it will take too long.
+pub(crate) fn overloaded(caller: impl Display, pending: usize) -> Rejection {
+    let message = format!(
+        "the group is overloaded, so this command was not proposed and changed nothing: {caller} \
+         already has {pending} pending commands, which take about a second or more"
+    );
+    Rejection::Busy(Status::new(RaftError::EBUSY, message))
 }
 
 pub(crate) fn shutting_down() -> Rejection {

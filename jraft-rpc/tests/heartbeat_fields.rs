@@ -1,6 +1,5 @@
 //! The extension fields of heartbeats and their responses. SOFAJRaft ignores these fields.
 
-use jraft_spi::message::Fitness;
 use crate::support::{append, decode};
 use jraft_rpc::bolt::{Accepts, Class, Frame};
 use jraft_rpc::convert::{
@@ -104,8 +103,11 @@ fn heartbeats_carry_supported_versions() {
 fn heartbeats_carry_health_of_peer() {
     for (is_peer_unhealthy, commit_latency_ms) in [(false, 0), (true, 1500)] {
         let RaftRequest::AppendEntries(heartbeat) = append(5, 0) else { unreachable!() };
-        let request =
-            RaftRequest::AppendEntries(AppendEntriesRequest { is_peer_unhealthy, commit_latency_ms, ..heartbeat });
+        let request = RaftRequest::AppendEntries(AppendEntriesRequest {
+            is_peer_unhealthy,
+            commit_latency_ms,
+            ..heartbeat
+        });
         let bytes = encode_request(&request, 0).to_frame(1, 1);
         let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT, &bytes) else {
             panic!("expected a request")

@@ -15,7 +15,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::api::Api;
-use super::call::{Kind, PendingCall};
+use super::call::{Category, Kind, PendingCall};
+use super::load::CommandCount;
 use super::local::LocalMembers;
 use super::route::{Route, endpoints};
 use super::sender::Sender;
@@ -135,12 +136,14 @@ impl Client {
             None
         };
         let sender = Sender::new(env.clone(), transport, local, group.clone(), route, self.timeout);
+        let command_count = Arc::clone(sender.command_count());
         self.runtime.first_loop().spawn(sender.run([command_receiver, query_receiver]));
 
         Arc::new(Shared {
             group,
             env,
             calls: [commands, queries],
+            command_count,
             timeout: self.timeout,
             max_call_bytes: self.runtime.options().frame_limit() / 2,
             _runtime: self.runtime.clone(),
@@ -157,7 +160,8 @@ impl fmt::Debug for Client {
 /// Proposes commands to one group and queries it, from outside the group.
 ///
 /// Cloning is cheap. Concurrent calls are sent in batches, and may be applied in any order. If
-/// thousands of calls are pending, further calls wait for room.
+/// thousands of calls are pending, further calls wait for room. While the group is overloaded,
+/// the commands that it could not complete in about a second are rejected.
 ///
 /// The handle learns the members from each response. After its first call, it also asks for them
 /// every 2 s while it is idle. It loses the group only if all members and all initial addresses are
@@ -172,6 +176,7 @@ struct Shared {
     env: Env,
     /// Indexed by `Category`.
     calls: [mpsc::Sender<PendingCall>; 2],
+    command_count: Arc<CommandCount>,
     timeout: Duration,
     max_call_bytes: usize,
     /// Keeps alive the event loop that runs the sender task.
@@ -187,8 +192,8 @@ impl<P: Api> GroupClient<P> {
     /// # Errors
     /// - [`Error::Rejected`]: the command was not applied. It is invalid or too large
     ///   (`EINVAL`), the access check denied it (`EACCES`), no address serves the group (`ENOENT`),
-    ///   the leader's disk is full (`EBUSY`), or no member accepted it before the timeout
-    ///   (`ETIMEDOUT`, with the reason in the message).
+    ///   the group is overloaded or the leader's disk is full (`EBUSY`), or no member accepted it
+    ///   before the timeout (`ETIMEDOUT`, with the reason in the message).
     /// - [`Error::Unknown`]: the command may have been applied. A member received it, but no
     ///   result arrived before the timeout.
     /// - [`Error::Command`]: the `apply` of a `StoredApp` has failed, and changed nothing. The
@@ -278,6 +283,10 @@ impl Shared {
         let (result, receiver) = oneshot::channel();
         let deadline = self.env.clock.now() + self.timeout;
         let call = PendingCall::new(kind, body, deadline, result);
+
+        let admission = (call.category() == Category::Commands).then(|| self.command_count.admit());
+        let overloaded = |pending| rejection::overloaded("this client", pending);
+        let _admitted = admission.transpose().map_err(overloaded)?;
 
         let queue = &self.calls[call.category() as usize];
         queue.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;

@@ -61,6 +61,7 @@ mod call;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod handle;
+mod load;
 mod local;
 mod protocol;
 mod route;

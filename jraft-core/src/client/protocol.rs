@@ -8,6 +8,7 @@
 //!           03                                          asks for a new request ID
 //! response: 01, history ID u64, size limit u32, session ID (16 bytes, zero if none),
 //!           01 if the member is a leader with a full disk or else 00,
+//!           01 if the member is saturated or else 00, commit latency u32 (ms),
 //!           leader string, members string, halt reason string (empty if none),
 //!           then for each call: result string
 //! ```
@@ -151,6 +152,10 @@ pub(super) struct GroupInfo {
     pub(super) session: Option<RequestId>,
     /// Whether the member is the leader and its disk is full, so that no member accepts commands.
     pub(super) is_leader_disk_full: bool,
+    /// Whether the member rejects the commands that the group cannot complete in time.
+    pub(super) is_saturated: bool,
+    /// How long the links and disks take to commit an entry, in milliseconds.
+    pub(super) commit_latency_ms: u32,
     /// The leader's peer ID as text, if the member knows it.
     pub(super) leader: Option<Bytes>,
     /// The configuration as text.
@@ -167,6 +172,8 @@ pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Ve
     bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
     bytes.put_u8(info.is_leader_disk_full.into());
+    bytes.put_u8(info.is_saturated.into());
+    bytes.put_u32(info.commit_latency_ms);
     put_bytes(&mut bytes, info.leader.as_deref().unwrap_or_default());
     put_bytes(&mut bytes, &info.members);
     put_bytes(&mut bytes, info.halt_reason.as_deref().unwrap_or_default());
@@ -191,6 +198,8 @@ pub(super) fn decode_response(
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
         is_leader_disk_full: bytes.try_get_u8()? != 0,
+        is_saturated: bytes.try_get_u8()? != 0,
+        commit_latency_ms: bytes.try_get_u32()?,
         leader: get_optional_text(body, &mut bytes)?,
         members: body.slice_ref(get_bytes(&mut bytes)?),
         halt_reason: get_optional_text(body, &mut bytes)?,
@@ -255,6 +264,8 @@ mod tests {
             max_bytes: 512,
             session: Some(id()),
             is_leader_disk_full: true,
+            is_saturated: true,
+            commit_latency_ms: 80,
             leader: Some("a:1".into()),
             members: "a:1,b:1".into(),
             halt_reason: Some("a bug".into()),

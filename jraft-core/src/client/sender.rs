@@ -20,6 +20,7 @@ use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 use tokio::sync::mpsc;
 
 use super::call::{Category, Kind, PendingCall, error_of, retry_reason};
+use super::load::{CommandCount, LoadMeter};
 use super::local::LocalMembers;
 use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
 use super::route::Route;
@@ -45,6 +46,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const AVOID_MEMBER_FOR: Duration = Duration::from_secs(10);
 /// How long a member may wait for a leader or retry, at most. It covers a short election.
 const MAX_MEMBER_WAIT_MS: u8 = 100;
+/// A command that is sent within this time has not waited in the client.
+const PROMPT_SEND_TIME: Duration = Duration::from_millis(100);
 
 /// A request in flight. A request without calls is a *probe*.
 struct Attempt {
@@ -150,6 +153,7 @@ pub(super) struct Sender {
     attempts: BTreeMap<u64, Attempt>,
     /// Indexed by [`Category`].
     windows: [RequestWindow; 2],
+    load: LoadMeter,
     last_attempt_number: u64,
     /// One for each of the `attempts`.
     responses: FuturesUnordered<BoxFuture<'static, Response>>,
@@ -196,6 +200,7 @@ impl Sender {
             expiring: VecDeque::new(),
             attempts: BTreeMap::new(),
             windows: [RequestWindow::new(REQUESTS_PER_BURST); 2],
+            load: LoadMeter::new(),
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
@@ -210,6 +215,11 @@ impl Sender {
             last_probe_at: None,
             timer: WakeTimer::default(),
         }
+    }
+
+    /// Returns the count through which callers must admit their commands.
+    pub(super) const fn command_count(&self) -> &Arc<CommandCount> {
+        &self.load.count
     }
 
     /// Runs until all handles are dropped. No caller can be waiting by then.
@@ -265,6 +275,7 @@ impl Sender {
             self.session = None;
         }
 
+        self.load.publish(now);
         let next_deadline = self.expire(now);
         let next_request_at = self.send_due_requests(now);
         if let Some(wake_at) = next_deadline.into_iter().chain(next_request_at).min() {
@@ -501,7 +512,7 @@ impl Sender {
     /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so
     /// that a group that is merely slow still completes calls.
     fn attempt_timeout(&self, calls: &[PendingCall], now: MonoTime) -> Duration {
-        let minimum = self.min_attempt_timeout();
+        let minimum = self.min_attempt_timeout() + self.load.queue_allowance(now);
         let Some(oldest) = calls.first().or_else(|| self.oldest_waiting()) else { return minimum };
         let remaining = oldest.deadline.since(now);
         minimum.max(self.timeout.saturating_sub(remaining))
@@ -509,13 +520,21 @@ impl Sender {
 
     fn on_response(&mut self, attempt: Attempt, response: Result<UserMessage, RpcError>) {
         let category = attempt.category();
-        let Attempt { to, sent_at, history_id, calls, .. } = attempt;
+        let Attempt { to, sent_at, history_id, mut calls, .. } = attempt;
         if matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty() {
             let avoid_until = self.env.clock.now() + AVOID_MEMBER_FOR;
             self.unresponsive = Some(Unresponsive { member: to.clone(), avoid_until });
         }
 
-        let decoded = self.decode_response(&to, response, calls.len());
+        let mut decoded = self.decode_response(&to, response, calls.len());
+        let is_command = category == Some(Category::Commands);
+        let is_saturated = is_command && decoded.as_ref().is_ok_and(|(info, _)| info.is_saturated);
+        if let Ok((info, results)) = &mut decoded {
+            self.measure_load(info, category, results, sent_at);
+            if is_saturated {
+                self.shed_rejected(&mut calls, results, sent_at);
+            }
+        }
         let is_leader_disk_full = decoded.as_ref().is_ok_and(|(info, _)| info.is_leader_disk_full);
         let (request_failure, results) = match decoded {
             // The history ID has changed since the request was sent, so ignore its information.
@@ -526,12 +545,15 @@ impl Sender {
         let call_failure = self.on_results(calls, results);
 
         let now = self.env.clock.now();
-        let is_command = category == Some(Category::Commands);
         match (request_failure, call_failure) {
             // Another member would only forward the commands to this one.
             (None, Some(status)) if is_command && is_leader_disk_full => {
                 self.command_pause.start(now, (self.random)());
                 self.give_up(Category::Commands, &status);
+            }
+            // Another member would only add the commands to the same queue.
+            (None, Some(status)) if is_saturated && status.is(RaftError::EBUSY) => {
+                self.command_pause.start(now, (self.random)());
             }
             (None, Some(status)) if is_command => {
                 if self.on_failure(&to, status) {
@@ -554,6 +576,49 @@ impl Sender {
                 }
             }
             (None, None) => {}
+        }
+    }
+
+    fn measure_load(
+        &mut self,
+        info: &GroupInfo,
+        category: Option<Category>,
+        results: &[CommandResult],
+        sent_at: MonoTime,
+    ) {
+        let now = self.env.clock.now();
+        self.load.commit_latency = Duration::from_millis(info.commit_latency_ms.into());
+        match category {
+            None => self.load.round_trip = now.since(sent_at),
+            Some(Category::Commands) => {
+                let applied = results.iter().filter(|result| error_of(result).is_none()).count();
+                self.load.record_applied(applied, now);
+            }
+            Some(Category::Queries) => {}
+        }
+    }
+
+    /// Completes and removes the new commands that a saturated member has rejected.
+    ///
+    /// Retries would prolong the overload. A command that has already waited in this client is
+    /// retried nevertheless, because it is part of a burst, or within the client's own limit.
+    fn shed_rejected(
+        &self,
+        calls: &mut Vec<PendingCall>,
+        results: &mut Vec<CommandResult>,
+        sent_at: MonoTime,
+    ) {
+        for (call, result) in std::mem::take(calls).into_iter().zip(std::mem::take(results)) {
+            let is_busy =
+                matches!(&result, CommandResult::Rejected(status) if status.is(RaftError::EBUSY));
+            let is_new = call.last_error.is_none()
+                && sent_at + self.timeout <= call.deadline + PROMPT_SEND_TIME;
+            if is_busy && is_new {
+                call.complete(result);
+            } else {
+                calls.push(call);
+                results.push(result);
+            }
         }
     }
 

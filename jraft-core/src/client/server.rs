@@ -510,11 +510,15 @@ where
 
     fn group_info(&self) -> GroupInfo {
         let session = self.new_request_id();
-        self.member.node().inner().view.with_status(|status| GroupInfo {
+        let is_saturated = self.member.is_saturated();
+        let view = &self.member.node().inner().view;
+        view.with_status(|status| GroupInfo {
             history_id: NonZeroU64::new(status.history_id.current),
             max_bytes: self.max_call_bytes(),
             session: session.filter(|_| status.leader.is_some()),
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
+            is_saturated,
+            commit_latency_ms: view.commit_latency().as_millis() as u32,
             leader: status.leader.as_ref().map(|leader| leader.to_string().into()),
             members: status.conf.to_string().into(),
             halt_reason: status

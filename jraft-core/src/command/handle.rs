@@ -59,6 +59,11 @@ impl RawHandle {
         self.member.forwarding.recorded_app_version()
     }
 
+    /// Returns whether this member limits its pending commands, because the group is saturated.
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.member.forwarding.queue.is_saturated(self.node().inner().env.clock.now())
+    }
+
     /// Waits until this member's database has a schema, which a new group gets from its log.
     pub(crate) async fn wait_for_schema(&self) -> Result<(), Rejection> {
         if !self.member.forwarding.awaits_first_migration() {

@@ -14,7 +14,6 @@ use jraft_spi::message::SupportedVersions;
 
 use super::dedup::request_id::RequestId;
 use super::forward::queue::CommandQueue;
-use super::forward::request::RequestTimeout;
 use super::forward::tracker::Tracker;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::requirements::Requirements;
@@ -50,7 +49,6 @@ impl AppInfo {
 pub(crate) struct ForwardingState {
     pub(super) queue: CommandQueue,
     pub(super) tracker: Tracker,
-    pub(super) request_timeout: RequestTimeout,
     pub(super) clock: Arc<LeaderClock>,
     pub(super) app_info: AppInfo,
     /// See `RaftGroupBuilder::version_limit`.
@@ -83,7 +81,6 @@ impl ForwardingState {
         Arc::new(Self {
             queue: CommandQueue::default(),
             tracker: Tracker::default(),
-            request_timeout: RequestTimeout::default(),
             clock: Arc::new(LeaderClock::new()),
             awaits_first_migration: AtomicBool::new(app_info.has_store),
             app_info,

@@ -54,6 +54,7 @@ pub(crate) mod hash_check;
 #[cfg(feature = "sim")]
 mod interceptor;
 mod library_state;
+mod load_limit;
 mod member;
 mod metadata;
 mod proposal;
@@ -82,6 +83,7 @@ pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_head
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
+pub(crate) use self::load_limit::LoadLimit;
 pub(crate) use self::member::AppInfo;
 #[cfg(feature = "wal")]
 pub(crate) use self::metadata::{app_version_of, initial_library_state};

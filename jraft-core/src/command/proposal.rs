@@ -70,6 +70,10 @@ impl ReplyFuture {
             }
             Pushed::Closed => reject(rejection::shutting_down()),
             Pushed::Full => reject(full_queue_rejection(member)),
+            Pushed::Overloaded(pending) => {
+                member.forwarding.app_info.status.record_overload(&node.env);
+                reject(rejection::overloaded(member.node.id(), pending))
+            }
         }
     }
 

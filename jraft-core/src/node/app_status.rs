@@ -12,8 +12,8 @@ use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// How long the status shows that a command was rejected because of an overload.
 const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(10);
-const OVERLOAD: &str = "commands time out while they wait for the leader to run earlier ones \
-                        or a migration. If this persists, lower the load, or make `apply` faster";
+const OVERLOAD: &str = "commands are rejected, because earlier ones or a migration take too long. \
+                        If this persists, lower the load, or make `apply` faster";
 
 /// The parts of an application whose failure no caller may see, and that the status therefore
 /// reports.
@@ -33,7 +33,7 @@ pub(crate) struct AppStatus {
     active_version: AtomicU32,
     has_version_limit: AtomicBool,
     failures: Mutex<BTreeMap<AppPart, String>>,
-    /// When this member last rejected a command that had waited too long for its round.
+    /// When this member last rejected a command because of an overload.
     overloaded_at: Mutex<Option<MonoTime>>,
 }
 
@@ -63,7 +63,7 @@ impl AppStatus {
         self.failures.lock().get(&part).cloned()
     }
 
-    /// Records that a command has waited too long for its round. Logs the start of an overload.
+    /// Records that a command was rejected because of an overload. Logs the start of that overload.
     pub(crate) fn record_overload(&self, env: &Env) {
         let now = env.clock.now();
         if !self.is_overloaded(now) {

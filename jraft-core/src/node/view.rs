@@ -8,6 +8,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use jraft_consensus::node_state::NodeState;
 use jraft_consensus::peer_reports::group_clock::GroupClock;
@@ -34,6 +35,8 @@ pub(crate) struct ViewCell {
     common_app_version: AtomicU32,
     /// The offset of the group time from the monotonic clock: an `i64` of microseconds.
     group_clock_offset: AtomicU64,
+    /// See [`NodeState::commit_latency_ms`].
+    commit_latency_ms: AtomicU32,
     /// Bytes written for the snapshot in progress.
     snapshot_bytes: Arc<AtomicU64>,
     /// Whether a watch on `ViewData::all_changes` was ever created. Until then, `set_applied` has
@@ -106,6 +109,7 @@ impl ViewCell {
             common_protocol_version: AtomicU32::new(data.common_version.protocol_version),
             common_app_version: AtomicU32::new(data.common_version.app_version),
             group_clock_offset: AtomicU64::new(NO_GROUP_CLOCK),
+            commit_latency_ms: AtomicU32::new(0),
             data: Mutex::new(data),
             applied: AtomicU64::new(0),
             snapshot_bytes,
@@ -162,6 +166,10 @@ impl ViewCell {
             self.group_clock_offset.store(offset, Ordering::Relaxed);
         }
 
+        if state.commit_latency_ms() != self.commit_latency_ms.load(Ordering::Relaxed) {
+            self.commit_latency_ms.store(state.commit_latency_ms(), Ordering::Relaxed);
+        }
+
         if leadership_changed {
             data.notify_leadership_change()
         } else if changed {
@@ -206,6 +214,11 @@ impl ViewCell {
     pub(crate) fn group_clock_offset(&self) -> Option<i64> {
         let offset = self.group_clock_offset.load(Ordering::Relaxed);
         (offset != NO_GROUP_CLOCK).then_some(offset.cast_signed())
+    }
+
+    /// Returns how long the links and disks take to commit an entry and to persist it here.
+    pub(crate) fn commit_latency(&self) -> Duration {
+        Duration::from_millis(self.commit_latency_ms.load(Ordering::Relaxed).into())
     }
 
     pub(crate) fn common_protocol_version(&self) -> u32 {

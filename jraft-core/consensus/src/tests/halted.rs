@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::message::{AppliedHash, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status};
 
-use super::support::{Group, at, peer};
+use super::support::{Group, at};
 use crate::effect::{Effect, SentRequest, TimerKind};
 use crate::event::Event;
 use crate::node_status::Halted;
@@ -136,7 +136,7 @@ fn transfer_skips_members_known_to_be_halted() {
     group.settle();
     group.halt(0, 3);
     assert!(
-        !group.state(0).health.halt.as_ref().unwrap().was_transfer_rejected_by(&peer(2)),
+        !group.state(0).election.handover.backoff.is_quarantined(group.now),
         "no transfer must be attempted"
     );
     assert_eq!(group.leader(), Some(0));

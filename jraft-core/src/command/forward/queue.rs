@@ -4,9 +4,12 @@
 //! commands that are in flight. The tests `full_queue_rejects_commands_until_results_arrive` and
 //! `queue_is_bounded_in_bytes` check the limits, and
 //! `blocked_commands_keep_their_order_unless_their_futures_are_dropped` checks the order.
+//!
+//! While the group is overloaded, a lower limit applies ([`LoadLimit`]).
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::sim::threshold;
@@ -15,6 +18,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::command::envelope;
+use crate::command::load_limit::LoadLimit;
 use crate::command::requirements::Requirements;
 use crate::command::result::{AppliedReply, CommandResult};
 use crate::error::Error;
@@ -123,6 +127,8 @@ pub(crate) enum Pushed {
     /// The command with this number waits for capacity.
     Blocked(u64),
     Full,
+    /// This many commands are pending, and the group would take too long to complete more.
+    Overloaded(usize),
     Closed,
 }
 
@@ -143,6 +149,7 @@ struct State {
     last_number: u64,
     pending_commands: usize,
     pending_bytes: usize,
+    load: LoadLimit,
     /// Charges `pending_bytes` to the runtime's memory budget. Set by the first command.
     charge: Option<Charge>,
     sender_waker: Option<Waker>,
@@ -150,8 +157,13 @@ struct State {
 }
 
 impl State {
-    fn has_capacity(&self, node: &NodeImpl) -> bool {
-        self.pending_commands < node.options.raft.disruptor_buffer_size as usize
+    fn is_overloaded(&self, now: MonoTime) -> bool {
+        self.load.max_pending(now).is_some_and(|limit| self.pending_commands >= limit)
+    }
+
+    fn has_capacity(&self, node: &NodeImpl, now: MonoTime) -> bool {
+        !self.is_overloaded(now)
+            && self.pending_commands < node.options.raft.disruptor_buffer_size as usize
             && self.pending_bytes < threshold("pending_command_bytes", MAX_PENDING_BYTES)
             && node.event_loop.limits.memory.share().is_none_or(|share| self.pending_bytes <= share)
     }
@@ -186,13 +198,15 @@ impl CommandQueue {
             command.number = state.last_number;
             if state.is_closed {
                 Pushed::Closed
-            } else if state.blocked.is_empty() && state.has_capacity(node) {
+            } else if state.blocked.is_empty() && state.has_capacity(node, command.queued_at) {
                 state.admit(command, node);
                 node.record_pending_commands(state.pending_commands);
                 Pushed::Queued
             } else if mode == ApplyTaskMode::Blocking {
                 state.blocked.insert(command.number, command);
                 Pushed::Blocked(state.last_number)
+            } else if state.is_overloaded(command.queued_at) {
+                Pushed::Overloaded(state.pending_commands)
             } else {
                 Pushed::Full
             }
@@ -209,13 +223,17 @@ impl CommandQueue {
     /// proposes again finds room. The timeout of a blocked command starts once it has room.
     pub(crate) fn complete(&self, results: CommandResults, node: &NodeImpl) {
         let bytes: usize = results.iter().map(|(command, _)| command.bytes()).sum();
+        let applied = results.iter().filter(|(_, result)| result.is_ok()).count();
+        let now = node.env.clock.now();
         self.update(|state| {
             state.pending_commands -= results.len();
+            let commit_latency = node.view.commit_latency();
+            state.load.record_completed(applied, state.pending_commands, commit_latency, now);
             state.set_pending_bytes(state.pending_bytes - bytes, node);
-            while state.has_capacity(node)
+            while state.has_capacity(node, now)
                 && let Some((_, command)) = state.blocked.pop_first()
             {
-                state.admit(Command { queued_at: node.env.clock.now(), ..command }, node);
+                state.admit(Command { queued_at: now, ..command }, node);
             }
             node.record_pending_commands(state.pending_commands);
         });
@@ -241,6 +259,16 @@ impl CommandQueue {
         if self.ready_len() > 0 {
             self.update(|state| std::mem::swap(&mut state.ready, out));
         }
+    }
+
+    /// See [`LoadLimit::queue_allowance`].
+    pub(crate) fn queue_allowance(&self, now: MonoTime) -> Duration {
+        self.state.lock().load.queue_allowance(now)
+    }
+
+    /// Returns whether the number of pending commands is limited because the group is saturated.
+    pub(crate) fn is_saturated(&self, now: MonoTime) -> bool {
+        self.state.lock().load.max_pending(now).is_some()
     }
 
     pub(crate) fn shrink_to_fit(&self) {

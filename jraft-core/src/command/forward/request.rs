@@ -14,36 +14,22 @@ use jraft_spi::{Endpoint, PeerId, RaftError, Status};
 
 use super::batch::{self, BatchCommand, BatchResponse};
 use super::leader;
+use crate::command::load_limit::target_latency;
 use crate::command::member::Member;
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicU32, Ordering};
 
-/// The minimum timeout of a request.
-const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum timeout of a request.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout of a request to the leader. If it expires, the sender determines the result from its
-/// own log, and further commands wait for that.
+/// Returns the timeout of a request to the leader. If it expires, the sender determines the result
+/// from its own log, and further commands wait for that.
 ///
-/// The response follows the commit, which a slow disk or link can delay by seconds. A timeout that
-/// always allowed for that would delay the retry of a lost request, so it follows the last request.
-#[derive(Clone, Default)]
-pub(crate) struct RequestTimeout {
-    /// How long the last request took to commit or to time out, in milliseconds.
-    last_latency_ms: Arc<AtomicU32>,
-}
-
-impl RequestTimeout {
-    pub(super) fn get(&self) -> Duration {
-        let latency = Duration::from_millis(self.last_latency_ms.load(Ordering::Relaxed).into());
-        (4 * latency).clamp(MIN_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT)
-    }
-
-    fn record(&self, latency: Duration) {
-        let millis = latency.as_millis().try_into().unwrap_or(u32::MAX);
-        self.last_latency_ms.store(millis, Ordering::Relaxed);
-    }
+/// The response follows the commit, which a slow disk, a long link or a queue can delay by seconds.
+/// A timeout that always allowed for that would delay the retry of a lost request.
+pub(super) fn request_timeout(member: &Member) -> Duration {
+    let node = member.node.inner();
+    let queue_allowance = member.forwarding.queue.queue_allowance(node.env.clock.now());
+    (target_latency(node.view.commit_latency()) + queue_allowance).min(MAX_REQUEST_TIMEOUT)
 }
 
 /// What a request carried.
@@ -137,22 +123,14 @@ fn send_to_leader(
 ) {
     let node = member.node.inner();
     let confirm = node.batch_confirmer();
-    let request_timeout = member.forwarding.request_timeout.clone();
-    let timeout = request_timeout.get();
-    let clock = Arc::clone(&node.env.clock);
-    let sent_at = clock.now();
     let respond = move |result| {
-        if matches!(result, Err(RpcError::TimedOut { .. })) {
-            request_timeout.record(timeout);
-        }
         let response = classify(result);
         if let BatchResponse::Outcome(BatchOutcome::Committed(last)) = response {
-            request_timeout.record(clock.now().since(sent_at));
             confirm(last);
         }
         responses.add(sent, response);
     };
-    node.client.invoke_then(leader, request, timeout, &node.env, Box::new(respond));
+    node.client.invoke_then(leader, request, request_timeout(member), &node.env, Box::new(respond));
 }
 
 fn classify(result: Result<UserMessage, RpcError>) -> BatchResponse {

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::batch::{BatchResponse, InvalidCommand};
 use super::queue::{Command, CommandResults};
-use super::request::Sent;
+use super::request::{Sent, request_timeout};
 use super::stream::Stream;
 use super::tracker::Progress;
 use crate::command::backoff::Backoff;
@@ -257,7 +257,7 @@ impl Sender {
         match sent {
             Sent::Batch { numbers, .. } => stream.confirm(*numbers.end(), last_index),
             // Leave time for this member to apply the fence.
-            Sent::Fence => self.retry_at = Some(now + self.member.forwarding.request_timeout.get()),
+            Sent::Fence => self.retry_at = Some(now + request_timeout(&self.member)),
         }
         self.backoff = Backoff::default();
         self.last_error = None;

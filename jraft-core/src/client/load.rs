@@ -1,0 +1,76 @@
+//! Rejects the commands of a client at once while its group is overloaded.
+//!
+//! A member's [`LoadLimit`] does not cover the calls that wait in a client, so each client has one
+//! too. The sender task measures, and the callers only read and count.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::env::MonoTime;
+
+use crate::command::LoadLimit;
+use crate::sync::atomic::{AtomicUsize, Ordering};
+
+/// The callers' side: the number of pending commands, and its limit.
+#[derive(Debug)]
+pub(super) struct CommandCount {
+    pending: AtomicUsize,
+    max_pending: AtomicUsize,
+}
+
+/// Counts a command as pending until it is dropped.
+pub(super) struct Admitted<'a>(&'a CommandCount);
+
+impl CommandCount {
+    fn new() -> Self {
+        Self { pending: AtomicUsize::new(0), max_pending: AtomicUsize::new(usize::MAX) }
+    }
+
+    /// Admits a command, or fails with the number of those that are pending.
+    pub(super) fn admit(&self) -> Result<Admitted<'_>, usize> {
+        let pending = self.pending.fetch_add(1, Ordering::Relaxed);
+        let admitted = Admitted(self);
+        if pending < self.max_pending.load(Ordering::Relaxed) { Ok(admitted) } else { Err(pending) }
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        self.0.pending.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The sender task's side.
+pub(super) struct LoadMeter {
+    pub(super) count: Arc<CommandCount>,
+    limit: LoadLimit,
+    /// How long the last probe took. A probe waits in no queue.
+    pub(super) round_trip: Duration,
+    /// What a member last reported as `GroupInfo::commit_latency_ms`.
+    pub(super) commit_latency: Duration,
+}
+
+impl LoadMeter {
+    pub(super) fn new() -> Self {
+        let count = Arc::new(CommandCount::new());
+        let limit = LoadLimit::default();
+        Self { count, limit, round_trip: Duration::ZERO, commit_latency: Duration::ZERO }
+    }
+
+    /// Records that the group has applied `count` commands, whose callers are still to be told.
+    pub(super) fn record_applied(&mut self, count: usize, now: MonoTime) {
+        let pending = self.count.pending.load(Ordering::Relaxed).saturating_sub(count);
+        self.limit.record_completed(count, pending, self.commit_latency + self.round_trip, now);
+    }
+
+    /// Publishes the current limit to the callers.
+    pub(super) fn publish(&self, now: MonoTime) {
+        let max_pending = self.limit.max_pending(now).unwrap_or(usize::MAX);
+        self.count.max_pending.store(max_pending, Ordering::Relaxed);
+    }
+
+    /// See [`LoadLimit::queue_allowance`].
+    pub(super) fn queue_allowance(&self, now: MonoTime) -> Duration {
+        self.limit.queue_allowance(now)
+    }
+}
