@@ -79,6 +79,8 @@ pub struct Member {
     pub(crate) removal: Mutex<Option<Removal>>,
     /// The callbacks that block.
     pub(crate) stalls: Mutex<Vec<Stall>>,
+    /// How long the application takes for a command, in nanoseconds, if that is to be simulated.
+    pub(crate) command_time: Mutex<Option<u64>>,
     /// The latest state machine that has been opened, and its process.
     writer: Mutex<Option<(ProcessId, Weak<()>)>>,
 }
@@ -136,6 +138,7 @@ impl SimGroup {
             may_lack_database: Mutex::new(false),
             removal: Mutex::new(None),
             stalls: Mutex::default(),
+            command_time: Mutex::default(),
             writer: Mutex::new(None),
         };
         Arc::new(Self {
@@ -288,6 +291,15 @@ impl SimGroup {
         while is_stalled() && threads::block() {
             self.fault_counts.lock().increment(callback.fault_name());
         }
+    }
+
+    /// Blocks the calling callback of process `pid` for [`Member::command_time`].
+    pub(crate) fn spend_command_time(&self, pid: ProcessId) {
+        let Some(nanos) = *self.members[pid.node].command_time.lock() else { return };
+        let until = self.executor.now() + nanos;
+        let executor = Arc::clone(&self.executor);
+        self.executor.schedule_after(nanos, move || executor.resume_blocked(pid.node));
+        while self.executor.now() < until && self.executor.is_alive(pid) && threads::block() {}
     }
 
     // Running members.

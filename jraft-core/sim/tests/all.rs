@@ -4,5 +4,6 @@
 mod bolt_clients;
 mod bugs;
 mod clients;
+mod degradations;
 mod groups;
 mod machines;

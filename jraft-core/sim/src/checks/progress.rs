@@ -17,6 +17,7 @@
 
 use jraft_core::status::Role;
 use jraft_core::{LogId, LogIndex, PeerId, Term};
+use jraft_spi::Cause;
 use jraft_spi::message::RaftRequest;
 
 use super::confs::is_quorum;
@@ -132,6 +133,13 @@ impl Check for Progress {
             (Observation::Sends { node, request: RaftRequest::TimeoutNow(_) }, Some(window))
                 if !window.is_in_quorum(*node) =>
             {
+                window.stable_term = None;
+            }
+            // A member of the quorum may be the only one that reaches the nodes outside it.
+            (
+                Observation::Sends { request: RaftRequest::TimeoutNow(request), .. },
+                Some(window),
+            ) if request.cause == Cause::PoorlyConnected => {
                 window.stable_term = None;
             }
             (Observation::StableLeader, Some(window)) => {

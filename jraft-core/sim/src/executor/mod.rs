@@ -372,6 +372,12 @@ impl Executor {
         self.update_state(node, |state| state.stall_count = stall_count);
     }
 
+    /// Resumes the blocked polls of `node`, as [`Self::set_stall_count`] does.
+    pub fn resume_blocked(&self, node: usize) {
+        let stall_count = self.states.lock()[node].stall_count;
+        self.set_stall_count(node, stall_count);
+    }
+
     /// Returns whether a task of `node` is blocked in a callback.
     pub fn has_blocked_task(&self, node: usize) -> bool {
         !self.states.lock()[node].blocked.is_empty()

@@ -97,11 +97,15 @@ pub enum MessageKind {
     Command,
     /// The response to a forwarded command.
     CommandResponse,
+    /// A ping, which measures a link.
+    Ping,
+    /// The response to a ping.
+    PingResponse,
 }
 
 impl MessageKind {
     /// All kinds, with their names in scripts.
-    pub const NAMES: [(Self, &'static str); 15] = [
+    pub const NAMES: [(Self, &'static str); 17] = [
         (Self::PreVote, "prevote"),
         (Self::Vote, "vote"),
         (Self::Heartbeat, "heartbeat"),
@@ -117,6 +121,8 @@ impl MessageKind {
         (Self::OtherResponse, "other-response"),
         (Self::Command, "command"),
         (Self::CommandResponse, "command-response"),
+        (Self::Ping, "ping"),
+        (Self::PingResponse, "ping-response"),
     ];
 
     /// Returns the kind of `request`.
@@ -130,6 +136,7 @@ impl MessageKind {
                 AppendKind::Entries => Self::Append,
             },
             RaftRequest::TimeoutNow(_) => Self::TimeoutNow,
+            RaftRequest::Ping => Self::Ping,
             _ => Self::Other,
         }
     }
@@ -143,6 +150,7 @@ impl MessageKind {
             Self::Probe => Self::ProbeResponse,
             Self::Append => Self::AppendResponse,
             Self::Command => Self::CommandResponse,
+            Self::Ping => Self::PingResponse,
             _ => Self::OtherResponse,
         }
     }
@@ -158,6 +166,8 @@ impl MessageKind {
                 | Self::PreVoteResponse
                 | Self::VoteResponse
                 | Self::HeartbeatResponse
+                | Self::Ping
+                | Self::PingResponse
         )
     }
 
@@ -239,6 +249,17 @@ pub enum RuleAction {
     Pass,
 }
 
+/// The lasting faults of one node's network interface. Only the message-level transport has them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct InterfaceFaults {
+    /// The delay that is added to each message to or from another node, in microseconds.
+    pub extra_delay: u64,
+    /// The size of the largest request that the node can send, as with a wrong MTU.
+    pub max_request_bytes: Option<u64>,
+    /// Whether no request reaches the node, as behind a firewall. Responses to its own still do.
+    pub is_port_blocked: bool,
+}
+
 /// Message counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NetStats {
@@ -266,6 +287,8 @@ pub struct Links {
     cut: Vec<bool>,
     /// The current network behaviour.
     pub profile: NetProfile,
+    /// The faults of each node's interface.
+    pub interfaces: Vec<InterfaceFaults>,
     /// The rules of a script. The last matching rule applies.
     pub rules: Vec<(MessageFilter, RuleAction)>,
     /// Message counters.
@@ -294,6 +317,7 @@ impl Links {
             nodes,
             cut: vec![false; nodes * nodes],
             profile,
+            interfaces: vec![InterfaceFaults::default(); nodes],
             rules: Vec::new(),
             stats: NetStats::default(),
             powered_off: BTreeSet::new(),
@@ -316,7 +340,15 @@ impl Links {
     /// Restores all links and removes all rules.
     pub fn heal(&mut self) {
         self.cut.fill(false);
+        self.interfaces.fill(InterfaceFaults::default());
         self.rules.clear();
+    }
+
+    /// Returns whether an interface silently drops a request of this size.
+    pub fn drops_request(&self, header: &MessageHeader, bytes: u64) -> bool {
+        let is_too_large =
+            self.interfaces[header.from].max_request_bytes.is_some_and(|limit| bytes > limit);
+        header.from != header.to && (is_too_large || self.interfaces[header.to].is_port_blocked)
     }
 
     /// Decides the delivery of a message sent at `now`.
@@ -373,7 +405,9 @@ impl Links {
     }
 
     fn arrival_time(&mut self, header: MessageHeader, key: KeyedRng, now: u64) -> u64 {
-        let at = now + self.random_delay(key);
+        let extra_delay =
+            self.interfaces[header.from].extra_delay + self.interfaces[header.to].extra_delay;
+        let at = now + self.random_delay(key) + extra_delay * 1000;
         if !self.profile.in_order {
             return at;
         }

@@ -180,6 +180,9 @@ impl MessageNet {
     /// receiver's downlink) and `dispatch` (the receiver's inbox).
     fn enqueue(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
+        if self.links.lock().drops_request(&rpc.header, rpc.bytes) {
+            return;
+        }
         if self.links.lock().is_cut(from, to) {
             self.send(rpc);
             return;

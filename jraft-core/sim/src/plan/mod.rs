@@ -8,6 +8,7 @@
 pub mod app;
 mod bolt_clients;
 mod corruption;
+pub mod degradations;
 pub mod groups;
 mod member_faults;
 mod old_directories;
@@ -21,6 +22,7 @@ pub mod swarm;
 pub mod text;
 mod wall_clocks;
 
+use self::degradations::Degradation;
 use crate::checks::facts::MAX_ACCURATE_DRIFT;
 use crate::executor::scheduler::Policy;
 use crate::net::links::NetProfile;
@@ -414,6 +416,8 @@ pub struct Plan {
     pub sustained_load: bool,
     /// A fault that is injected once the groups have healed. Requires `sustained_load`.
     pub shortage: Option<Shortage>,
+    /// A condition that begins once the faults have ended, and during which the group must serve.
+    pub degradation: Option<Degradation>,
     /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
     /// while the other nodes stay faulty. That quorum must commit entries.
     pub healthy_quorum: bool,
@@ -472,6 +476,7 @@ impl Default for Plan {
             fault_ms: 10_000,
             sustained_load: false,
             shortage: None,
+            degradation: None,
             healthy_quorum: false,
             rolling_restart: false,
             survivors: 0,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::DATA_DIR_PARTS;
+use super::degradations::Degradation;
 use super::options::threshold_names;
 use super::{Action, Callback, CrashMode, Damage, Event, Plan, Shortage, Workload};
 use crate::executor::scheduler::Policy;
@@ -458,6 +459,9 @@ impl Plan {
         if let Some(shortage) = self.shortage {
             writeln!(f, "shortage {}", shortage.keyword())?;
         }
+        if let Some(degradation) = self.degradation {
+            writeln!(f, "degradation {}", degradation.keyword())?;
+        }
         fmt_flags(
             f,
             &[(self.healthy_quorum, "healthy-quorum"), (self.rolling_restart, "rolling-restart")],
@@ -512,6 +516,9 @@ impl Plan {
             "exit-on-error" => self.exit_on_error = true,
             "sustained-load" => self.sustained_load = true,
             "shortage" => self.shortage = Some(words.one_of(&Shortage::ALL, Shortage::keyword)?),
+            "degradation" => {
+                self.degradation = Some(words.one_of(&Degradation::ALL, Degradation::keyword)?);
+            }
             "load" => self.load = words.workload()?,
             "fault-ms" => self.fault_ms = words.value()?,
             "healthy-quorum" => self.healthy_quorum = true,
@@ -573,7 +580,28 @@ impl Plan {
         {
             return Err("a plan with SOFAJRaft members cannot lose data or a quorum".to_owned());
         }
+        self.check_degradation()?;
         self.check_groups_and_events()
+    }
+
+    fn check_degradation(&self) -> Result<(), String> {
+        let Some(degradation) = self.degradation else { return Ok(()) };
+        let has_only_voters = self.learners + self.non_members == 0 && !self.changes_members();
+        if !self.forwarding || self.real_transport || self.groups > 1 {
+            return Err("`degradation` needs `forwarding`, one group, and no `wire`".to_owned());
+        }
+        if self.nodes < 3 || !has_only_voters {
+            return Err("`degradation` needs three or more nodes that all stay voters".to_owned());
+        }
+        if degradation == Degradation::StalledStore && !self.on_disk {
+            return Err("`degradation stalled-store` needs `on-disk`".to_owned());
+        }
+        if matches!(degradation, Degradation::StalledStore | Degradation::ClientOverload)
+            && self.remote_clients == 0
+        {
+            return Err(format!("`degradation {}` needs `remote-clients`", degradation.keyword()));
+        }
+        Ok(())
     }
 
     /// Returns what `action` needs, if an argument would make it ineffective or the run unsound.

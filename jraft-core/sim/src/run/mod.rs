@@ -1,9 +1,11 @@
 //! Executes a plan in phases. The first injects the plan's faults. In the optional ones that
-//! follow, the groups must heal under load, isolate a shortage, and serve with only a quorum. In
-//! the last, all faults end. Afterwards, the members of each group must have the same log and
-//! state, and its client history must be linearizable. See `tests/sim/SIMULATOR.md`.
+//! follow, the groups must heal under load, isolate a shortage, serve during a degradation, and
+//! serve with only a quorum. In the last, all faults end. Afterwards, the members of each group
+//! must have the same log and state, and its client history must be linearizable. See
+//! `tests/sim/SIMULATOR.md`.
 
 pub mod convergence;
+mod degraded;
 mod health;
 mod healthy_quorum;
 mod quorum_loss;
@@ -107,6 +109,11 @@ fn run_phases(world: &Arc<World>, plan: &Plan) -> Report {
     }
     for group in &world.groups {
         group.history.throttle_clients();
+    }
+    if let Some(degradation) = plan.degradation
+        && world.is_ok()
+    {
+        degraded::run(world, degradation);
     }
     if plan.changes_members() && world.is_ok() {
         // Make all nodes members again. This also tests restoring a node from a stale backup.

@@ -345,6 +345,7 @@ impl StateMachine for SimStateMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         self.inject_fault()?;
         for entry in entries {
+            self.group.spend_command_time(self.pid);
             self.apply_entry(entry)?;
         }
         self.group.block_if_stalled(self.pid, Callback::Apply);

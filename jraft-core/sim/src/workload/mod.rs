@@ -12,4 +12,5 @@ pub(crate) mod pipeline;
 pub(crate) mod remote;
 pub mod requests;
 pub mod state;
+pub(crate) mod steady;
 pub(crate) mod watcher;

@@ -44,7 +44,7 @@ const FIRST_FLOOD_NUMBER: u64 = 1 << 42;
 const FULL_DISK_CALLS: u64 = 10;
 
 /// The commands and queries of the simulated state machine.
-pub(super) struct SimApi;
+pub(crate) struct SimApi;
 
 impl Api for SimApi {
     type Command = Command;
@@ -115,6 +115,20 @@ pub(super) fn connect(group: &SimGroup, transport: &Transport, rng: &mut SimRng)
     let client = Client::with_rpc_client(&runtime, rpc_client, &transport.addresses());
     let client = client.expect("the addresses must be valid").timeout(timeout);
     (client, timeout.as_nanos() as u64 * 100 / rate_percent)
+}
+
+/// Returns a client with correct clocks and the default timeout, on the links of the node `host`.
+pub(crate) fn default_client(
+    group: &SimGroup,
+    transport: &Transport,
+    host: usize,
+) -> GroupClient<SimApi> {
+    let env = client_env(&group.executor, group.seed, /* rate_percent */ 100, Duration::ZERO);
+    let rpc_client = transport.for_remote_client(host, &env);
+    let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
+    let client = Client::with_rpc_client(&runtime, rpc_client, &transport.addresses());
+    let client = client.expect("the addresses must be valid");
+    client.group(group.id.as_str()).expect("the name of a group must be valid")
 }
 
 struct RemoteClient {

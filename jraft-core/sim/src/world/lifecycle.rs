@@ -435,7 +435,10 @@ impl World {
 
     /// Passes a change of the stalled callbacks of `node` to the executor.
     pub(crate) fn update_stalls(&self, node: usize) {
-        let count = self.members(node).map(|member| member.stalls.lock().len()).sum();
+        let blocking_callbacks = |member: &super::Member| {
+            member.stalls.lock().len() + usize::from(member.command_time.lock().is_some())
+        };
+        let count = self.members(node).map(blocking_callbacks).sum();
         self.executor.set_stall_count(node, count);
     }
 }

@@ -208,6 +208,7 @@ impl RoundEvaluator for SimRound<'_> {
 
     fn command(&mut self, context: &EvaluationContext, bytes: &[u8]) -> io::Result<Evaluation> {
         self.begin_call(context, context.entry.version)?;
+        self.group.spend_command_time(self.pid);
         let command = Command::decode(bytes)
             .ok_or_else(|| io::Error::other("the payload is not a proposed command"))?;
         let number = command.number;
