@@ -161,15 +161,12 @@ impl NodeState {
                 }
                 failure => self.on_vote_request_failed(&sent.peer, failure.err()),
             },
-            RequestKind::Vote => {
-                self.on_vote_request_completed(sent);
-                match result {
-                    Ok(RaftResponse::RequestVote(response)) => {
-                        self.on_vote_response(sent, response, step);
-                    }
-                    failure => self.on_vote_request_failed(&sent.peer, failure.err()),
+            RequestKind::Vote => match result {
+                Ok(RaftResponse::RequestVote(response)) => {
+                    self.on_vote_response(sent, response, step);
                 }
-            }
+                failure => self.on_vote_request_failed(&sent.peer, failure.err()),
+            },
             RequestKind::Heartbeat { .. } | RequestKind::Append { .. } => match result {
                 Ok(RaftResponse::AppendEntries(response)) => {
                     self.on_append_response(sent, Ok(response), step);

@@ -113,7 +113,7 @@ fn command_is_not_evaluated_after_its_caller_has_timed_out<S: Table>() {
 
     apply_once(handle.new_request_id(), "after");
     assert!(!block_on(handle.read_local(S::contents)).unwrap().contains_key("late"));
-    assert_contains(service.node().report().app_failures.concat(), "commands time out");
+    assert_contains(service.node().report().app_failures.concat(), "commands are rejected");
     // The rejection has not used up the request ID.
     apply_once(id, "late");
 }

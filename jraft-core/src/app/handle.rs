@@ -77,7 +77,8 @@ impl<A: Application> AppHandle<A> {
     /// know that before it applies the command, for example if the leader's response is lost.
     ///
     /// A member holds at most `disruptor_buffer_size` pending commands (default 16,384), and at
-    /// most 64 MiB of them. Further commands are rejected immediately with
+    /// most 64 MiB of them. While the group is overloaded, it holds only as many as complete in
+    /// about a second. Further commands are rejected immediately with
     /// [`Busy`](crate::Rejection::Busy). If `apply_task_mode` is `Blocking`, their futures wait for
     /// room instead, and keep their order.
     ///

@@ -44,17 +44,22 @@ impl Drop for Admitted<'_> {
 pub(super) struct LoadMeter {
     pub(super) count: Arc<CommandCount>,
     limit: LoadLimit,
-    /// How long the last probe took. A probe waits in no queue.
-    pub(super) round_trip: Duration,
+    /// The time of the fastest response since the last probe, which waits in no queue.
+    round_trip: Duration,
     /// What a member last reported as `GroupInfo::commit_latency_ms`.
     pub(super) commit_latency: Duration,
 }
 
 impl LoadMeter {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(timeout: Duration) -> Self {
         let count = Arc::new(CommandCount::new());
-        let limit = LoadLimit::default();
+        let limit = LoadLimit::for_timeout(timeout);
         Self { count, limit, round_trip: Duration::ZERO, commit_latency: Duration::ZERO }
+    }
+
+    /// Records how long a response took. That of a probe may include the time to connect.
+    pub(super) fn record_response(&mut self, latency: Duration, is_probe: bool) {
+        self.round_trip = if is_probe { latency } else { self.round_trip.min(latency) };
     }
 
     /// Records that the group has applied `count` commands, whose callers are still to be told.
@@ -63,8 +68,11 @@ impl LoadMeter {
         self.limit.record_completed(count, pending, self.commit_latency + self.round_trip, now);
     }
 
-    /// Publishes the current limit to the callers.
-    pub(super) fn publish(&self, now: MonoTime) {
+    /// Publishes the current limit to the callers. Called whenever calls or responses have arrived.
+    pub(super) fn update(&mut self, has_commands: bool, now: MonoTime) {
+        if has_commands {
+            self.limit.record_pending(now);
+        }
         let max_pending = self.limit.max_pending(now).unwrap_or(usize::MAX);
         self.count.max_pending.store(max_pending, Ordering::Relaxed);
     }

@@ -8,7 +8,7 @@
 //!           03                                          asks for a new request ID
 //! response: 01, history ID u64, size limit u32, session ID (16 bytes, zero if none),
 //!           01 if the member is a leader with a full disk or else 00,
-//!           01 if the member is saturated or else 00, commit latency u32 (ms),
+//!           01 if the member is overloaded or else 00, commit latency u32 (ms),
 //!           leader string, members string, halt reason string (empty if none),
 //!           then for each call: result string
 //! ```
@@ -152,8 +152,8 @@ pub(super) struct GroupInfo {
     pub(super) session: Option<RequestId>,
     /// Whether the member is the leader and its disk is full, so that no member accepts commands.
     pub(super) is_leader_disk_full: bool,
-    /// Whether the member rejects the commands that the group cannot complete in time.
-    pub(super) is_saturated: bool,
+    /// Whether the member has rejected commands because of an overload since the request arrived.
+    pub(super) is_overloaded: bool,
     /// How long the links and disks take to commit an entry, in milliseconds.
     pub(super) commit_latency_ms: u32,
     /// The leader's peer ID as text, if the member knows it.
@@ -172,7 +172,7 @@ pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Ve
     bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
     bytes.put_u8(info.is_leader_disk_full.into());
-    bytes.put_u8(info.is_saturated.into());
+    bytes.put_u8(info.is_overloaded.into());
     bytes.put_u32(info.commit_latency_ms);
     put_bytes(&mut bytes, info.leader.as_deref().unwrap_or_default());
     put_bytes(&mut bytes, &info.members);
@@ -198,7 +198,7 @@ pub(super) fn decode_response(
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
         is_leader_disk_full: bytes.try_get_u8()? != 0,
-        is_saturated: bytes.try_get_u8()? != 0,
+        is_overloaded: bytes.try_get_u8()? != 0,
         commit_latency_ms: bytes.try_get_u32()?,
         leader: get_optional_text(body, &mut bytes)?,
         members: body.slice_ref(get_bytes(&mut bytes)?),
@@ -264,7 +264,7 @@ mod tests {
             max_bytes: 512,
             session: Some(id()),
             is_leader_disk_full: true,
-            is_saturated: true,
+            is_overloaded: true,
             commit_latency_ms: 80,
             leader: Some("a:1".into()),
             members: "a:1,b:1".into(),

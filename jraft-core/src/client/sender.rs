@@ -200,7 +200,7 @@ impl Sender {
             expiring: VecDeque::new(),
             attempts: BTreeMap::new(),
             windows: [RequestWindow::new(REQUESTS_PER_BURST); 2],
-            load: LoadMeter::new(),
+            load: LoadMeter::new(timeout),
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
@@ -275,7 +275,7 @@ impl Sender {
             self.session = None;
         }
 
-        self.load.publish(now);
+        self.load.update(!self.waiting[Category::Commands as usize].is_empty(), now);
         let next_deadline = self.expire(now);
         let next_request_at = self.send_due_requests(now);
         if let Some(wake_at) = next_deadline.into_iter().chain(next_request_at).min() {
@@ -528,10 +528,11 @@ impl Sender {
 
         let mut decoded = self.decode_response(&to, response, calls.len());
         let is_command = category == Some(Category::Commands);
-        let is_saturated = is_command && decoded.as_ref().is_ok_and(|(info, _)| info.is_saturated);
+        let is_overloaded =
+            is_command && decoded.as_ref().is_ok_and(|(info, _)| info.is_overloaded);
         if let Ok((info, results)) = &mut decoded {
             self.measure_load(info, category, results, sent_at);
-            if is_saturated {
+            if is_overloaded {
                 self.shed_rejected(&mut calls, results, sent_at);
             }
         }
@@ -552,7 +553,7 @@ impl Sender {
                 self.give_up(Category::Commands, &status);
             }
             // Another member would only add the commands to the same queue.
-            (None, Some(status)) if is_saturated && status.is(RaftError::EBUSY) => {
+            (None, Some(status)) if is_overloaded && status.is(RaftError::EBUSY) => {
                 self.command_pause.start(now, (self.random)());
             }
             (None, Some(status)) if is_command => {
@@ -588,17 +589,14 @@ impl Sender {
     ) {
         let now = self.env.clock.now();
         self.load.commit_latency = Duration::from_millis(info.commit_latency_ms.into());
-        match category {
-            None => self.load.round_trip = now.since(sent_at),
-            Some(Category::Commands) => {
-                let applied = results.iter().filter(|result| error_of(result).is_none()).count();
-                self.load.record_applied(applied, now);
-            }
-            Some(Category::Queries) => {}
+        self.load.record_response(now.since(sent_at), category.is_none());
+        if category == Some(Category::Commands) {
+            let applied = results.iter().filter(|result| error_of(result).is_none()).count();
+            self.load.record_applied(applied, now);
         }
     }
 
-    /// Completes and removes the new commands that a saturated member has rejected.
+    /// Completes and removes the new commands that an overloaded member has rejected.
     ///
     /// Retries would prolong the overload. A command that has already waited in this client is
     /// retried nevertheless, because it is part of a burst, or within the client's own limit.

@@ -217,7 +217,8 @@ where
         // A custom transport may not have checked, and a local client does not.
         self.authorize_sender(request.identity.as_deref())?;
         let (header, calls) = self.decode_request(&request)?;
-        let retry_until = self.env().clock.now() + header.max_wait();
+        let arrived_at = self.env().clock.now();
+        let retry_until = arrived_at + header.max_wait();
         if !calls.is_empty() {
             self.wait_for_leader(header.max_wait()).await?;
         }
@@ -234,7 +235,8 @@ where
         };
 
         let results = self.complete_all(started, retry_until, replier).await;
-        Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
+        let response = protocol::encode_response(&self.group_info(arrived_at), &results);
+        Ok(UserMessage::new(&*self.name, response))
     }
 
     fn decode_request<'a>(
@@ -508,16 +510,16 @@ where
         &self.member.node().inner().env
     }
 
-    fn group_info(&self) -> GroupInfo {
+    fn group_info(&self, request_arrived_at: MonoTime) -> GroupInfo {
         let session = self.new_request_id();
-        let is_saturated = self.member.is_saturated();
+        let is_overloaded = self.member.has_shed_since(request_arrived_at);
         let view = &self.member.node().inner().view;
         view.with_status(|status| GroupInfo {
             history_id: NonZeroU64::new(status.history_id.current),
             max_bytes: self.max_call_bytes(),
             session: session.filter(|_| status.leader.is_some()),
             is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
-            is_saturated,
+            is_overloaded,
             commit_latency_ms: view.commit_latency().as_millis() as u32,
             leader: status.leader.as_ref().map(|leader| leader.to_string().into()),
             members: status.conf.to_string().into(),

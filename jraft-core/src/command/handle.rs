@@ -59,9 +59,9 @@ impl RawHandle {
         self.member.forwarding.recorded_app_version()
     }
 
-    /// Returns whether this member limits its pending commands, because the group is saturated.
-    pub(crate) fn is_saturated(&self) -> bool {
-        self.member.forwarding.queue.is_saturated(self.node().inner().env.clock.now())
+    /// Returns whether this member has rejected a command because of an overload since `time`.
+    pub(crate) fn has_shed_since(&self, time: MonoTime) -> bool {
+        self.member.forwarding.queue.has_shed_since(time)
     }
 
     /// Waits until this member's database has a schema, which a new group gets from its log.

@@ -9,7 +9,9 @@
 //!
 //! 1. Completions are counted in *samples*. A sample lasts well longer than a command needs without
 //!    any queue, which the leader estimates from its links and disks.
-//! 2. A sample is *saturated* if it completes no more commands than were pending at its start.
+//!    Time in which no command is pending does not count.
+//! 2. A sample is *saturated* if it completes no more commands than were pending at its start, and
+//!    their number has not fallen. The backlog of a burst or an election does not saturate it.
 //! 3. After two such samples in a row, the limit is the highest throughput of the last three times
 //!    the [target latency](target_latency). An election or a stall affects only one sample, so it
 //!    neither starts nor lowers the limit.
@@ -20,7 +22,7 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 
-/// The time that a command may spend in queues.
+/// The time that a command may spend in queues, unless its timeout is short.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(1);
 /// The duration of a sample, beyond the latency of a command without a queue.
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
@@ -38,8 +40,12 @@ pub(crate) fn target_latency(commit_latency: Duration) -> Duration {
 }
 
 /// Measures the throughput of one stream of commands, and derives its limit.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LoadLimit {
+    /// The time that a command may spend in queues.
+    queue_time: Duration,
+    /// Set while no command is pending.
+    idle_since: Option<MonoTime>,
     sample: Sample,
     was_last_sample_saturated: bool,
     /// The throughput of the last samples, in commands per second.
@@ -56,7 +62,34 @@ struct Sample {
     completed: usize,
 }
 
+impl Default for LoadLimit {
+    fn default() -> Self {
+        Self::for_timeout(Duration::MAX)
+    }
+}
+
 impl LoadLimit {
+    /// Creates the limit for commands whose callers give up after `timeout`.
+    pub(crate) fn for_timeout(timeout: Duration) -> Self {
+        Self {
+            queue_time: MAX_QUEUE_TIME.min(timeout / 4),
+            idle_since: None,
+            sample: Sample::default(),
+            was_last_sample_saturated: false,
+            throughputs: [0.0; 3],
+            limit: MIN_LIMIT,
+            limited_until: MonoTime::ZERO,
+        }
+    }
+
+    /// Records that a command is pending. Pauses would otherwise lower the measured throughput, and
+    /// a caller that sends in bursts would see its limit shrink with each of them.
+    pub(crate) fn record_pending(&mut self, now: MonoTime) {
+        if let Some(idle_since) = self.idle_since.take() {
+            self.sample.started_at = self.sample.started_at + now.since(idle_since);
+        }
+    }
+
     /// Records that the group has completed `count` commands, and that `pending` remain.
     ///
     /// `commit_latency` is the time that the links and disks take to commit an entry.
@@ -67,6 +100,9 @@ impl LoadLimit {
         commit_latency: Duration,
         now: MonoTime,
     ) {
+        if pending == 0 {
+            self.idle_since.get_or_insert(now);
+        }
         if count == 0 {
             return;
         }
@@ -76,26 +112,25 @@ impl LoadLimit {
         }
 
         self.sample.completed += count;
-        let sample_time = match limit {
-            Some(_) => target_latency(commit_latency),
-            None => SAMPLE_TIME + commit_latency * COMMITS_PER_COMMAND,
-        };
+        let base_latency = commit_latency * COMMITS_PER_COMMAND;
+        let sample_time = base_latency + limit.map_or(SAMPLE_TIME, |_| self.queue_time);
         if now.since(self.sample.started_at) >= sample_time {
             let next_sample = Sample { started_at: now, pending_at_start: pending, completed: 0 };
             let sample = std::mem::replace(&mut self.sample, next_sample);
-            self.evaluate(&sample, commit_latency, now);
+            self.evaluate(&sample, pending, now);
         }
+
+        let throughput = self.throughputs.into_iter().fold(0.0, f64::max);
+        let commands = throughput * (base_latency + self.queue_time).as_secs_f64();
+        self.limit = MIN_LIMIT.max(commands.round() as usize);
     }
 
-    /// Updates the limit with a sample that ends now.
-    fn evaluate(&mut self, sample: &Sample, commit_latency: Duration, now: MonoTime) {
+    /// Records a sample that ends now, with `pending` commands.
+    fn evaluate(&mut self, sample: &Sample, pending: usize, now: MonoTime) {
         self.throughputs.rotate_right(1);
         self.throughputs[0] = sample.completed as f64 / now.since(sample.started_at).as_secs_f64();
-        let throughput = self.throughputs.into_iter().fold(0.0, f64::max);
-        let limit = throughput * target_latency(commit_latency).as_secs_f64();
-        self.limit = MIN_LIMIT.max(limit.round() as usize);
 
-        let is_saturated = sample.completed <= sample.pending_at_start;
+        let is_saturated = (sample.completed..=pending).contains(&sample.pending_at_start);
         if is_saturated && self.was_last_sample_saturated {
             self.limited_until = now + LIMIT_LIFETIME;
         }
@@ -110,7 +145,7 @@ impl LoadLimit {
     /// Returns the time to add to the timeout of a request, so that it does not expire in a queue
     /// that is within the limit.
     pub(crate) fn queue_allowance(&self, now: MonoTime) -> Duration {
-        self.max_pending(now).map_or(Duration::ZERO, |_| 2 * MAX_QUEUE_TIME)
+        self.max_pending(now).map_or(Duration::ZERO, |_| 2 * self.queue_time)
     }
 }
 
@@ -133,6 +168,7 @@ mod tests {
         /// Completes one command every `interval_ms`, `count` times, while `pending` others wait.
         fn complete(&mut self, count: u64, interval_ms: u64, pending: usize) {
             for _ in 0..count {
+                self.limit.record_pending(self.now());
                 self.now_ms += interval_ms;
                 self.limit.record_completed(1, pending, self.commit_latency, self.now());
             }
@@ -168,9 +204,26 @@ mod tests {
         driver.complete(101, 10, 1);
         driver.complete(1, 2000, 200);
         assert_eq!(driver.max_pending(), None);
+        for backlog in (0..200).rev() {
+            driver.complete(1, 2, backlog);
+            assert_eq!(driver.max_pending(), None);
+        }
 
         driver.complete(200, 2, 3000);
         driver.complete(1, 2000, 3000);
+        assert_eq!(driver.max_pending(), Some(500));
+    }
+
+    #[test]
+    fn pauses_between_bursts_do_not_lower_the_limit() {
+        let mut driver = Driver::new();
+        driver.complete(200, 2, 3000);
+        for _ in 0..10 {
+            for backlog in (0..driver.max_pending().unwrap()).rev() {
+                driver.complete(1, 2, backlog);
+            }
+            driver.now_ms += 2000;
+        }
         assert_eq!(driver.max_pending(), Some(500));
     }
 

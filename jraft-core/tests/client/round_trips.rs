@@ -98,3 +98,15 @@ fn read_through_client_takes_two_round_trips() {
         assert_round_trips(2, async || assert_eq!(total(&client).await, 0)).await;
     });
 }
+
+#[test]
+fn read_on_follower_succeeds_although_round_trip_takes_election_timeout() {
+    in_virtual_time(async {
+        let group = distant_group().await;
+        for round_trip_ms in [500, 1020] {
+            group.transport.set_round_trip(Duration::from_millis(round_trip_ms));
+            sleep(Duration::from_secs(5)).await;
+        }
+        group.handle(FOLLOWER).read(|_| ()).await.unwrap();
+    });
+}

@@ -1,7 +1,6 @@
 //! Serves the requests of `protocol`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_core::client::Request;
 use jraft_core::rpc::Identity;
@@ -72,7 +71,6 @@ async fn probe(
     let mut is_sender_duplicate = false;
     if is_trusted && let Some(process) = request.sender {
         is_sender_duplicate = is_duplicate(&host, &process).await;
-        *host.unprobed_for.lock() = Duration::ZERO;
         if may_know_more {
             host.directory.add_hint(process.address);
         }

@@ -45,8 +45,6 @@ pub(super) struct Host {
     pub(super) imports: Mutex<BTreeMap<usize, Weak<Import>>>,
     /// The groups for which the last attempt of a step has failed.
     pub(super) problems: Mutex<BTreeMap<Group, Problem>>,
-    /// The time since another machine has last probed this one.
-    pub(super) unprobed_for: Mutex<Duration>,
     pub(super) report: Mutex<Arc<Report>>,
     pub(super) started_at: MonoTime,
     pub(super) disk_check: DiskCheck,
@@ -99,7 +97,6 @@ impl Host {
             replicas: Mutex::default(),
             imports: Mutex::default(),
             problems: Mutex::default(),
-            unprobed_for: Mutex::default(),
             report: Mutex::new(report.into()),
             started_at: directory.env.clock.now(),
             disk_check: DiskCheck::default(),

@@ -20,8 +20,8 @@ use crate::protocol::{ConfirmRemoval, call};
 
 /// The delay before another attempt to start or delete a replica, which may read much data.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long no other machine must have probed this one until it gives up its leaderships.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(4);
+/// The timeout of a leadership transfer away from a machine that has a fault.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a replica stops running.
 enum End {
@@ -289,7 +289,7 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
         if node.is_leader()
             && let Some(successor) = fitter_member(host, node)
         {
-            drop(node.transfer_leadership(Some(successor), UNREACHABLE_AFTER).await);
+            drop(node.transfer_leadership(Some(successor), TRANSFER_TIMEOUT).await);
         } else if node.is_leader() {
             let result = membership::reconcile(host, &placement, group, node).await;
             host.record(group, "change its members", result);
@@ -305,12 +305,12 @@ async fn run_until_removed(host: &Host, group: Group, node: &Node) -> Result<()>
     }
 }
 
-/// Returns a voter that should lead instead of `leader`, if this machine has a fault that does not
-/// cause an election: it is slow, its idle disk has stalled, or no other machine can connect to it.
+/// Returns a voter that should lead instead of `leader`, if this machine has a fault that the group
+/// cannot see: its process is paused again and again, or its disk has stalled while the group is
+/// idle.
 fn fitter_member(host: &Host, leader: &Node) -> Option<PeerId> {
     let own = &host.report().health;
-    let is_unreachable = *host.unprobed_for.lock() >= UNREACHABLE_AFTER;
-    if !own.is_slow() && !own.is_disk_stalled() && !is_unreachable {
+    if !own.is_slow() && !own.is_disk_stalled() {
         return None;
     }
     let NodeReport { status, peers, .. } = leader.report();
@@ -324,7 +324,7 @@ fn fitter_member(host: &Host, leader: &Node) -> Option<PeerId> {
         can_win
             && !health.is_slow()
             && !health.has_bad_disk()
-            && peers.get(voter).is_some_and(|progress| progress.ready)
+            && peers.get(voter).is_some_and(|peer| peer.ready && peer.unfit_to_lead.is_none())
     };
     status.conf.peers().iter().find(is_fit).cloned()
 }

@@ -26,7 +26,6 @@ pub(super) async fn keep_updated(host: &Host) -> ! {
     loop {
         update(host, rounds.paused_percent());
         host.faults.lock().record_round(&host.directory, INTERVAL);
-        *host.unprobed_for.lock() += INTERVAL;
         rounds.sleep(&host.env).await;
     }
 }

@@ -273,26 +273,16 @@ impl NodeState {
     /// Starts this candidate's wait for the other votes, now that its own is durable.
     fn start_waiting_for_votes(&mut self, now: MonoTime) {
         let voted_at = std::mem::replace(&mut self.candidacy_mut().waiting_since, now);
-        self.candidacy_mut().requests_in_flight = self.other_voters().len();
         self.election.vote_latency.record(voted_at, now);
         self.election.pre_vote_grant.grant(self.setup.me(), now);
     }
 
-    /// Records that a vote request has a response or has failed.
-    pub(crate) fn on_vote_request_completed(&mut self, sent: &SentRequest) {
-        if sent.term == self.term
-            && let Some(candidacy) = &mut self.election.candidacy
-        {
-            candidacy.requests_in_flight = candidacy.requests_in_flight.saturating_sub(1);
-        }
-    }
-
-    /// Returns whether this node is a candidate that has waited for a vote for less time than votes
-    /// are known to take. It then neither gives up its election, nor supports another.
+    /// Returns whether this node is a candidate that has waited for less time than votes are known
+    /// to take. It then neither gives up its election, nor supports another. This also holds if all
+    /// voters have rejected it, because the votes for its rival take just as long.
     pub(super) fn waits_for_slow_votes(&self, now: MonoTime) -> bool {
         let Some(candidacy) = &self.election.candidacy else { return false };
-        let min_wait = self.election.vote_latency.min_wait(self.timing());
-        candidacy.requests_in_flight > 0 && now.since(candidacy.waiting_since) < min_wait
+        now.since(candidacy.waiting_since) < self.election.vote_latency.min_wait(self.timing())
     }
 
     fn send_vote_requests(&self, term: Term, last_log: LogId, kind: RequestKind, step: &mut Step) {

@@ -2,8 +2,8 @@
 //!
 //! A vote takes an fsync on the voter, which can exceed the election timeout. A candidate that
 //! retried at each timeout would then never see a vote of its current term. A fixed backoff would
-//! also delay the retries after a split vote or a partition, where waiting does not help. The
-//! candidate therefore measures: first its own vote, and then each response, however late.
+//! also delay the retries of a group with fast disks, where waiting does not help. The candidate
+//! therefore measures: first its own vote, and then each response, however late.
 
 use std::time::Duration;
 

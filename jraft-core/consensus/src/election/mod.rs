@@ -169,8 +169,6 @@ pub(super) struct Candidacy {
     pub(super) own_vote_write_id: WriteId,
     /// When that write began, or, once it is durable, when the other votes were requested.
     waiting_since: MonoTime,
-    /// The number of vote requests that have neither a response nor an error.
-    requests_in_flight: usize,
     /// The incarnations of the voters that granted their vote.
     pub(super) incarnations: Incarnations,
     /// The supported versions and the wall-clock times that those voters reported with their votes.
@@ -185,7 +183,6 @@ impl Candidacy {
             ballot,
             own_vote_write_id,
             waiting_since: now,
-            requests_in_flight: 0,
             incarnations: Incarnations::default(),
             reports: PeerReports::default(),
             is_log_stale: false,

@@ -218,7 +218,12 @@ impl NodeState {
     /// leader may be a node other than the target.
     pub(super) fn end_transfer(&mut self, step: &mut Step) {
         let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.take());
-        if let Some(responder) = transfer.and_then(|transfer| transfer.responder) {
+        let Some(transfer) = transfer else { return };
+        if let Some(reason) = transfer.handover {
+            let timeout = self.timing().election_timeout;
+            self.election.handover.backoff.on_handed_over(reason, timeout, step.now);
+        }
+        if let Some(responder) = transfer.responder {
             step.push(Effect::Respond { responder, result: Ok(()) });
         }
     }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use jraft_spi::env::MonoTime;
+
 use crate::effect::Step;
 use crate::log_event::LogEvent;
 use crate::node_state::NodeState;
 use crate::node_status::Halted;
 
 /// How long a call may run before the Raft state is told about it.
-pub const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
+pub const SLOW_CALL_THRESHOLD: Duration = Duration::from_millis(500);
 /// How long a call may run before the first warning. A further warning is due each time the elapsed
 /// time doubles.
 pub const LONG_CALL_THRESHOLD: Duration = Duration::from_secs(5);
@@ -49,6 +51,8 @@ impl FsmMethod {
 pub(crate) struct FsmWatchdog {
     /// The method, and for how long it had run when it was last reported.
     call: Option<(FsmMethod, Duration)>,
+    /// When that was. The call may have returned since.
+    pub(crate) reported_at: MonoTime,
     warnings: u32,
 }
 
@@ -115,6 +119,7 @@ impl NodeState {
         step: &mut Step,
     ) -> bool {
         let is_warning_due = self.health.fsm.observe(method, elapsed);
+        self.health.fsm.reported_at = step.now;
         self.hand_over_if_due(step);
         is_warning_due
     }

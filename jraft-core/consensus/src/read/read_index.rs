@@ -3,6 +3,7 @@
 //! Corresponds to `ReadOnlyServiceImpl` and `NodeImpl#handleReadIndexRequest` in SOFAJRaft.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::sync::Arc;
 
 use jraft_spi::message::{RaftRequest, RaftResponse, ReadIndexRequest};
@@ -114,7 +115,9 @@ impl NodeState {
             incarnation: self.data.incarnation,
         });
         let sent = SentRequest { peer: leader.clone(), term: self.term, at: step.now, kind };
-        let timeout = self.timing().read_timeout;
+        // The request takes one round trip, and the leader's confirmation another.
+        let round_trips = 2 * Duration::from_millis(self.commit_latency_ms().into());
+        let timeout = self.timing().read_timeout + round_trips;
         step.push(Effect::Send { to: leader, request, timeout, sent });
     }
 

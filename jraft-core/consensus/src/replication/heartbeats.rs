@@ -18,7 +18,7 @@ pub(crate) struct Heartbeats {
     in_flight: VecDeque<MonoTime>,
     window: RequestWindow,
     /// How long the last response took.
-    round_trip: Duration,
+    pub(crate) round_trip: Duration,
     /// When the latest of the completed heartbeats was sent.
     last_completed: MonoTime,
 }

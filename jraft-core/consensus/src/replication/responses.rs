@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppendEntriesResponse, ApplyProgress};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogIndex, PeerId};
@@ -162,14 +163,7 @@ impl Leadership {
 
         match sent.kind {
             RequestKind::Heartbeat { version } => {
-                replicator.heartbeats.record_completed(sent.at);
-                replicator.is_ready = is_current_term && result.as_ref().is_ok_and(reports_ready);
-                if let Some(response) = response {
-                    let timeout = self.outbound.setup.timing.election_timeout;
-                    let peer_last = response.last_log_index.filter(|_| response.success);
-                    replicator.on_heartbeat_response(sent.at, step.now);
-                    replicator.record_peer_last(peer_last, log.last().index, timeout, step.now);
-                }
+                self.outbound.record_heartbeat_result(replicator, sent, response, log, step.now);
                 if let Ok(response) = result {
                     probe_if_heartbeat_rejected(replicator, version, new_version, response, step);
                 }
@@ -239,6 +233,25 @@ impl Sender {
         if self.lease.is_some_and(|lease| lease.number == response.lease) {
             replicator.contact.record_lease_confirmation(sent.at);
         }
+    }
+
+    /// Records the end of a heartbeat. `response` is `None` unless it has one of the current term.
+    fn record_heartbeat_result(
+        &self,
+        replicator: &mut Replicator,
+        sent: &SentRequest,
+        response: Option<&AppendEntriesResponse>,
+        log: &Log,
+        now: MonoTime,
+    ) {
+        replicator.heartbeats.record_completed(sent.at);
+        replicator.is_ready = response.is_some_and(reports_ready);
+        let Some(response) = response else { return };
+
+        replicator.on_heartbeat_response(sent.at, now);
+        let peer_last = response.last_log_index.filter(|_| response.success);
+        let timeout = self.setup.timing.election_timeout;
+        replicator.record_peer_last(peer_last, log.last().index, timeout, now);
     }
 
     /// Handles the rejection of request `seq` by a peer whose log does not match, and ends at

@@ -8,6 +8,7 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status};
 
 use super::support::{Group, at};
 use crate::effect::{Effect, SentRequest, TimerKind};
+use crate::election::handover::reason::HandoverReason;
 use crate::event::Event;
 use crate::node_status::Halted;
 use crate::outcome::Outcome;
@@ -136,7 +137,7 @@ fn transfer_skips_members_known_to_be_halted() {
     group.settle();
     group.halt(0, 3);
     assert!(
-        !group.state(0).election.handover.backoff.is_quarantined(group.now),
+        group.state(0).election.handover.backoff.is_due(HandoverReason::Halted, group.now),
         "no transfer must be attempted"
     );
     assert_eq!(group.leader(), Some(0));

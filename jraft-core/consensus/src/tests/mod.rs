@@ -20,6 +20,7 @@ mod forced_configuration;
 mod full_disk;
 mod group_time;
 mod halted;
+mod handovers;
 mod health;
 mod histories;
 mod invariants;

@@ -28,7 +28,7 @@ use crate::node_status::Role;
 /// Gets a value only if its batch fails.
 type Failure = Receiver<BatchOutcome>;
 
-fn stored_group() -> Group {
+pub(super) fn stored_group() -> Group {
     let mut group = Group::new(3);
     group.start_method = StartMethod::Stored;
     (0..3).for_each(|i| group.restart(i));
@@ -37,7 +37,11 @@ fn stored_group() -> Group {
 }
 
 /// Submits the leader's own batch with this epoch and sequence number.
-fn submit(group: &mut Group, position: (u64, u64), commands: &[&'static str]) -> Failure {
+pub(super) fn submit(
+    group: &mut Group,
+    position: (u64, u64),
+    commands: &[&'static str],
+) -> Failure {
     submit_bytes(group, position, commands.iter().map(|command| Bytes::from(*command)).collect())
 }
 
@@ -347,6 +351,7 @@ fn leadership_is_transferred_only_if_all_rounds_fail_for_seconds() {
         group.run_heartbeat_rounds(0, 40, 100);
         submit(&mut group, (epoch, 0), &["b"]);
         fail_round(&mut group);
+        group.fire(0, TimerKind::StepDown);
         group.settle();
         assert_eq!(group.state(0).role(), role);
     }

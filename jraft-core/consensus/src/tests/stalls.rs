@@ -323,8 +323,7 @@ fn stuck_members_are_not_transfer_targets() {
     for i in [1, 2] {
         group.act(i, |state, step| state.handle_event(Event::CallReturned, step));
     }
-    run_heartbeats(&mut group, 0, 100);
-    report_stuck_call(&mut group, 0, 20..21);
+    report_stuck_call(&mut group, 0, 11..21);
     assert_eq!(
         group.state(0).role(),
         Role::Follower,

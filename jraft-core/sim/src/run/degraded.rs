@@ -121,7 +121,7 @@ impl Phase<'_> {
         self.inject();
         // Until the leader has measured the new latency, a member may take it for a queue.
         let load = SteadyLoad::new(&self.world.groups[0], /* padding */ 0);
-        let measured_at = self.now() + 12 * SECOND;
+        let measured_at = self.now() + 4 * SECOND;
         let until = measured_at + REST_NANOS / 2;
         for member in 0..self.world.nodes.len() {
             load.start_open_loop(Caller::Member(member), THINK_TIME * 2, until);

@@ -150,6 +150,8 @@ struct State {
     pending_commands: usize,
     pending_bytes: usize,
     load: LoadLimit,
+    /// When a command was last rejected because of `load`.
+    last_shed_at: Option<MonoTime>,
     /// Charges `pending_bytes` to the runtime's memory budget. Set by the first command.
     charge: Option<Charge>,
     sender_waker: Option<Waker>,
@@ -169,6 +171,7 @@ impl State {
     }
 
     fn admit(&mut self, command: Command, node: &NodeImpl) {
+        self.load.record_pending(command.queued_at);
         self.pending_commands += 1;
         self.set_pending_bytes(self.pending_bytes + command.bytes(), node);
         self.ready.push(command);
@@ -206,6 +209,7 @@ impl CommandQueue {
                 state.blocked.insert(command.number, command);
                 Pushed::Blocked(state.last_number)
             } else if state.is_overloaded(command.queued_at) {
+                state.last_shed_at = Some(command.queued_at);
                 Pushed::Overloaded(state.pending_commands)
             } else {
                 Pushed::Full
@@ -266,9 +270,9 @@ impl CommandQueue {
         self.state.lock().load.queue_allowance(now)
     }
 
-    /// Returns whether the number of pending commands is limited because the group is saturated.
-    pub(crate) fn is_saturated(&self, now: MonoTime) -> bool {
-        self.state.lock().load.max_pending(now).is_some()
+    /// Returns whether a command has been rejected because of an overload since `time`.
+    pub(crate) fn has_shed_since(&self, time: MonoTime) -> bool {
+        self.state.lock().last_shed_at >= Some(time)
     }
 
     pub(crate) fn shrink_to_fit(&self) {

@@ -2,7 +2,8 @@
 //!
 //! A handover may not help. The successor may be unable to lead, or the leadership may return to a
 //! member whose problem shows only while it leads. Each attempt can cost an election, so the
-//! backoff and the quarantine grow exponentially, and outlast the term.
+//! backoff and the quarantine grow exponentially, and outlast the term. Only the backoff of a
+//! leader that cannot serve does not grow, because its group has nothing to lose.
 
 use std::time::Duration;
 
@@ -12,56 +13,76 @@ use super::reason::HandoverReason;
 
 /// The initial backoff, in election timeouts.
 const MIN_BACKOFF: u32 = 10;
-/// The maximum backoff and the maximum quarantine, in election timeouts.
-const MAX_BACKOFF: u32 = 3600;
-/// The quarantine lasts this many times as long as the backoff.
-const QUARANTINE_FACTOR: u32 = 6;
+/// The initial quarantine, in election timeouts.
+const MIN_QUARANTINE: u32 = 60;
+/// The maximum of both, in election timeouts.
+const MAX_DURATION: u32 = 3600;
 
 /// Schedules the next handover.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
-    last_attempt: Option<Attempt>,
-    quarantined_until: MonoTime,
+    last_reason: Option<HandoverReason>,
+    backoff: Period,
+    quarantine: Period,
     /// Priorities cause no handover before this time.
     ignores_priorities_until: MonoTime,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Attempt {
-    reason: HandoverReason,
-    at: MonoTime,
-    backoff: Duration,
+/// A period of time that doubles if it recurs soon.
+#[derive(Clone, Copy, Debug, Default)]
+struct Period {
+    start: MonoTime,
+    duration: Duration,
+}
+
+impl Period {
+    fn includes(self, now: MonoTime) -> bool {
+        now.since(self.start) < self.duration
+    }
+
+    /// Starts the period again, for at least `min_timeouts`.
+    fn restart(&mut self, min_timeouts: u32, election_timeout: Duration, now: MonoTime) {
+        let doubled = self.duration * 2;
+        let duration = if now.since(self.start) <= doubled { doubled } else { Duration::ZERO };
+        self.duration =
+            duration.clamp(election_timeout * min_timeouts, election_timeout * MAX_DURATION);
+        self.start = now;
+    }
 }
 
 impl Backoff {
     /// Returns whether to attempt a handover now. A more urgent reason does not wait for the
     /// backoff of a less urgent one.
-    pub(super) fn is_due(&self, reason: HandoverReason, now: MonoTime) -> bool {
+    pub(crate) fn is_due(&self, reason: HandoverReason, now: MonoTime) -> bool {
         if reason == HandoverReason::LowPriority && now < self.ignores_priorities_until {
             return false;
         }
-        self.last_attempt
-            .is_none_or(|last| reason < last.reason || now.since(last.at) >= last.backoff)
+        !self.backoff.includes(now) || Some(reason) < self.last_reason
     }
 
-    /// Records an attempt. The backoff doubles if a recent one had the same reason.
+    /// Records an attempt, and starts its backoff.
     pub(super) fn record_attempt(
         &mut self,
         reason: HandoverReason,
         election_timeout: Duration,
         now: MonoTime,
     ) {
-        let max_backoff = election_timeout * MAX_BACKOFF;
-        let is_repeated = |last: &Attempt| {
-            last.reason == reason && now.since(last.at) <= last.backoff * QUARANTINE_FACTOR * 2
-        };
-        let backoff = match self.last_attempt.filter(is_repeated) {
-            Some(last) => (last.backoff * 2).min(max_backoff),
-            None => election_timeout * MIN_BACKOFF,
-        };
-        self.last_attempt = Some(Attempt { reason, at: now, backoff });
+        if !reason.is_optional() || self.last_reason != Some(reason) {
+            self.backoff = Period::default();
+        }
+        self.last_reason = Some(reason);
+        self.backoff.restart(MIN_BACKOFF, election_timeout, now);
+    }
+
+    /// Records that this node has stepped down during a handover.
+    pub(crate) fn on_handed_over(
+        &mut self,
+        reason: HandoverReason,
+        election_timeout: Duration,
+        now: MonoTime,
+    ) {
         if reason != HandoverReason::LowPriority {
-            self.quarantined_until = now + (backoff * QUARANTINE_FACTOR).min(max_backoff);
+            self.quarantine.restart(MIN_QUARANTINE, election_timeout, now);
         }
     }
 
@@ -72,7 +93,7 @@ impl Backoff {
     }
 
     pub(crate) fn is_quarantined(&self, now: MonoTime) -> bool {
-        now < self.quarantined_until
+        self.quarantine.includes(now)
     }
 }
 
@@ -108,6 +129,15 @@ mod tests {
     }
 
     #[test]
+    fn backoff_of_leader_that_cannot_serve_does_not_grow() {
+        let mut backoff = Backoff::default();
+        for now in [5, 15, 25] {
+            backoff.record_attempt(Halted, TIMEOUT, at(now));
+            assert_eq!(next_due_secs(&backoff, Halted, now), now + 10);
+        }
+    }
+
+    #[test]
     fn more_urgent_reason_does_not_wait() {
         let mut backoff = Backoff::default();
         backoff.record_attempt(Slow, TIMEOUT, at(5));
@@ -126,7 +156,7 @@ mod tests {
     fn quarantine_follows_only_own_problem_and_doubles() {
         let mut backoff = Backoff::default();
         let mut quarantine_secs = |reason, now: u64| {
-            backoff.record_attempt(reason, TIMEOUT, at(now));
+            backoff.on_handed_over(reason, TIMEOUT, at(now));
             (0..).find(|secs| !backoff.is_quarantined(at(now + secs))).unwrap()
         };
         assert_eq!(quarantine_secs(LowPriority, 0), 0);

@@ -5,8 +5,9 @@
 //! [`Fitness`]. From these reports, the leader derives two figures for each voter:
 //!
 //! - Its *connectivity*: the number of voters that it can call, and that can call it.
-//! - Its *latency*: its round trip to a quorum. With a database, its own writes are added, because
-//!   such a leader commits only what it has persisted itself.
+//! - Its *latency*: its round trip to a quorum, plus the time in which a quorum persists an entry.
+//!   With a database, that quorum includes the voter, because such a leader commits only what it
+//!   has persisted itself.
 //!
 //! A voter is *fitter* than another if it has a higher connectivity, or the same and a much lower
 //! latency. This order has no cycles, and a successor is never less fit than a third voter, so the
@@ -118,7 +119,10 @@ impl NodeState {
 impl NodeState {
     /// Updates what this leader derives from the measurements. Called every half election timeout.
     pub(crate) fn review_fitness(&mut self, now: MonoTime) {
-        let is_less_fit = self.compare_fitness(self.me(), now).is_some();
+        let is_less_fit = match self.compare_fitness(self.me(), now) {
+            Some(HandoverReason::Slow) => !self.is_limited_by_bandwidth(now),
+            shortfall => shortfall.is_some(),
+        };
         let since = &mut self.leadership.required_mut().handover.less_fit_since;
         *since = is_less_fit.then(|| since.unwrap_or(now));
         self.estimate_commit_latency(now);
@@ -154,19 +158,38 @@ impl NodeState {
 
     /// Returns whether the writes of `peer` take much less time than this leader's database has
     /// stalled. An entry that takes long to apply stalls all members alike.
-    pub(super) fn writes_faster(&self, peer: &PeerId) -> bool {
-        let fitness = self.leadership.required().reports.fitness(peer);
-        fitness.is_some_and(|peer| is_much_lower(from_millis(peer.write_ms), self.database_stall()))
+    ///
+    /// Only a stall that is reported now counts. Later, the call may have returned on all members.
+    pub(super) fn writes_faster(&self, peer: &PeerId, now: MonoTime) -> bool {
+        let Some(fitness) = self.leadership.required().reports.fitness(peer) else { return false };
+        self.health.fsm.reported_at == now
+            && is_much_lower(from_millis(fitness.write_ms), self.database_stall())
+    }
+
+    /// Returns whether this leader sends as much as its links carry. Its pings then wait behind its
+    /// own data, as those of any other leader would.
+    fn is_limited_by_bandwidth(&self, now: MonoTime) -> bool {
+        let replicators = &self.leadership.required().replicators;
+        let live_peers = || replicators.values().filter(|peer| self.is_alive(&peer.peer, now));
+        let is_voter_with_room = |peer: &&Replicator| {
+            self.conf.contains(&peer.peer) && peer.inflight_bytes() < peer.flow_control().window()
+        };
+        live_peers().filter(is_voter_with_room).count() + 1 < self.conf.conf.quorum()
+            || live_peers().any(Replicator::is_installing)
     }
 
     fn score(&self, voter: &PeerId, now: MonoTime) -> Option<Score> {
         let fitness = self.fitness_of(voter, now)?;
+        let voters = &self.conf.conf;
         let is_connected =
             |other: &&PeerId| self.can_call(voter, other, now) && self.can_call(other, voter, now);
-        let write_ms = if self.has_database() { fitness.write_ms } else { 0 };
+        let reports = voters.peers().iter().filter_map(|other| self.fitness_of(other, now));
+        let writes = reports.map(|other| from_millis(other.write_ms)).collect();
+        let own_write = from_millis(if self.has_database() { fitness.write_ms } else { 0 });
+        let write = time_to_quorum(writes, voters.quorum()).max(own_write);
         Some(Score {
-            connectivity: self.conf.conf.peers().iter().filter(is_connected).count(),
-            latency: from_millis(fitness.quorum_round_trip_ms) + from_millis(write_ms),
+            connectivity: voters.peers().iter().filter(is_connected).count(),
+            latency: from_millis(fitness.quorum_round_trip_ms) + write,
         })
     }
 
@@ -192,12 +215,17 @@ impl NodeState {
     /// member can tell overload from a long link or a slow disk.
     fn estimate_commit_latency(&mut self, now: MonoTime) {
         let own_write = self.write_latency(now);
+        let has_queue_on_link = self.is_limited_by_bandwidth(now);
         let leadership = self.leadership.required_mut();
         let reports = &leadership.reports;
         let time_to_persist = |peer: &Replicator| {
+            // The recent minimum excludes a queue, but takes seconds to follow a slower link.
+            let round_trip = match peer.flow_control().round_trip() {
+                Some(min_nanos) if has_queue_on_link => Duration::from_nanos(min_nanos),
+                _ => peer.heartbeats.round_trip,
+            };
             let write_ms = reports.fitness(&peer.peer).map_or(0, |fitness| fitness.write_ms);
-            Duration::from_nanos(peer.flow_control().round_trip().unwrap_or(0))
-                + from_millis(write_ms)
+            round_trip + from_millis(write_ms)
         };
 
         let lease = self.setup.timing.leader_lease;

@@ -5,7 +5,7 @@
 //! runs every half election timeout:
 //!
 //! 1. Find the most urgent [reason](HandoverReason) for which some voter is a remedy (`reason.rs`).
-//!    Without such a voter the leader stays, so a problem that all members share moves nothing.
+//!    Without such a voter the leader stays.
 //! 2. Wait until the backoff of the previous attempt has ended (`backoff.rs`).
 //! 3. Start a leadership transfer to the best of those voters. If it rejects the transfer, try the
 //!    next. If the transfer times out because of the leader's own problem, step down instead.

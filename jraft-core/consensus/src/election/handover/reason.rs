@@ -65,6 +65,11 @@ impl HandoverReason {
         }
     }
 
+    /// Returns whether the leader can serve, and the handover would only be an improvement.
+    pub(super) const fn is_optional(self) -> bool {
+        matches!(self, Self::PoorlyConnected | Self::Slow | Self::LowPriority)
+    }
+
     /// Returns whether the problem can keep a transfer from completing in time, because that waits
     /// until the pending entries are committed.
     pub(super) const fn delays_transfer(self) -> bool {
@@ -72,6 +77,10 @@ impl HandoverReason {
     }
 }
 
+/// A quorum may wait for the leader's entries for this many election timeouts.
+const MAX_STARVED_TIMEOUTS: u32 = 3;
+/// After this many, even a voter in quarantine is tried, because it may have been repaired.
+const STARVED_TIMEOUTS_TO_IGNORE_QUARANTINE: u32 = 30;
 /// Commands may wait for the leader's database for this many election timeouts.
 const MAX_DATABASE_STALL_TIMEOUTS: u32 = 2;
 
@@ -92,7 +101,7 @@ impl NodeState {
         let leadership = self.leadership.required();
         match reason {
             HandoverReason::Halted => self.health.halt.is_some(),
-            HandoverReason::EntriesLost => self.is_quorum_starved(now),
+            HandoverReason::EntriesLost => self.is_quorum_starved(MAX_STARVED_TIMEOUTS, now),
             HandoverReason::DatabaseStalled => {
                 let limit = self.timing().election_timeout * MAX_DATABASE_STALL_TIMEOUTS;
                 leadership.is_preparing_entries && self.database_stall() >= limit
@@ -120,7 +129,12 @@ impl NodeState {
         now: MonoTime,
     ) -> bool {
         let peer = &voter.peer;
-        let is_fit = || self.objection_to(peer, now).is_none();
+        let is_quarantined = self.leadership.required().reports.is_quarantined(peer);
+        let is_fit = || match self.compare_fitness(peer, now) {
+            // Priority 0 means that any member that can lead is better, however slow it is.
+            Some(HandoverReason::Slow) => self.election.priority.has_priority_zero(),
+            shortfall => shortfall.is_none(),
+        };
         match reason {
             // A voter that has the same problem rejects the transfer.
             HandoverReason::Halted
@@ -130,9 +144,12 @@ impl NodeState {
             | HandoverReason::OverShare => true,
             HandoverReason::LowSpace => !self.is_low_on_space(peer),
             // This problem shows only in a leader, so the voters are tried in turn.
-            HandoverReason::EntriesLost => !self.leadership.required().reports.is_quarantined(peer),
+            HandoverReason::EntriesLost => {
+                !is_quarantined
+                    || self.is_quorum_starved(STARVED_TIMEOUTS_TO_IGNORE_QUARANTINE, now)
+            }
             HandoverReason::DatabaseStalled => {
-                self.is_rival(voter, now) && self.writes_faster(peer)
+                self.is_rival(voter, now) && self.writes_faster(peer, now)
             }
             HandoverReason::PoorlyConnected | HandoverReason::Slow => {
                 self.is_rival(voter, now) && is_fit()
@@ -141,6 +158,7 @@ impl NodeState {
                 self.has_higher_priority(peer)
                     && voter.has_been_sent_up_to(self.log.last().index)
                     && !self.is_low_on_space(peer)
+                    && !is_quarantined
                     && is_fit()
             }
         }

@@ -14,10 +14,6 @@ use crate::node_state::NodeState;
 use crate::replication::flow_control::transmission_timeout;
 use crate::replication::replicator::Replicator;
 
-/// A peer is starved once it has waited for this many election timeouts, beyond the time that the
-/// entries in flight take over a slow link.
-const MAX_WAIT_TIMEOUTS: u32 = 3;
-
 /// A period in which a peer lacks entries that it could accept, and receives none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryWait {
@@ -61,20 +57,22 @@ impl Replicator {
             && !self.is_reading()
     }
 
-    fn is_starved(&self, election_timeout: Duration) -> bool {
-        let limit =
-            election_timeout * MAX_WAIT_TIMEOUTS + transmission_timeout(self.inflight_bytes());
+    /// Returns whether the peer has waited for `limit`, beyond the time that the entries in flight
+    /// take over a slow link.
+    fn is_starved(&self, limit: Duration) -> bool {
+        let limit = limit + transmission_timeout(self.inflight_bytes());
         self.entry_wait.is_some_and(|wait| wait.until.since(wait.since) >= limit)
     }
 }
 
 impl NodeState {
-    /// Returns whether this leader cannot commit, because voters that it needs are starved.
-    pub(super) fn is_quorum_starved(&self, now: MonoTime) -> bool {
+    /// Returns whether this leader cannot commit, because voters that it needs have been starved
+    /// for this many election timeouts.
+    pub(super) fn is_quorum_starved(&self, timeouts: u32, now: MonoTime) -> bool {
         let replicators = &self.leadership.required().replicators;
-        let timeout = self.timing().election_timeout;
+        let limit = self.timing().election_timeout * timeouts;
         let is_starved = |voter: &&PeerId| {
-            replicators.get(voter).is_some_and(|replicator| replicator.is_starved(timeout))
+            replicators.get(voter).is_some_and(|replicator| replicator.is_starved(limit))
         };
         let voters = &self.conf.conf;
         let live = voters.peers().iter().filter(|voter| self.is_alive(voter, now));

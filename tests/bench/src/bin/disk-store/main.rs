@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use jraft_core::option::ApplyTaskMode;
 use jraft_core::{Configuration, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime};
 use jraft_example::ledger::Table;
 use jraft_example::logging::{exit_status, to_stderr};
@@ -47,11 +48,14 @@ struct Arguments {
 
 impl Arguments {
     fn builder(&self, group: &str, runtime: &Runtime) -> Result<RaftGroupBuilder, Box<dyn Error>> {
+        // With many groups, the writes in flight can take more than a second.
+        let mut options = NodeOptions::default();
+        options.apply_task_mode = ApplyTaskMode::Blocking;
         Ok(RaftGroupService::builder(group, self.me.clone())
             .runtime(runtime)
             .initial_conf(self.peers.clone().unwrap_or_default())
             .data_dir(&self.dir)
-            .options(self.settings.apply_to(NodeOptions::default())?))
+            .options(self.settings.apply_to(options)?))
     }
 }
 
