@@ -1,5 +1,6 @@
 # Helpers for the scenarios: start a group of three processes, set up its network and disks, and
-# clean up afterwards. Members are numbered 1 to 3.
+# clean up afterwards. Members are numbered from 1. The scenarios that take `--members` can set up
+# more than three with `set_members`.
 #
 # Every resource of a test case is named after the case's directory, so that `clean` can find its
 # namespaces, processes and mounts even if the run was killed.
@@ -7,7 +8,7 @@
 # run.sh sets $scenario, $programs (the directory of the binaries) and $logs (where to save logs).
 # $groups is the number of groups in each counter-server. "The leader" is that of the first group.
 
-failures=0 groups=1 work_dir="" peers="" client_ns="" options=()
+failures=0 groups=1 members="1 2 3" work_dir="" peers="" client_ns="" options=()
 declare -A host ns pid
 
 log() { printf '%s  %s\n' "$(date +%T)" "$*"; }
@@ -30,6 +31,7 @@ seconds_since() { calc "$EPOCHREALTIME - $1" 1; } # START_TIME: prints the elaps
 begin_case() { # NAME: cleans up the previous case and creates a directory for this one
   end_case
   case_name=$1 work_dir=$(mktemp -d "${TMPDIR:-/tmp}/jraft-faults.XXXXXX")
+  [ "$members" = "1 2 3" ] || case_name+=" with ${members##* } members"
   [ "$groups" = 1 ] || case_name+=" with $groups groups"
   echo $$ >"$work_dir/owner"
   log "$scenario: $case_name"
@@ -43,11 +45,11 @@ end_case() {
 clean() { # DIR: thaws and unmounts the disks, kills the processes and deletes the data
   local dir name names
   names=$(ip netns list | awk -v name="jf-${1##*.}" 'index($1, name) == 1 {print $1}')
-  for dir in "$1"/data?; do mountpoint -q "$dir" && fsfreeze -u "$dir" 2>/dev/null; done
+  for dir in "$1"/data?{/node/database,}; do mountpoint -q "$dir" && fsfreeze -u "$dir" 2>/dev/null; done
   for name in $names; do ip netns pids "$name" | xargs -r kill -KILL 2>/dev/null; done
   for name in $names; do retry_for 10 has_no_processes "$name"; ip netns del "$name"; rm -rf "/etc/netns/$name"; done
   wait 2>/dev/null
-  for dir in "$1"/data?; do mountpoint -q "$dir" && umount "$dir"; done
+  for dir in "$1"/data?{/node/database,}; do mountpoint -q "$dir" && umount "$dir"; done
   rm -rf --one-file-system "$1"
 }
 has_no_processes() { [ -z "$(ip netns pids "$1")" ]; } # NAMESPACE
@@ -57,6 +59,8 @@ clean_all() { # cleans up the test cases that earlier runs left behind; skips ru
     [ -d "$dir" ] && ! kill -0 "$(cat "$dir/owner")" 2>/dev/null && log "removing $dir" && clean "$dir"
   done
 }
+
+set_members() { members=$(seq -s ' ' "$1"); } # COUNT: for `set_up_separate_hosts` and `start_counter`
 
 # --- Network
 
@@ -79,15 +83,16 @@ set_up_separate_hosts() { # puts each member in its own namespace
   in_namespace "$client_ns" ip link add net type bridge
   in_namespace "$client_ns" ip addr add 10.77.0.100/24 dev net
   in_namespace "$client_ns" ip link set net up
-  for i in 1 2 3; do
+  peers=""
+  for i in $members; do
     ns[$i]=$client_ns-$i host[$i]=10.77.0.$i:9080
     create_namespace "${ns[$i]}"
     in_namespace "$client_ns" ip link add "to$i" type veth peer name eth0 netns "${ns[$i]}"
     in_namespace "$client_ns" ip link set "to$i" master net up
     in_namespace "${ns[$i]}" ip addr add "10.77.0.$i/24" dev eth0
     in_namespace "${ns[$i]}" ip link set eth0 up
+    peers+=${peers:+,}${host[$i]}
   done
-  peers=${host[1]},${host[2]},${host[3]}
 }
 bits_per_second() { sed 's/gbit/000mbit/; s/mbit/000000/' <<<"$1"; } # RATE: prints it in bits per second
 limit_rate() { # NAMESPACE DEVICE RATE: limits the egress rate; the burst size allows four 64 KiB loopback packets
@@ -113,19 +118,26 @@ delay_link() { # MEMBER ONE_WAY_MS
 set_round_trip() { # MS: delays the links between the members; needs `set_up_separate_hosts`
   local i
   require python3 python3
-  for i in 1 2 3; do delay_link "$i" "$(calc "$1 / 4" 1)"; done # a round trip crosses two links twice
+  for i in $members; do delay_link "$i" "$(calc "$1 / 4" 1)"; done # a round trip crosses two links twice
   sleep 1
 }
 
 # --- Disks
 
-mount_disk() { # MEMBER SIZE: mounts a dedicated file system for the member's data
+mount_disk() { # MEMBER SIZE [SUBDIRECTORY]: mounts a dedicated file system for the member's data
+  local directory=$work_dir/data$1${3:+/$3}
   require mkfs.ext4 e2fsprogs
-  mkdir "$work_dir/data$1" && truncate -s "$2" "$work_dir/disk$1" && mkfs.ext4 -q -m 0 "$work_dir/disk$1" &&
-    mount -o loop "$work_dir/disk$1" "$work_dir/data$1" || abort "cannot mount a file system"
+  mkdir -p "$directory" && truncate -s "$2" "$work_dir/disk$1" && mkfs.ext4 -q -m 0 "$work_dir/disk$1" &&
+    mount -o loop "$work_dir/disk$1" "$directory" || abort "cannot mount a file system"
 }
 freeze() { fsfreeze -f "$work_dir/data$1"; } # MEMBER
 thaw() { fsfreeze -u "$work_dir/data$1"; }
+slow_fsyncs() { # MEMBER MS: delays each fsync of a running member, and adds to `tracer_pids`
+  require strace strace
+  strace --follow-forks --quiet=all --output=/dev/null --trace=fsync,fdatasync \
+    --inject=fsync,fdatasync:delay_exit="$2"ms --attach="${pid[$1]}" &
+  tracer_pids+=($!)
+}
 cut_power() { # kills all members, and discards what their file systems have not fsynced
   kill -KILL "${pid[@]}"
   shut_down_disks
@@ -176,6 +188,7 @@ leader() { # prints the member number of the leader of the latest term, accordin
   term=${line#* }
   [ -n "$line" ] && ! grep -q "leader (term $term) to" <<<"$changes" && echo "${line% *}"
 }
+highest_term() { grep -ho '(term [0-9]*)' "$work_dir"/?.err | tr -dc '0-9\n' | sort -n | tail -1; }
 count_step_downs() { cat "$work_dir"/${1:-?}.err | grep -c 'role changed from leader '; } # [MEMBER]
 applied() { # [MEMBER]: prints its applied entry count, or the maximum over all members
   tail -qn 200 "$work_dir"/${1:-?}.err | grep -o ' applied: [0-9]*' | awk '$2 > max {max = $2} END {print max + 0}'
@@ -233,7 +246,7 @@ start_counter() { # OPTION...: starts three servers; the options also apply to r
   options=("$@")
   [ "$groups" = 1 ] || options+=(--groups "$groups")
   client_command=("$programs/counter-client" --groups "$groups" --outcomes "$work_dir/outcomes" counter)
-  for i in 1 2 3; do start_server "$i"; done
+  for i in $members; do start_server "$i"; done
   retry_for 20 leader >/dev/null && client "$peers" --timeout-ms 20000 get >/dev/null ||
     abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
 }

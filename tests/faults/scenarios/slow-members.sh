@@ -1,31 +1,19 @@
 # Makes every fsync, or every round trip, about as long as the election timeout of 1 s, or longer.
 #
-#   slow-members [fsync MS | round-trip MS]      default: fsyncs of 600, 1200 and 3000 ms, and
-#                                                round trips of 600 and 1000 ms
+#   slow-members [--members N] [fsync MS | round-trip MS]
+#       default: three members; fsyncs of 600, 1200 and 3000 ms, and round trips of 600 and 1000 ms
 #
 # Each case runs with the counter in memory and in SQLite. Four clients write for 15 s, and the
 # leader is then killed. Passes if no leader steps down before that, another member acknowledges a
 # write within 60 s and four terms, no acknowledged write is lost, and no write is applied twice.
 
-slow_fsyncs() { # MS: delays each fsync of the running members
-  local i
-  require strace strace
-  for i in 1 2 3; do
-    strace --follow-forks --quiet=all --output=/dev/null --trace=fsync,fdatasync \
-      --inject=fsync,fdatasync:delay_exit="$1"ms --attach="${pid[$i]}" &
-    tracer_pids+=($!)
-  done
-  sleep 1
-}
-highest_term() { grep -ho '(term [0-9]*)' "$work_dir"/?.err | tr -dc '0-9\n' | sort -n | tail -1; }
-
 slow_members() { # FAULT MS [OPTION...]
-  local victim first_term new_terms load_pid tracer_pids=()
+  local i victim first_term new_terms load_pid tracer_pids=()
   begin_case "$1 of $2 ms ${3:-in memory}"
   set_up_separate_hosts
   case $1 in
-    fsync) start_counter "${@:3}"; slow_fsyncs "$2" ;;
-    round-trip) start_counter "${@:3}" --set rpc_connect_timeout_ms=3000; set_round_trip "$2" ;;
+    fsync) start_counter "${@:3}"; for i in $members; do slow_fsyncs "$i" "$2"; done; sleep 1 ;;
+    round-trip) set_round_trip "$2"; start_counter "${@:3}" --set rpc_connect_timeout_ms=3000 ;;
     *) abort "the faults are fsync and round-trip" ;;
   esac
 
@@ -45,6 +33,7 @@ slow_members() { # FAULT MS [OPTION...]
   check_counter
 }
 
+[ "${1:-}" != --members ] || { set_members "$2"; shift 2; }
 [ $# -gt 0 ] || set -- fsync 600 fsync 1200 fsync 3000 round-trip 600 round-trip 1000
 while [ $# -gt 0 ]; do
   slow_members "$1" "${2:?expected a number of milliseconds}"
