@@ -93,8 +93,8 @@ pub(crate) fn request_id_reused(index: LogIndex) -> Rejection {
 /// commands before it will take too long.
 pub(crate) fn overloaded(caller: impl Display, pending: usize) -> Rejection {
     let message = format!(
-        "the group is overloaded, so this command was not proposed and changed nothing: {caller} \
-         already has {pending} pending commands, which take about a second or more"
+        "the group is overloaded, so this attempt changed nothing: {caller} already has {pending} \
+         pending commands"
     );
     Rejection::Busy(Status::new(RaftError::EBUSY, message))
 }

@@ -42,9 +42,8 @@ async fn check_writes<M: Machine>(
     let term = cluster.node(LEADER).status().term;
 
     // The disks differ slightly, so that their fsyncs overlap in every possible way.
-    for (host, fsync_ms) in cluster.hosts[..size].iter().zip([1600, 1500, 1400, 1450, 1550]) {
-        tokio::spawn(delay_fsyncs(Arc::clone(&host.disk.faults), fsync_ms));
-    }
+    let hosts = cluster.hosts[..size].iter().zip([1600, 1500, 1400, 1450, 1550]);
+    let disks = hosts.map(|(host, fsync_ms)| delay_fsyncs(Arc::clone(&host.disk.faults), fsync_ms));
     let (write, follower) = (&write, cluster.handle(FOLLOWER));
     let callers = (1..=CALLERS).map(|caller| async move {
         for _ in 0..CALLS_PER_CALLER {
@@ -52,7 +51,11 @@ async fn check_writes<M: Machine>(
             write(follower).await.unwrap();
         }
     });
-    join_all(callers).await;
+    tokio::select! {
+        biased;
+        _ = join_all(disks) => unreachable!("the disks stay slow"),
+        _ = join_all(callers) => {}
+    }
     assert_eq!(cluster.node(LEADER).status().term, term, "the leader must stay");
 }
 

@@ -55,6 +55,8 @@ degradation_tests! {
     equally_long_links_move_no_leader: LongLinks,
     members_shed_overload: Overload,
     client_sheds_overload: ClientOverload,
+    retries_of_many_clients_do_not_prolong_overload: PauseInOverload,
+    clients_with_short_timeout_are_served_during_overload: OverloadWithShortTimeout,
     members_shed_overload_of_link: LinkOverload,
 }
 

@@ -71,6 +71,8 @@ impl<'a> Subject<'a> {
 
         let reason = if !view.status.is_leader() {
             view.failed_checks.get(&Check::Leader)?.clone()
+        } else if let Some(failure) = view.failed_checks.get(&Check::Leader) {
+            format!("{}: {failure}", view.status.id)
         } else if view.status.is_quorum(|voter| self.accepts_entries(voter)) {
             let failure =
                 [Check::Disk, Check::Log].iter().find_map(|check| view.failed_checks.get(check))?;

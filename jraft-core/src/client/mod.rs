@@ -64,6 +64,7 @@ mod handle;
 mod load;
 mod local;
 mod protocol;
+mod queued_requests;
 mod route;
 mod sender;
 mod server;

@@ -57,13 +57,19 @@ pub(super) struct RequestHeader {
     /// The history ID of the group that the client calls, or `None` for any.
     pub(super) history_id: Option<NonZeroU64>,
     /// How long the member may wait for a leader and retry, before it rejects the calls. The client
-    /// waits longer, so it learns the reason and that the calls had no effect.
+    /// waits longer, so it learns the reason and that the calls had no effect. It is a twentieth of
+    /// the client's timeout, up to 100 ms.
     pub(super) max_wait_ms: u8,
 }
 
 impl RequestHeader {
     pub(super) const fn max_wait(self) -> Duration {
         Duration::from_millis(self.max_wait_ms as u64)
+    }
+
+    /// Returns how long a command may wait for earlier ones: half of a short timeout.
+    pub(super) fn max_queue_time(self) -> Duration {
+        self.max_wait() * 10
     }
 }
 

@@ -23,6 +23,7 @@ use super::call::{Category, Kind, PendingCall, error_of, retry_reason};
 use super::load::{CommandCount, LoadMeter};
 use super::local::LocalMembers;
 use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
+use super::queued_requests::LastResponse;
 use super::route::Route;
 use crate::command::{Backoff, CommandResult, RequestId, WakeTimer};
 
@@ -46,8 +47,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const AVOID_MEMBER_FOR: Duration = Duration::from_secs(10);
 /// How long a member may wait for a leader or retry, at most. It covers a short election.
 const MAX_MEMBER_WAIT_MS: u8 = 100;
-/// A command that is sent within this time has not waited in the client.
-const PROMPT_SEND_TIME: Duration = Duration::from_millis(100);
+/// A command that is this old when an overload begins is part of a burst.
+const BURST_AGE: Duration = Duration::from_millis(100);
+/// An overload has ended if no member has reported it for this long.
+const OVERLOAD_GAP: Duration = Duration::from_secs(5);
 
 /// A request in flight. A request without calls is a *probe*.
 struct Attempt {
@@ -154,6 +157,9 @@ pub(super) struct Sender {
     /// Indexed by [`Category`].
     windows: [RequestWindow; 2],
     load: LoadMeter,
+    last_response: LastResponse,
+    /// When members first and last reported the current or the previous overload.
+    overload: Option<(MonoTime, MonoTime)>,
     last_attempt_number: u64,
     /// One for each of the `attempts`.
     responses: FuturesUnordered<BoxFuture<'static, Response>>,
@@ -201,6 +207,8 @@ impl Sender {
             attempts: BTreeMap::new(),
             windows: [RequestWindow::new(REQUESTS_PER_BURST); 2],
             load: LoadMeter::new(timeout),
+            last_response: LastResponse::default(),
+            overload: None,
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
@@ -479,9 +487,7 @@ impl Sender {
         let request = UserMessage::new(protocol::request_name(&self.group), body);
         let bytes = request.body.len();
 
-        let timeout = self.attempt_timeout(&calls, now);
-        let response = self.local.as_ref().and_then(|local| local.invoke(&to, &request, timeout));
-        let response = response.unwrap_or_else(|| self.transport.invoke(&to, request, timeout));
+        let response = self.invoke(&to, request, &calls, now);
         if to == self.route.target {
             self.last_request_at = Some(now);
         } else {
@@ -496,6 +502,25 @@ impl Sender {
             Attempt { to, sent_at: now, history_id: self.history_id, calls, bytes, first_sequence };
         self.attempts.insert(attempt_number, attempt);
         assert_eq!(self.attempts.len(), self.responses.len(), "each attempt awaits one response");
+    }
+
+    fn invoke(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        calls: &[PendingCall],
+        now: MonoTime,
+    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
+        let attempt_timeout = self.attempt_timeout(calls, now);
+        let has_commands = calls.first().is_some_and(PendingCall::is_command);
+        let timeout =
+            if has_commands { attempt_timeout.max(self.timeout) } else { attempt_timeout };
+        let response = self.local.as_ref().and_then(|local| local.invoke(to, &request, timeout));
+        let response = response.unwrap_or_else(|| self.transport.invoke(to, request, timeout));
+        if !has_commands {
+            return response;
+        }
+        self.last_response.limit_wait(response, to.clone(), attempt_timeout, &self.env)
     }
 
     fn request_header(&self, to: &Endpoint) -> RequestHeader {
@@ -531,9 +556,9 @@ impl Sender {
         let is_overloaded =
             is_command && decoded.as_ref().is_ok_and(|(info, _)| info.is_overloaded);
         if let Ok((info, results)) = &mut decoded {
-            self.measure_load(info, category, results, sent_at);
+            self.measure_load(&to, info, category, results, sent_at);
             if is_overloaded {
-                self.shed_rejected(&mut calls, results, sent_at);
+                self.shed_rejected(&mut calls, results);
             }
         }
         let is_leader_disk_full = decoded.as_ref().is_ok_and(|(info, _)| info.is_leader_disk_full);
@@ -582,6 +607,7 @@ impl Sender {
 
     fn measure_load(
         &mut self,
+        from: &Endpoint,
         info: &GroupInfo,
         category: Option<Category>,
         results: &[CommandResult],
@@ -593,25 +619,27 @@ impl Sender {
         if category == Some(Category::Commands) {
             let applied = results.iter().filter(|result| error_of(result).is_none()).count();
             self.load.record_applied(applied, now);
+            if applied > 0 || info.is_overloaded {
+                self.last_response.record(from, (applied > 0).then_some(sent_at), now);
+            }
         }
     }
 
     /// Completes and removes the new commands that an overloaded member has rejected.
     ///
-    /// Retries would prolong the overload. A command that has already waited in this client is
-    /// retried nevertheless, because it is part of a burst, or within the client's own limit.
-    fn shed_rejected(
-        &self,
-        calls: &mut Vec<PendingCall>,
-        results: &mut Vec<CommandResult>,
-        sent_at: MonoTime,
-    ) {
+    /// Retries would prolong the overload. A command that was made well before the overload began
+    /// is retried nevertheless, because it is part of a burst that this client has accepted.
+    fn shed_rejected(&mut self, calls: &mut Vec<PendingCall>, results: &mut Vec<CommandResult>) {
+        let now = self.env.clock.now();
+        let current = self.overload.filter(|(_, last)| now.since(*last) < OVERLOAD_GAP);
+        let began_at = current.map_or(now, |(first, _)| first);
+        self.overload = Some((began_at, now));
+
         for (call, result) in std::mem::take(calls).into_iter().zip(std::mem::take(results)) {
             let is_busy =
                 matches!(&result, CommandResult::Rejected(status) if status.is(RaftError::EBUSY));
-            let is_new = call.last_error.is_none()
-                && sent_at + self.timeout <= call.deadline + PROMPT_SEND_TIME;
-            if is_busy && is_new {
+            let is_new = call.deadline + BURST_AGE >= began_at + self.timeout;
+            if is_busy && is_new && call.uncertainty.is_none() {
                 call.complete(result);
             } else {
                 calls.push(call);

@@ -26,7 +26,7 @@ use crate::app::codec::{decode, encode_reply};
 use crate::app::{AppHandle, Application};
 use crate::command::wire::truncated_message;
 use crate::command::{
-    CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
+    CommandResult, Owner, RandomIds, RawHandle, RemoteWait, ReplyFuture, RequestId, RequestKey,
 };
 use crate::error::Error;
 use crate::service::{RaftGroupService, StartError};
@@ -219,6 +219,7 @@ where
         let (header, calls) = self.decode_request(&request)?;
         let arrived_at = self.env().clock.now();
         let retry_until = arrived_at + header.max_wait();
+        let wait = RemoteWait { retry_until, max_queue_time: header.max_queue_time() };
         if !calls.is_empty() {
             self.wait_for_leader(header.max_wait()).await?;
         }
@@ -229,9 +230,9 @@ where
         let cost = request.body.len() + CALL_OVERHEAD * calls.len();
         let started = if cost <= threshold("inline_call_bytes", MAX_INLINE_BYTES) {
             self.limit_inline_work(cost).await;
-            self.start_all(calls, request.identity.as_deref(), retry_until)
+            self.start_all(calls, request.identity.as_deref(), wait)
         } else {
-            self.start_in_pool(request.clone(), retry_until).await?
+            self.start_in_pool(request.clone(), wait).await?
         };
 
         let results = self.complete_all(started, retry_until, replier).await;
@@ -263,7 +264,7 @@ where
     async fn start_in_pool(
         self: &Arc<Self>,
         request: UserRequest,
-        retry_until: MonoTime,
+        wait: RemoteWait,
     ) -> Result<Vec<Started<P::Query>>, Status> {
         let _permit = self.pool_permit.acquire().await;
         let server = Arc::clone(self);
@@ -272,7 +273,7 @@ where
             match server.decode_request(&request) {
                 Ok((_, calls)) => {
                     let sender = request.identity.as_deref();
-                    reply.send(Ok(server.start_all(calls, sender, retry_until)));
+                    reply.send(Ok(server.start_all(calls, sender, wait)));
                 }
                 Err(status) => reply.send(Err(status)),
             }
@@ -285,7 +286,7 @@ where
         &self,
         calls: Vec<Call<'_>>,
         sender: Option<&Identity>,
-        retry_until: MonoTime,
+        wait: RemoteWait,
     ) -> Vec<Started<P::Query>> {
         let owner = Owner::of(sender);
         let disk_full =
@@ -293,7 +294,7 @@ where
         // A member with a full disk could forward a command, but would not learn its result.
         let submit = |key, command: &[u8]| match &disk_full {
             Some(status) => Started::Done(CommandResult::Rejected(status.clone())),
-            None => Started::Command(self.member.submit_remote(key, owner, command, retry_until)),
+            None => Started::Command(self.member.submit_remote(key, owner, command, wait)),
         };
 
         let mut started = Vec::with_capacity(calls.len());

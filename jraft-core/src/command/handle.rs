@@ -14,6 +14,7 @@ use super::envelope::{self, RequestKey};
 use super::interceptor::ClientInterceptor;
 use super::member::Member;
 use super::proposal::ReplyFuture;
+use super::remote_wait::RemoteWait;
 use super::requirements::Requirements;
 use super::versions;
 use crate::node::Node;
@@ -103,13 +104,13 @@ impl RawHandle {
         )
     }
 
-    /// Submits the encoded command of a remote client. It is retried only until `retry_until`.
+    /// Submits the encoded command of a remote client.
     pub(crate) fn submit_remote(
         &self,
         key: RequestKey,
         owner: Owner,
         command: &[u8],
-        retry_until: MonoTime,
+        wait: RemoteWait,
     ) -> ReplyFuture {
         match (self.member.forwarding.app_info.requirements)(command) {
             Ok(requirements) => {
@@ -121,7 +122,7 @@ impl RawHandle {
                     bytes,
                     requirements,
                     ApplyTaskMode::NonBlocking,
-                    Some(retry_until),
+                    Some(wait),
                 )
             }
             Err(error) => {

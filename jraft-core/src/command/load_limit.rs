@@ -50,8 +50,9 @@ pub(crate) struct LoadLimit {
     was_last_sample_saturated: bool,
     /// The throughput of the last samples, in commands per second.
     throughputs: [f64; 3],
-    limit: usize,
-    /// `limit` applies until this time.
+    /// The latency of a command without any queue.
+    base_latency: Duration,
+    /// The limit applies until this time.
     limited_until: MonoTime,
 }
 
@@ -77,7 +78,7 @@ impl LoadLimit {
             sample: Sample::default(),
             was_last_sample_saturated: false,
             throughputs: [0.0; 3],
-            limit: MIN_LIMIT,
+            base_latency: Duration::ZERO,
             limited_until: MonoTime::ZERO,
         }
     }
@@ -112,17 +113,13 @@ impl LoadLimit {
         }
 
         self.sample.completed += count;
-        let base_latency = commit_latency * COMMITS_PER_COMMAND;
-        let sample_time = base_latency + limit.map_or(SAMPLE_TIME, |_| self.queue_time);
+        self.base_latency = commit_latency * COMMITS_PER_COMMAND;
+        let sample_time = self.base_latency + limit.map_or(SAMPLE_TIME, |_| self.queue_time);
         if now.since(self.sample.started_at) >= sample_time {
             let next_sample = Sample { started_at: now, pending_at_start: pending, completed: 0 };
             let sample = std::mem::replace(&mut self.sample, next_sample);
             self.evaluate(&sample, pending, now);
         }
-
-        let throughput = self.throughputs.into_iter().fold(0.0, f64::max);
-        let commands = throughput * (base_latency + self.queue_time).as_secs_f64();
-        self.limit = MIN_LIMIT.max(commands.round() as usize);
     }
 
     /// Records a sample that ends now, with `pending` commands.
@@ -139,7 +136,29 @@ impl LoadLimit {
 
     /// Returns the maximum number of pending commands, or `None` unless the group is saturated.
     pub(crate) fn max_pending(&self, now: MonoTime) -> Option<usize> {
-        (now < self.limited_until).then_some(self.limit)
+        (now < self.limited_until).then(|| self.limit(self.queue_time))
+    }
+
+    /// Returns whether a command must not join `pending` others, in which case the limit is kept.
+    /// `max_queue_time` is how long its caller can wait, if that is known.
+    pub(crate) fn is_exceeded(
+        &mut self,
+        pending: usize,
+        max_queue_time: Option<Duration>,
+        now: MonoTime,
+    ) -> bool {
+        let queue_time = max_queue_time.map_or(self.queue_time, |max| max.min(self.queue_time));
+        let is_exceeded = now < self.limited_until && pending >= self.limit(queue_time);
+        if is_exceeded {
+            self.limited_until = now + LIMIT_LIFETIME;
+        }
+        is_exceeded
+    }
+
+    fn limit(&self, queue_time: Duration) -> usize {
+        let throughput = self.throughputs.into_iter().fold(0.0, f64::max);
+        let commands = throughput * (self.base_latency + queue_time).as_secs_f64();
+        MIN_LIMIT.max(commands.round() as usize)
     }
 
     /// Returns the time to add to the timeout of a request, so that it does not expire in a queue

@@ -61,6 +61,7 @@ mod proposal;
 #[cfg(any(test, feature = "sim"))]
 mod raw;
 mod read;
+mod remote_wait;
 mod requirements;
 mod result;
 #[cfg(feature = "sim")]
@@ -90,6 +91,7 @@ pub(crate) use self::metadata::{app_version_of, initial_library_state};
 pub(crate) use self::proposal::ReplyFuture;
 #[cfg(feature = "sim")]
 pub use self::raw::RawProposal;
+pub(crate) use self::remote_wait::RemoteWait;
 pub(crate) use self::requirements::{CommandRequirements, Requirements};
 pub(crate) use self::result::{AppliedReply, CommandResult, FAILURE_PREFIX};
 #[cfg(feature = "sim")]

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use jraft_consensus::Rejection;
-use jraft_spi::env::MonoTime;
 use jraft_spi::{ApplyTaskMode, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -15,6 +14,7 @@ use super::forward::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
 #[cfg(feature = "sim")]
 use super::interceptor::ProposalCallback;
 use super::member::{ForwardingState, Member};
+use super::remote_wait::RemoteWait;
 use super::requirements::Requirements;
 #[cfg(feature = "sim")]
 use super::result::AppliedReply;
@@ -48,7 +48,7 @@ impl ReplyFuture {
         envelope: Vec<u8>,
         requirements: Requirements,
         mode: ApplyTaskMode,
-        retry_until: Option<MonoTime>,
+        remote_wait: Option<RemoteWait>,
     ) -> Self {
         let node = member.node.inner();
         let reject = |rejection: Rejection| {
@@ -61,7 +61,8 @@ impl ReplyFuture {
 
         let (sender, result) = oneshot::channel();
         let mut command = Command::new(envelope, requirements, node.env.clock.now(), sender);
-        command.retry_until = retry_until;
+        command.retry_until = remote_wait.map(|wait| wait.retry_until);
+        command.max_queue_time = remote_wait.map(|wait| wait.max_queue_time);
         match member.forwarding.queue.push(command, mode, node) {
             Pushed::Queued => Self { result, blocked_in: None },
             Pushed::Blocked(number) => {

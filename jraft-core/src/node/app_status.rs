@@ -12,8 +12,8 @@ use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// How long the status shows that a command was rejected because of an overload.
 const OVERLOAD_REPORT_TIME: Duration = Duration::from_secs(10);
-const OVERLOAD: &str = "commands are rejected, because earlier ones or a migration take too long. \
-                        If this persists, lower the load, or make `apply` faster";
+const OVERLOAD: &str = "overloaded within the last 10 s: commands are rejected, because they would \
+                        wait too long. If this persists, lower the load, or make `apply` faster";
 
 /// The parts of an application whose failure no caller may see, and that the status therefore
 /// reports.

@@ -77,18 +77,18 @@ pub(crate) struct OverShare {
 impl DiskWatchdog {
     /// Records that a write is pending while a follower waits for this disk.
     pub(crate) fn record_lag(&mut self, now: MonoTime) {
-        self.lag.get_or_insert(DiskLag::new(now));
+        self.lag.get_or_insert_with(|| DiskLag::new(now));
     }
 
     /// Records that a follower is ahead of this disk, and took `latency` to persist the entries.
     pub(crate) fn record_peer_ahead(&mut self, latency: Duration, now: MonoTime) {
-        let lag = self.lag.get_or_insert(DiskLag::new(now));
+        let lag = self.lag.get_or_insert_with(|| DiskLag::new(now));
         lag.peer_latency = Some(lag.peer_latency.map_or(latency, |other| other.min(latency)));
     }
 
     /// Records the commit of entries that are not durable locally.
     pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
-        self.lag.get_or_insert(DiskLag::new(now)).last_commit_at = now;
+        self.lag.get_or_insert_with(|| DiskLag::new(now)).last_commit_at = now;
     }
 
     /// Starts timing a write, unless one is already being timed.

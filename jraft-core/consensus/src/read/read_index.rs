@@ -3,8 +3,8 @@
 //! Corresponds to `ReadOnlyServiceImpl` and `NodeImpl#handleReadIndexRequest` in SOFAJRaft.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jraft_spi::message::{RaftRequest, RaftResponse, ReadIndexRequest};
 use jraft_spi::rpc::RpcError;

@@ -21,11 +21,16 @@ const MIN_REQUEST_BYTES: usize = 64 << 10;
 const QUEUE_TIME: Duration = Duration::from_millis(200);
 /// The minimum duration of a throughput sample.
 const RATE_INTERVAL: Duration = Duration::from_millis(200);
+/// The minimum duration of a sample of the peak throughput. A link with a rate limit lets a short
+/// burst pass much faster.
+const PEAK_RATE_INTERVAL: Duration = Duration::from_secs(3);
 /// The period of a [`WindowedFilter`]. A sample counts during the period in which it was recorded,
 /// and during the next one.
 const FILTER_PERIOD: Duration = Duration::from_secs(5);
 /// The lowest throughput that request timeouts allow for.
 const MIN_BYTES_PER_SEC: usize = 1 << 20;
+/// The throughput that every link is assumed to reach, in bytes per second.
+const MIN_PEAK_RATE: u64 = 32 << 10;
 
 /// Estimates the throughput and round-trip time of one peer.
 #[derive(Debug)]
@@ -34,10 +39,36 @@ pub(crate) struct FlowControl {
     round_trip: WindowedFilter,
     /// The maximum recent throughput, in acknowledged bytes per second.
     rate: WindowedFilter,
-    /// The start of the current throughput sample.
-    sample_start: MonoTime,
-    /// The bytes acknowledged in the current sample.
+    rate_sample: RateSample,
+    /// The highest throughput that the peer has ever sustained, in bytes per second.
+    peak_rate: u64,
+    peak_rate_sample: RateSample,
+}
+
+/// The bytes that were acknowledged since `start`.
+#[derive(Debug)]
+struct RateSample {
+    start: MonoTime,
     bytes: u64,
+}
+
+impl RateSample {
+    const fn new(start: MonoTime) -> Self {
+        Self { start, bytes: 0 }
+    }
+
+    /// Adds `bytes`. After `interval`, returns the bytes per second, and starts the next sample.
+    fn add(&mut self, bytes: usize, interval: Duration, now: MonoTime) -> Option<u64> {
+        self.bytes += bytes as u64;
+        let elapsed = now.since(self.start);
+        if elapsed < interval {
+            return None;
+        }
+        let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
+        let rate = self.bytes.saturating_mul(1_000_000) / micros;
+        *self = Self::new(now);
+        Some(rate)
+    }
 }
 
 impl FlowControl {
@@ -45,8 +76,9 @@ impl FlowControl {
         Self {
             round_trip: WindowedFilter::new(now, u64::min),
             rate: WindowedFilter::new(now, u64::max),
-            sample_start: now,
-            bytes: 0,
+            rate_sample: RateSample::new(now),
+            peak_rate: MIN_PEAK_RATE,
+            peak_rate_sample: RateSample::new(now),
         }
     }
 
@@ -58,19 +90,23 @@ impl FlowControl {
 
     /// Records that the peer has persisted `bytes` of entries.
     pub(crate) fn record_acknowledged(&mut self, bytes: usize, now: MonoTime) {
-        self.bytes += bytes as u64;
-        let elapsed = now.since(self.sample_start);
-        if elapsed >= RATE_INTERVAL {
-            let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
-            self.rate.record(self.bytes.saturating_mul(1_000_000) / micros, now);
-            self.sample_start = now;
-            self.bytes = 0;
+        if let Some(rate) = self.rate_sample.add(bytes, RATE_INTERVAL, now) {
+            self.rate.record(rate, now);
+        }
+        if let Some(rate) = self.peak_rate_sample.add(bytes, PEAK_RATE_INTERVAL, now) {
+            self.peak_rate = self.peak_rate.max(rate);
         }
     }
 
     /// Returns the minimum recent round-trip time of a heartbeat, in nanoseconds.
     pub(crate) fn round_trip(&self) -> Option<u64> {
         self.round_trip.best()
+    }
+
+    /// Returns how long `bytes` take at the highest throughput that the peer has sustained. They
+    /// cannot delay other messages for longer than that, unless the link has become slower.
+    pub(crate) fn max_queueing_delay(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.peak_rate as f64)
     }
 
     /// Returns the maximum bytes of entries in flight.
@@ -157,6 +193,16 @@ mod tests {
         for time_ms in (start_ms..start_ms + millis).step_by(10) {
             flow_control.record_acknowledged(rate / 100, time_at(time_ms + 10));
         }
+    }
+
+    #[test]
+    fn burst_does_not_hide_the_queue_of_a_limited_link() {
+        let mut flow_control = FlowControl::new(START);
+        // The link lets the data of one second pass at once.
+        acknowledge_at_rate(&mut flow_control, 0, 200, 500_000);
+        acknowledge_at_rate(&mut flow_control, 200, 10_000, 100_000);
+        let delay = flow_control.max_queueing_delay(100_000);
+        assert!(delay > Duration::from_millis(750), "{delay:?}");
     }
 
     #[test]

@@ -249,9 +249,8 @@ impl Sender {
         let Some(response) = response else { return };
 
         replicator.on_heartbeat_response(sent.at, now);
-        let peer_last = response.last_log_index.filter(|_| response.success);
         let timeout = self.setup.timing.election_timeout;
-        replicator.record_peer_last(peer_last, log.last().index, timeout, now);
+        replicator.record_peer_last(response, log.last().index, timeout, now);
     }
 
     /// Handles the rejection of request `seq` by a peer whose log does not match, and ends at

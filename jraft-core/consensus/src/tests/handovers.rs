@@ -132,6 +132,39 @@ fn leader_whose_entries_are_lost_says_so_and_steps_down() {
 }
 
 #[test]
+fn follower_whose_acknowledgement_was_lost_can_be_starved() {
+    let has_own_entries =
+        |packet: &Packet| packet.from == 0 && packet.append_kind() == Some(AppendKind::Entries);
+    let mut group = elected_group();
+    (0..3).for_each(|i| report_pings(&mut group, i, [Some(0); 3]));
+    group.propose(0, 1);
+    let is_response = |packet: &Packet| !packet.is_request();
+    group.settle_except(is_response);
+    group.take(is_response);
+
+    group.propose(0, 1);
+    run_losing(&mut group, 5000, has_own_entries);
+    assert!(matches!(group.leader(), Some(1 | 2)));
+}
+
+#[test]
+fn leader_whose_own_entries_can_explain_its_round_trips_stays() {
+    let mut group = elected_group();
+    report_pings(&mut group, 0, [Some(300); 3]);
+    report_pings(&mut group, 1, [Some(300), None, Some(0)]);
+    let has_entries = |packet: &Packet| packet.append_kind() == Some(AppendKind::Entries);
+    for _ in 0..20 {
+        group.propose(0, 500);
+        group.advance_ms(500);
+        group.fire(0, TimerKind::Heartbeat);
+        group.settle_except(has_entries);
+        group.fire(0, TimerKind::StepDown);
+        group.settle();
+    }
+    assert_eq!(group.leader(), Some(0));
+}
+
+#[test]
 fn followers_that_wait_for_their_disks_are_not_starved() {
     let mut group = elected_group();
     (1..3).for_each(|i| group.pause_disk(i));

@@ -30,13 +30,17 @@ pub enum Degradation {
     Overload,
     /// The same commands arrive through a remote client.
     ClientOverload,
+    /// They arrive through 20 remote clients, and the leader pauses for 0.7 s as they begin.
+    PauseInOverload,
+    /// They arrive through 20 remote clients whose timeout is 1 s.
+    OverloadWithShortTimeout,
     /// The members are offered four times as many commands as the leader's uplink can carry.
     LinkOverload,
 }
 
 impl Degradation {
     /// All variants.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::LostLargePackets,
         Self::SlowLeaderDisk,
         Self::StalledStore,
@@ -49,8 +53,19 @@ impl Degradation {
         Self::LongLinks,
         Self::Overload,
         Self::ClientOverload,
+        Self::PauseInOverload,
+        Self::OverloadWithShortTimeout,
         Self::LinkOverload,
     ];
+
+    /// Returns the number of remote clients that the phase uses.
+    pub(crate) const fn remote_clients(self) -> usize {
+        match self {
+            Self::StalledStore | Self::ClientOverload => 1,
+            Self::PauseInOverload | Self::OverloadWithShortTimeout => 20,
+            _ => 0,
+        }
+    }
 
     /// Returns the name in the text of a plan.
     pub(crate) const fn keyword(self) -> &'static str {
@@ -67,6 +82,8 @@ impl Degradation {
             Self::LongLinks => "long-links",
             Self::Overload => "overload",
             Self::ClientOverload => "client-overload",
+            Self::PauseInOverload => "pause-in-overload",
+            Self::OverloadWithShortTimeout => "overload-with-short-timeout",
             Self::LinkOverload => "link-overload",
         }
     }
@@ -80,14 +97,12 @@ pub fn plan_with_degradation(
     seed: u64,
 ) -> Plan {
     let default = Plan::default();
-    let uses_client =
-        matches!(degradation, Degradation::StalledStore | Degradation::ClientOverload);
     Plan {
         seed,
         nodes,
         on_disk,
         forwarding: true,
-        remote_clients: uses_client.into(),
+        remote_clients: degradation.remote_clients().min(1),
         degradation: Some(degradation),
         fault_ms: 3000,
         load: Workload { clients: 1, think_time: (100_000, 400_000), ..default.load },

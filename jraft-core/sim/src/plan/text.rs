@@ -596,9 +596,7 @@ impl Plan {
         if degradation == Degradation::StalledStore && !self.on_disk {
             return Err("`degradation stalled-store` needs `on-disk`".to_owned());
         }
-        if matches!(degradation, Degradation::StalledStore | Degradation::ClientOverload)
-            && self.remote_clients == 0
-        {
+        if degradation.remote_clients() > 0 && self.remote_clients == 0 {
             return Err(format!("`degradation {}` needs `remote-clients`", degradation.keyword()));
         }
         Ok(())

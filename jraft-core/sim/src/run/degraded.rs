@@ -14,8 +14,8 @@ use crate::checks::Observation;
 use crate::executor::scheduler::Policy;
 use crate::net::links::NetProfile;
 use crate::plan::degradations::Degradation;
-use crate::plan::{Callback, DiskLatency};
-use crate::workload::remote::default_client;
+use crate::plan::{Action, Callback, DiskLatency};
+use crate::workload::remote::steady_client;
 use crate::workload::steady::{Caller, EndedCall, Ending, SteadyLoad};
 use crate::world::World;
 
@@ -56,7 +56,11 @@ pub(super) fn run(world: &Arc<World>, degradation: Degradation) {
     let phase = Phase { world, degradation, leader };
     match degradation {
         Degradation::SlowDisks | Degradation::LongLinks => phase.check_equal_slowness(),
-        Degradation::Overload | Degradation::ClientOverload | Degradation::LinkOverload => {
+        Degradation::Overload
+        | Degradation::ClientOverload
+        | Degradation::PauseInOverload
+        | Degradation::OverloadWithShortTimeout
+        | Degradation::LinkOverload => {
             phase.check_overload();
         }
         _ => phase.check_handover(),
@@ -144,9 +148,9 @@ impl Phase<'_> {
         let is_link_limit = self.degradation == Degradation::LinkOverload;
         let padding = if is_link_limit { LINK_PADDING } else { 0 };
         let load = SteadyLoad::new(&self.world.groups[0], padding);
-        let callers = match self.degradation {
-            Degradation::ClientOverload => vec![self.client()],
-            _ => (0..self.world.nodes.len()).map(Caller::Member).collect(),
+        let callers: Vec<Caller> = match self.degradation.remote_clients() {
+            0 => (0..self.world.nodes.len()).map(Caller::Member).collect(),
+            count => (0..count).map(|_| self.client()).collect(),
         };
 
         let overload = self.now()..self.now() + OVERLOAD_NANOS;
@@ -154,9 +158,13 @@ impl Phase<'_> {
         for caller in &callers {
             load.start_open_loop(caller.clone(), Duration::from_nanos(interval), overload.end);
         }
+        if self.degradation == Degradation::PauseInOverload {
+            self.world.run_for(SECOND / 10);
+            self.world.inject(&Action::Pause(self.leader, 700_000));
+        }
         let recovered_at = overload.end + 2 * SECOND;
         self.run_until(recovered_at);
-        for caller in callers {
+        for caller in callers.into_iter().take(5) {
             load.start_closed_loop(caller, THINK_TIME * 5, recovered_at + SECOND);
         }
         self.run_until(recovered_at + 2 * SECOND);
@@ -174,10 +182,18 @@ impl Phase<'_> {
     ) {
         let capacity = (CAPACITY * OVERLOAD_NANOS / SECOND) as usize;
         self.check_throughput(successes(calls, overload), capacity, None);
+        // What is admitted before the limit applies can outlast a short timeout, and a pause adds
+        // to it. Such calls may end in any way, and only the goodput counts.
+        let has_large_backlog = matches!(
+            self.degradation,
+            Degradation::PauseInOverload | Degradation::OverloadWithShortTimeout
+        );
+        let settled_at = overload.start + if has_large_backlog { 4 * SECOND } else { 0 };
+        let is_early = |call: &EndedCall| call.started_at < settled_at;
         let is_late = |call: &&EndedCall| {
             let is_after_recovery = call.started_at >= recovered_at;
             let limit = if is_after_recovery { NORMAL_LATENCY_NANOS } else { 4 * SECOND };
-            call.ended_at - call.started_at > limit
+            !is_early(call) && call.ended_at - call.started_at > limit
         };
         if let Some(call) = calls.iter().find(is_late) {
             self.fail(&format!("a call has taken too long: {call:?}"));
@@ -185,7 +201,7 @@ impl Phase<'_> {
         let is_wrong = |call: &&EndedCall| match call.ending {
             Ending::Succeeded => false,
             Ending::Rejected => call.started_at >= recovered_at,
-            Ending::Unknown => true,
+            Ending::Unknown => !is_early(call),
         };
         if let Some(call) = calls.iter().find(is_wrong) {
             self.fail(&format!("a call has failed: {call:?}"));
@@ -228,7 +244,10 @@ impl Phase<'_> {
             Degradation::StarvedLeader => {
                 world.executor.set_policy(Policy::StarveNode(leader, 100_000))
             }
-            Degradation::Overload | Degradation::ClientOverload => {
+            Degradation::Overload
+            | Degradation::ClientOverload
+            | Degradation::PauseInOverload
+            | Degradation::OverloadWithShortTimeout => {
                 self.set_command_time(Some(SECOND / CAPACITY));
             }
             Degradation::LinkOverload => {
@@ -305,11 +324,10 @@ impl Phase<'_> {
     }
 
     fn client(&self) -> Caller {
-        Caller::Client(default_client(
-            &self.world.groups[0],
-            &self.world.transport,
-            self.follower(1),
-        ))
+        let is_short = self.degradation == Degradation::OverloadWithShortTimeout;
+        let timeout = Duration::from_secs(if is_short { 1 } else { 10 });
+        let World { groups, transport, .. } = &**self.world;
+        Caller::Client(steady_client(&groups[0], transport, self.follower(1), timeout))
     }
 
     fn fail(&self, problem: &str) {

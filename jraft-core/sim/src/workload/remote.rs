@@ -117,17 +117,18 @@ pub(super) fn connect(group: &SimGroup, transport: &Transport, rng: &mut SimRng)
     (client, timeout.as_nanos() as u64 * 100 / rate_percent)
 }
 
-/// Returns a client with correct clocks and the default timeout, on the links of the node `host`.
-pub(crate) fn default_client(
+/// Returns a client with correct clocks, on the links of the node `host`.
+pub(crate) fn steady_client(
     group: &SimGroup,
     transport: &Transport,
     host: usize,
+    timeout: Duration,
 ) -> GroupClient<SimApi> {
     let env = client_env(&group.executor, group.seed, /* rate_percent */ 100, Duration::ZERO);
     let rpc_client = transport.for_remote_client(host, &env);
     let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
     let client = Client::with_rpc_client(&runtime, rpc_client, &transport.addresses());
-    let client = client.expect("the addresses must be valid");
+    let client = client.expect("the addresses must be valid").timeout(timeout);
     client.group(group.id.as_str()).expect("the name of a group must be valid")
 }
 

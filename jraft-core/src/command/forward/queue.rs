@@ -47,6 +47,8 @@ pub(crate) struct Command {
     pub(crate) queued_at: MonoTime,
     /// When retries end for the command of a remote client, which then retries by itself.
     pub(crate) retry_until: Option<MonoTime>,
+    /// How long that client can wait for the commands before this one.
+    pub(crate) max_queue_time: Option<Duration>,
     delivery: Delivery,
     result: oneshot::Sender<ProposeResult>,
 }
@@ -73,6 +75,7 @@ impl Command {
             requirements,
             queued_at,
             retry_until: None,
+            max_queue_time: None,
             delivery: Delivery::NeverSent,
             result,
         }
@@ -159,13 +162,8 @@ struct State {
 }
 
 impl State {
-    fn is_overloaded(&self, now: MonoTime) -> bool {
-        self.load.max_pending(now).is_some_and(|limit| self.pending_commands >= limit)
-    }
-
-    fn has_capacity(&self, node: &NodeImpl, now: MonoTime) -> bool {
-        !self.is_overloaded(now)
-            && self.pending_commands < node.options.raft.disruptor_buffer_size as usize
+    fn has_capacity(&self, node: &NodeImpl) -> bool {
+        self.pending_commands < node.options.raft.disruptor_buffer_size as usize
             && self.pending_bytes < threshold("pending_command_bytes", MAX_PENDING_BYTES)
             && node.event_loop.limits.memory.share().is_none_or(|share| self.pending_bytes <= share)
     }
@@ -199,16 +197,21 @@ impl CommandQueue {
             );
             state.last_number += 1;
             command.number = state.last_number;
+            let is_overloaded = state.load.is_exceeded(
+                state.pending_commands,
+                command.max_queue_time,
+                command.queued_at,
+            );
             if state.is_closed {
                 Pushed::Closed
-            } else if state.blocked.is_empty() && state.has_capacity(node, command.queued_at) {
+            } else if state.blocked.is_empty() && !is_overloaded && state.has_capacity(node) {
                 state.admit(command, node);
                 node.record_pending_commands(state.pending_commands);
                 Pushed::Queued
             } else if mode == ApplyTaskMode::Blocking {
                 state.blocked.insert(command.number, command);
                 Pushed::Blocked(state.last_number)
-            } else if state.is_overloaded(command.queued_at) {
+            } else if is_overloaded {
                 state.last_shed_at = Some(command.queued_at);
                 Pushed::Overloaded(state.pending_commands)
             } else {
@@ -234,7 +237,9 @@ impl CommandQueue {
             let commit_latency = node.view.commit_latency();
             state.load.record_completed(applied, state.pending_commands, commit_latency, now);
             state.set_pending_bytes(state.pending_bytes - bytes, node);
-            while state.has_capacity(node, now)
+            let max_pending = state.load.max_pending(now).unwrap_or(usize::MAX);
+            while state.pending_commands < max_pending
+                && state.has_capacity(node)
                 && let Some((_, command)) = state.blocked.pop_first()
             {
                 state.admit(Command { queued_at: now, ..command }, node);

@@ -166,15 +166,16 @@ impl NodeState {
             && is_much_lower(from_millis(fitness.write_ms), self.database_stall())
     }
 
-    /// Returns whether this leader sends as much as its links carry. Its pings then wait behind its
-    /// own data, as those of any other leader would.
+    /// Returns whether this leader's own data can explain its round trips. Its pings then wait in a
+    /// queue on the link, as those of any other leader would.
     fn is_limited_by_bandwidth(&self, now: MonoTime) -> bool {
         let replicators = &self.leadership.required().replicators;
         let live_peers = || replicators.values().filter(|peer| self.is_alive(&peer.peer, now));
-        let is_voter_with_room = |peer: &&Replicator| {
-            self.conf.contains(&peer.peer) && peer.inflight_bytes() < peer.flow_control().window()
+        let is_voter_without_queue = |peer: &&Replicator| {
+            let delay = peer.flow_control().max_queueing_delay(peer.inflight_bytes());
+            self.conf.contains(&peer.peer) && 2 * delay < peer.heartbeats.round_trip.max(MIN_GAIN)
         };
-        live_peers().filter(is_voter_with_room).count() + 1 < self.conf.conf.quorum()
+        live_peers().filter(is_voter_without_queue).count() + 1 < self.conf.conf.quorum()
             || live_peers().any(Replicator::is_installing)
     }
 

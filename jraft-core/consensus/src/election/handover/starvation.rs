@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::{AppendEntriesResponse, Fitness};
 use jraft_spi::{LogIndex, PeerId};
 
 use crate::leadership::LeaderOnly;
@@ -28,17 +29,23 @@ impl Replicator {
     /// Records the end of the peer's log, from a heartbeat response. `last` is that of the leader.
     pub(crate) fn record_peer_last(
         &mut self,
-        peer_last: Option<LogIndex>,
+        response: &AppendEntriesResponse,
         last: LogIndex,
         election_timeout: Duration,
         now: MonoTime,
     ) {
         let previous = self.entry_wait.take();
-        let Some(peer_last) =
-            peer_last.filter(|index| *index < last && self.awaits_entries(*index))
-        else {
-            return;
+        let Some(peer_last) = response.last_log_index.filter(|_| response.success) else { return };
+        let is_disk_fast = |fitness: Fitness| {
+            Duration::from_millis(fitness.write_ms.into()) < election_timeout / 2
         };
+        // An acknowledgement can also be missing because its connection was lost.
+        let is_persisting = self.position().is_some_and(|position| position < peer_last)
+            && !response.report.fitness.is_some_and(is_disk_fast);
+        if peer_last >= last || is_persisting || !self.can_receive_entries() {
+            return;
+        }
+
         // Without heartbeats, entries are not expected to arrive either.
         let continues = |wait: &EntryWait| {
             wait.peer_last == peer_last && now.since(wait.until) <= election_timeout
@@ -47,14 +54,8 @@ impl Replicator {
         self.entry_wait = Some(EntryWait { peer_last, since, until: now });
     }
 
-    /// Returns whether only the network keeps further entries from a peer whose log ends at
-    /// `peer_last`.
-    fn awaits_entries(&self, peer_last: LogIndex) -> bool {
-        let is_persisting = self.position().is_some_and(|position| position < peer_last);
-        !is_persisting
-            && !self.contact.rejects_entries()
-            && !self.needs_snapshot()
-            && !self.is_reading()
+    fn can_receive_entries(&self) -> bool {
+        !self.contact.rejects_entries() && !self.needs_snapshot() && !self.is_reading()
     }
 
     /// Returns whether the peer has waited for `limit`, beyond the time that the entries in flight
