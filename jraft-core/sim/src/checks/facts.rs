@@ -96,6 +96,8 @@ pub struct Facts {
     /// The time at which the last message sent during the fault phase arrives. Until then, the
     /// network is not fully healthy: a delayed message also delays later ones on its connection.
     pub last_delayed_arrival: u64,
+    /// The last time at which the uplinks of all nodes went from unlimited to limited.
+    pub uplinks_limited_at: u64,
     /// Whether a monotonic clock has jumped or drifted by more than [`MAX_ACCURATE_DRIFT`], or the
     /// simulator has advanced the group time.
     pub has_inaccurate_clock: bool,
@@ -144,6 +146,7 @@ impl Facts {
             nodes,
             committed: Vec::new(),
             last_delayed_arrival: 0,
+            uplinks_limited_at: 0,
             has_inaccurate_clock: false,
             forced_conf: None,
         }

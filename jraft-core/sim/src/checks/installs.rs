@@ -27,6 +27,9 @@ struct Install {
     appended_bytes: u64,
     /// Whether the leader may have considered the node unresponsive since then.
     was_unresponsive: bool,
+    /// Whether the node has since crashed before it persisted the imported database. It keeps the
+    /// snapshot's position as its checkpoint, so only a newer snapshot can repair it.
+    was_import_lost: bool,
 }
 
 /// Checks that a responsive node is not sent a second snapshot (`single_install`).
@@ -81,6 +84,15 @@ impl Installs {
         }
     }
 
+    /// Forgets the snapshots that the previous process of `node` has sent, and marks those that it
+    /// was importing.
+    fn record_start(&mut self, node: usize, facts: &Facts) {
+        self.latest.retain(|(leader, _), _| *leader != node);
+        for ((_, peer), install) in &mut self.latest {
+            install.was_import_lost |= *peer == node && facts.nodes[node].lost_database;
+        }
+    }
+
     /// Stops tracking the peers to which leader `node` no longer replicates.
     fn forget_removed(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) {
         let mut members = Vec::new();
@@ -121,6 +133,7 @@ impl Installs {
             is_complete: false,
             appended_bytes: 0,
             was_unresponsive: false,
+            was_import_lost: false,
         };
         let Some(old) = self.latest.insert((node, peer), new) else { return Ok(()) };
         let NodeOptions { raft, runtime, .. } = &facts.options;
@@ -131,6 +144,7 @@ impl Installs {
         // snapshot instead of the corrupt entries.
         if !old.is_complete
             || old.was_unresponsive
+            || old.was_import_lost
             || old.term != term
             || !retains_enough
             || facts.nodes[node].was_corrupted
@@ -151,7 +165,7 @@ impl Check for Installs {
             Observation::Inspected { node, view } if !self.latest.is_empty() => {
                 self.forget_removed(*node, *view, facts);
             }
-            Observation::Started { node } => self.latest.retain(|(leader, _), _| leader != node),
+            Observation::Started { node } => self.record_start(*node, facts),
             Observation::Wiped { node }
             | Observation::Corrupted { node }
             | Observation::DatabaseReplaced { node } => {
@@ -240,6 +254,21 @@ mod tests {
         world.advance_ms(1_001);
         receive_response(&mut world, &request, &install_response(3));
         world.sends(1, &install(1, 3, (9, 2))).unwrap();
+    }
+
+    #[test]
+    fn allows_second_snapshot_after_restart_only_if_import_was_lost() {
+        let restart_and_send = |is_persisted: bool| {
+            let mut world = world();
+            world.observe(&Observation::DiscardsDatabase { node: 0 }).unwrap();
+            if is_persisted {
+                world.observe(&Observation::PersistsDatabase { node: 0 }).unwrap();
+            }
+            world.start(0).unwrap();
+            world.sends(1, &install(1, 3, (9, 2)))
+        };
+        restart_and_send(/* is_persisted */ false).unwrap();
+        assert_violates(&restart_and_send(/* is_persisted */ true), "single_install");
     }
 
     #[test]

@@ -111,6 +111,20 @@ impl Window {
     }
 }
 
+/// Returns whether `leader` may hand over for `cause`, although it belongs to the healthy quorum.
+fn may_hand_over(leader: usize, cause: Cause, facts: &Facts) -> bool {
+    match cause {
+        // Another member of the quorum may be the only one that reaches the nodes outside it.
+        Cause::PoorlyConnected => true,
+        // A leader whose uplink becomes slower cannot know that the idle uplinks of the others did
+        // too. Its successor has never seen a faster link, so it must stay.
+        Cause::Slow => {
+            facts.nodes[leader].leader_since.is_some_and(|since| since < facts.uplinks_limited_at)
+        }
+        _ => false,
+    }
+}
+
 /// Returns the highest term among the selected nodes.
 fn highest_term(facts: &Facts, include: impl Fn(usize) -> bool) -> Term {
     let nodes = facts.nodes.iter().enumerate().filter(|(node, _)| include(*node));
@@ -135,11 +149,10 @@ impl Check for Progress {
             {
                 window.stable_term = None;
             }
-            // A member of the quorum may be the only one that reaches the nodes outside it.
             (
-                Observation::Sends { request: RaftRequest::TimeoutNow(request), .. },
+                Observation::Sends { node, request: RaftRequest::TimeoutNow(request) },
                 Some(window),
-            ) if request.cause == Cause::PoorlyConnected => {
+            ) if may_hand_over(*node, request.cause, facts) => {
                 window.stable_term = None;
             }
             (Observation::StableLeader, Some(window)) => {
@@ -398,6 +411,20 @@ mod tests {
         // When node 2 joins the healthy quorum, its higher term may legitimately depose the leader.
         world.observe(&Observation::HealthyQuorum { members: &[0, 1, 2] }).unwrap();
         world.inspect(1, &FakeNode::new(Role::Follower, 8, &[3; 9])).unwrap();
+    }
+
+    #[test]
+    fn only_leader_whose_uplink_became_slower_may_hand_over_as_slow() {
+        let mut world = healthy_quorum_world();
+        assert!(!may_hand_over(0, Cause::Slow, &world.facts));
+        world.advance_ms(1);
+        world.facts.uplinks_limited_at = world.facts.now;
+        assert!(may_hand_over(0, Cause::Slow, &world.facts));
+        assert!(!may_hand_over(0, Cause::NoProgress, &world.facts));
+
+        world.advance_ms(1);
+        world.inspect(1, &FakeNode::new(Role::Leader, 4, &[3; 9])).unwrap();
+        assert!(!may_hand_over(1, Cause::Slow, &world.facts));
     }
 
     #[test]

@@ -369,7 +369,10 @@ impl World {
 
     /// Changes the network behaviour.
     pub fn set_net_profile(&self, profile: NetProfile) {
-        self.net.links.lock().profile = profile;
+        let previous = std::mem::replace(&mut self.net.links.lock().profile, profile);
+        if previous.uplink == 0 && profile.uplink > 0 {
+            self.update_facts(|facts| facts.uplinks_limited_at = facts.now);
+        }
         for bandwidth in &self.net.bandwidth {
             bandwidth.uplink.set_rate(profile.uplink);
         }
