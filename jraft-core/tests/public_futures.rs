@@ -83,6 +83,7 @@ fn every_public_future_runs_without_tokio() {
         RawHandle::read_index(raw.handle());
         RawHandle::read_local(raw.handle(), || ());
         RawHandle::read(raw.handle(), || ());
+        RawHandle::wait_for(raw.handle(), || Some(()));
         RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
         // This address is reserved for documentation, so it cannot be bound.
         Runtime::listen(&runtime, "192.0.2.1:1");

@@ -75,7 +75,7 @@ async fn watch(store: StoreHandle, Path(key): Path<String>) -> Response {
     let old =
         store.read(move |store| store.0.get(&key_to_read).cloned()).await.map_err(http_error)?;
 
-    // `wait_for` calls the closure after each change of the state, until it returns `Some`.
+    // `wait_for` calls the closure again after writes, until it returns `Some`.
     let changed = store.wait_for(move |store| {
         let new = store.0.get(&key);
         if new == old.as_ref() { None } else { Some(new.cloned()) }

@@ -129,7 +129,8 @@ on_each_store!(
     retry_gets_reply_from_log_if_database_is_ahead_of_checkpoint,
     destroy_deletes_database,
     backup_restores_rows,
-    long_read_delays_neither_commands_nor_reads
+    long_read_delays_neither_commands_nor_reads,
+    blocked_watch_delays_neither_commands_nor_other_watches
 );
 
 fn retry_gets_reply_from_log_if_database_is_ahead_of_checkpoint<F: Fixture>() {
@@ -197,6 +198,38 @@ fn long_read_delays_neither_commands_nor_reads<F: Fixture>() {
     assert_eq!(get(&service).unwrap(), "new");
     drop(rendezvous);
     assert_eq!(reader.join().unwrap().unwrap().unwrap(), "old");
+}
+
+fn blocked_watch_delays_neither_commands_nor_other_watches<F: Fixture>() {
+    let dir = tempdir().unwrap();
+    let service = start::<Text<F>>(single(&dir));
+    set(&service, "first").unwrap();
+    // Each watch reports every text that it sees, and blocks until that report is taken.
+    let watch_until_third = |reports: mpsc::SyncSender<String>| {
+        let handle = service.handle().clone();
+        let is_third = move |db: &_| {
+            let text = F::get(db, 0).unwrap();
+            reports.send(text.clone()).unwrap();
+            (text == "third").then_some(())
+        };
+        thread::spawn(move || block_on(handle.wait_for(is_third)))
+    };
+    let (blocked_sender, blocked_reports) = mpsc::sync_channel(0);
+    let blocked = watch_until_third(blocked_sender);
+    assert_eq!(blocked_reports.recv().unwrap(), "first");
+    let (other_sender, other_reports) = mpsc::sync_channel(100);
+    let other = watch_until_third(other_sender);
+    assert_eq!(other_reports.recv().unwrap(), "first");
+
+    for text in ["second", "third"] {
+        set(&service, text).unwrap();
+        assert!(other_reports.iter().any(|seen| seen == text));
+    }
+    other.join().unwrap().unwrap();
+
+    // It has missed the last write, and sees it although no other follows.
+    assert_eq!(blocked_reports.iter().last().unwrap(), "third");
+    blocked.join().unwrap().unwrap();
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use jraft_consensus::Rejection;
@@ -12,6 +13,7 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::Application;
 use super::codec::{decode_reply, encode_command_into};
 use super::read::Reader;
+use crate::command::watch::Watches;
 use crate::command::{
     AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
 };
@@ -33,11 +35,16 @@ use crate::node::Node;
 pub struct AppHandle<A: Application> {
     pub(super) raw: RawHandle,
     pub(super) reader: Reader<A::View>,
+    pub(super) watches: Arc<Watches<A::View>>,
 }
 
 impl<A: Application> Clone for AppHandle<A> {
     fn clone(&self) -> Self {
-        Self { raw: self.raw.clone(), reader: self.reader.clone() }
+        Self {
+            raw: self.raw.clone(),
+            reader: self.reader.clone(),
+            watches: Arc::clone(&self.watches),
+        }
     }
 }
 
@@ -48,8 +55,8 @@ impl<A: Application> fmt::Debug for AppHandle<A> {
 }
 
 impl<A: Application> AppHandle<A> {
-    pub(super) const fn new(raw: RawHandle, reader: Reader<A::View>) -> Self {
-        Self { raw, reader }
+    pub(super) fn new(raw: RawHandle, reader: Reader<A::View>) -> Self {
+        Self { raw, reader, watches: Arc::default() }
     }
 
     pub(crate) const fn raw(&self) -> &RawHandle {

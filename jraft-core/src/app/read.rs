@@ -11,12 +11,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::state::{State, TryReadError};
 use super::{AppHandle, Application};
+use crate::command::watch::ReadKind;
 use crate::rejection;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// The number of reads of one database that can run at a time. Each takes a thread and a view.
 const MAX_DATABASE_READS: usize = 32;
+/// The number of batches of watches that can run beside them.
+const MAX_WATCH_BATCHES: usize = 8;
+
+/// Limits the concurrent reads of one database.
+pub(super) struct Permits {
+    callers: Arc<Semaphore>,
+    watch_batches: Arc<Semaphore>,
+}
 
 /// Opens a view of a database. Only the FSM worker may call it, so that it never sees a snapshot
 /// that is half loaded.
@@ -76,7 +85,7 @@ pub(super) enum Reader<V> {
     Memory(State<V>),
     Database {
         open_view: OpenView<V>,
-        permits: Arc<Semaphore>,
+        permits: Arc<Permits>,
         /// Whether the database had a schema when it was opened. A local read must not wait for a
         /// leader, and after a crash the version in the log is unknown until there is one.
         was_migrated: Arc<AtomicBool>,
@@ -102,19 +111,11 @@ impl<V> Reader<V> {
         was_migrated: Arc<AtomicBool>,
         open: impl Fn() -> Result<(V, Interrupt), Status> + Send + Sync + 'static,
     ) -> Self {
-        let permits = Arc::new(Semaphore::new(MAX_DATABASE_READS));
+        let permits = Arc::new(Permits {
+            callers: Arc::new(Semaphore::new(MAX_DATABASE_READS)),
+            watch_batches: Arc::new(Semaphore::new(MAX_WATCH_BATCHES)),
+        });
         Self::Database { open_view: Arc::new(open), permits, was_migrated }
-    }
-
-    /// Runs `f` on the state. Only the FSM worker may call this.
-    pub(super) fn read_blocking<T>(&self, f: impl FnOnce(&V) -> T) -> Result<T, Status> {
-        match self {
-            Self::Memory(state) => state.lock().read(f),
-            Self::Database { open_view, .. } => {
-                let (view, _) = open_view()?;
-                Ok(f(&view))
-            }
-        }
     }
 
     /// Fails with `EINVAL` if the calling thread has locked the state.
@@ -201,7 +202,7 @@ impl<A: Application> AppHandle<A> {
             return self.read_local(f).await;
         }
         self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        self.read_when_applied(index, f).await
+        self.read_when_applied(index, ReadKind::Caller, f).await
     }
 
     /// Runs `f` on this node's current state, which may be stale.
@@ -245,10 +246,10 @@ impl<A: Application> AppHandle<A> {
             return Err(self.rejection(error));
         }
         let Reader::Memory(state) = &self.reader else {
-            return self.read_when_applied(index, f).await;
+            return self.read_when_applied(index, ReadKind::Caller, f).await;
         };
         match state.try_read(f) {
-            Err(TryReadError::Locked(f)) => self.read_when_applied(index, f).await,
+            Err(TryReadError::Locked(f)) => self.read_when_applied(index, ReadKind::Caller, f).await,
             Err(TryReadError::Rejected(error)) => Err(self.rejection(error)),
             Ok(result) => Ok(result),
         }
@@ -259,16 +260,22 @@ impl<A: Application> AppHandle<A> {
     }
 
     /// Runs `f` on a worker, once this node has applied the entry at `index`.
-    async fn read_when_applied<T: Send + 'static>(
+    pub(super) async fn read_when_applied<T: Send + 'static>(
         &self,
         index: LogIndex,
+        kind: ReadKind,
         f: impl FnOnce(&A::View) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
-        let Reader::Database { open_view, permits, was_migrated } = &self.reader else {
-            let reader = self.reader.clone();
-            let query = move || reader.read_blocking(f);
-            return shared.query_when_applied(index, shared.read_limit(), query).result().await;
+        let (open_view, permits, was_migrated) = match &self.reader {
+            Reader::Database { open_view, permits, was_migrated } => {
+                (open_view, permits, was_migrated)
+            }
+            Reader::Memory(state) => {
+                let state = state.clone();
+                let query = move || state.lock().read(f);
+                return shared.query_when_applied(index, shared.read_limit(), query).result().await;
+            }
         };
 
         // A read that waits for its index must not hold a permit.
@@ -278,7 +285,7 @@ impl<A: Application> AppHandle<A> {
         if !was_migrated.load(Ordering::Relaxed) {
             self.raw.wait_for_schema().await?;
         }
-        let permit = self.read_permit(permits).await?;
+        let permit = self.read_permit(permits, kind).await?;
 
         let open_view = Arc::clone(open_view);
         let spawner = Arc::clone(&shared.env.spawn);
@@ -314,15 +321,20 @@ impl<A: Application> AppHandle<A> {
 
     async fn read_permit(
         &self,
-        permits: &Arc<Semaphore>,
+        permits: &Permits,
+        kind: ReadKind,
     ) -> Result<OwnedSemaphorePermit, Rejection> {
+        let (permits, limit, holders) = match kind {
+            ReadKind::Caller => (&permits.callers, MAX_DATABASE_READS, "other reads"),
+            ReadKind::WatchBatch => (&permits.watch_batches, MAX_WATCH_BATCHES, "watches"),
+        };
         let shared = self.node().inner();
         let timeout = Duration::from_millis(shared.options.request_timeout_ms);
         tokio::select! {
             biased;
             Ok(permit) = Arc::clone(permits).acquire_owned() => Ok(permit),
             () = async { shared.env.sleep(timeout).await } => {
-                let message = format!("{MAX_DATABASE_READS} other reads are still running");
+                let message = format!("{limit} {holders} are still running");
                 Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message)))
             }
         }

@@ -70,7 +70,10 @@ impl<A: Application, M: ?Sized> StandaloneApp<A, M> {
     /// # Errors
     /// Returns `ESTATEMACHINE` if `apply` has panicked, and `EIO` if the database has failed.
     pub fn read<T>(&self, query: impl FnOnce(&A::View) -> T) -> Result<T, Status> {
-        self.reader.read_blocking(query)
+        match &self.reader {
+            Reader::Memory(state) => state.lock().read(query),
+            Reader::Database { open_view, .. } => Ok(query(&open_view()?.0)),
+        }
     }
 }
 

@@ -3,24 +3,33 @@
 use std::future::Future;
 
 use jraft_consensus::{NodeStatus, Rejection, Role};
-use jraft_spi::{RaftError, Status, Term};
+use jraft_spi::{LogIndex, RaftError, Status, Term};
 
+use super::read::Reader;
 use super::{AppHandle, Application};
+use crate::command::RawHandle;
+use crate::command::watch::{self, ReadKind, WatchedState};
 
 impl<A: Application> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.
     ///
-    /// This suits long polls and watches: `f` runs once at the start and again after each batch of
-    /// commands. The first call is a linearizable [`read`](Self::read), so `f` never sees a state
-    /// that lacks a command acknowledged before the wait started. The wait continues across
-    /// elections and snapshot installation.
+    /// This suits long polls and watches: `f` runs once at the start, and again soon after
+    /// commands have been applied. The first call is a linearizable [`read`](Self::read), so `f`
+    /// never sees a state that lacks a command acknowledged before the wait started. The wait
+    /// continues across elections and snapshot installation.
+    ///
+    /// One call of `f` may cover several commands. It always sees the latest state in the end, but
+    /// not necessarily one that a later command has replaced. To notice every change, keep a
+    /// revision number in the state, and wait until that differs.
     ///
     /// The wait has no timeout, but fails if this member cannot keep up with the committed log. To
     /// detect that, a member with waiting calls performs one linearizable read per election
     /// timeout.
     ///
-    /// Keep `f` short, because no command is applied while it runs. To serve thousands of watchers,
-    /// use one `wait_for` and fan out the result.
+    /// A member can serve thousands of waiting calls. It spends about 5% of its time on their
+    /// closures, so more or slower ones are called less often. With an `App`, keep `f` short,
+    /// because no command is applied while it runs. With a `StoredApp`, commands continue, and a
+    /// slow closure does not delay the others, as long as fewer than eight are slow at a time.
     ///
     /// ```
     #[doc = include_str!("example.txt")]
@@ -34,21 +43,22 @@ impl<A: Application> AppHandle<A> {
     ///
     /// # Errors
     /// - [`Rejection::Timeout`]: this member has had no leader, or has lagged behind its leader,
-    ///   for `request_timeout_ms`. Retry, preferably on another member.
+    ///   for `request_timeout_ms`. Retry, preferably on another member. In a `StoredApp`, eight
+    ///   closures that block for so long have the same effect.
     /// - [`Rejection::NotMember`]: this node was removed from the group, or is not added yet.
     /// - [`Rejection::ShuttingDown`] or [`Rejection::Failed`]: the node has stopped, or its state
     ///   machine has halted.
     /// - [`Rejection::Invalid`]: the call was made from within `apply` or a read.
     ///
     /// # Cancel safety
-    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it. If
+    /// `f` is already reading a database, its queries fail from then on.
     pub async fn wait_for<T: Send + 'static>(
         &self,
-        mut f: impl FnMut(&A::View) -> Option<T> + Send + 'static,
+        f: impl FnMut(&A::View) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
         self.reader.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        let reader = self.reader.clone();
-        self.raw.watch_state(move || reader.read_blocking(&mut f)).await
+        watch::wait_for(self, &self.watches, f).await
     }
 
     /// Runs a future each time this node becomes leader.
@@ -108,6 +118,27 @@ impl<A: Application> AppHandle<A> {
                 () = run(status.term) => drop(leadership_lost.await),
             }
         }
+    }
+}
+
+impl<A: Application> WatchedState for AppHandle<A> {
+    type View = A::View;
+
+    fn member(&self) -> &RawHandle {
+        &self.raw
+    }
+
+    fn reads_block_commands(&self) -> bool {
+        matches!(self.reader, Reader::Memory(_))
+    }
+
+    fn read_at<T: Send + 'static>(
+        &self,
+        index: LogIndex,
+        kind: ReadKind,
+        f: impl FnOnce(&A::View) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Rejection>> + Send {
+        self.read_when_applied(index, kind, f)
     }
 }
 

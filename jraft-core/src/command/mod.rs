@@ -73,7 +73,7 @@ pub(crate) mod tests;
 mod time;
 mod versions;
 mod wake_timer;
-mod watch;
+pub(crate) mod watch;
 pub(crate) mod wire;
 
 pub(crate) use self::backoff::Backoff;

@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use super::handle::RawHandle;
 use super::member::AppInfo;
 use super::proposal::ReplyFuture;
 use super::requirements::Requirements;
+use super::watch::{self, ReadKind, WatchedState};
 use crate::error::Error;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 use crate::state_machine::{Database, ForwardingStateMachine};
@@ -94,11 +96,32 @@ impl RawHandle {
         self.node().inner().read_at(LogIndex::ZERO, f).await
     }
 
-    pub fn wait_for<T: Send + 'static>(
+    pub async fn wait_for<T: Send + 'static>(
         &self,
-        mut check: impl FnMut() -> Option<T> + Send + 'static,
-    ) -> impl Future<Output = Result<T, Rejection>> + Send {
-        self.watch_state(move || Ok(check()))
+        mut condition: impl FnMut() -> Option<T> + Send + 'static,
+    ) -> Result<T, Rejection> {
+        watch::wait_for(self, &Arc::default(), move |()| condition()).await
+    }
+}
+
+impl WatchedState for RawHandle {
+    type View = ();
+
+    fn member(&self) -> &RawHandle {
+        self
+    }
+
+    fn reads_block_commands(&self) -> bool {
+        true
+    }
+
+    async fn read_at<T: Send + 'static>(
+        &self,
+        index: LogIndex,
+        _: ReadKind,
+        f: impl FnOnce(&()) -> T + Send + 'static,
+    ) -> Result<T, Rejection> {
+        self.node().inner().read_at(index, || f(&())).await
     }
 }
 

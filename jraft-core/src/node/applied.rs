@@ -9,7 +9,7 @@ use jraft_spi::LogIndex;
 
 use super::node_impl::NodeImpl;
 use crate::worker::fsm::queue::FsmCommand;
-use crate::worker::fsm::waiters::{Inserted, Limit, Monitor, WhenApplied};
+use crate::worker::fsm::waiters::{Limit, WaiterId, WhenApplied};
 
 /// The maximum interval between two checks of the deadlines.
 const MAX_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,15 +22,15 @@ impl NodeImpl {
         index: LogIndex,
         limit: Limit,
         callback: WhenApplied,
-    ) -> Inserted {
+    ) -> WaiterId {
         let inserted = self.fsm.waiters.insert(index, limit, callback);
         if inserted.needs_wakeup {
             self.fsm.push(FsmCommand::RunWaiters);
         }
-        if inserted.needs_monitor && matches!(limit, Limit::Deadline(..)) {
+        if inserted.needs_monitor {
             self.spawn_deadline_monitor();
         }
-        inserted
+        inserted.id
     }
 
     fn spawn_deadline_monitor(self: &Arc<Self>) {
@@ -43,7 +43,7 @@ impl NodeImpl {
                 env.sleep(interval).await;
                 let Some(node) = node.upgrade() else { return };
                 node.fsm.waiters.expire(env.clock.now(), node.view.applied());
-                if node.fsm.waiters.stop_monitor_if_idle(Monitor::Deadlines) {
+                if node.fsm.waiters.stop_monitor_if_idle() {
                     return;
                 }
             }

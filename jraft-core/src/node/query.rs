@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::node_impl::NodeImpl;
 use crate::rejection;
-use crate::worker::fsm::waiters::{Inserted, Limit, WaiterId};
+use crate::worker::fsm::waiters::{Limit, WaiterId};
 
 impl NodeImpl {
     /// Returns the limit of a read that starts now: `request_timeout_ms`.
@@ -47,9 +47,8 @@ impl NodeImpl {
         let callback = move |result: Result<(), Status>| {
             drop(sender.send(catch_unwind(AssertUnwindSafe(|| result.and_then(|()| query())))));
         };
-        let Inserted { id, needs_monitor, .. } =
-            self.when_applied(index, limit, Box::new(callback));
-        PendingQuery { node: self, id, receiver, needs_monitor }
+        let id = self.when_applied(index, limit, Box::new(callback));
+        PendingQuery { node: self, id, receiver }
     }
 }
 
@@ -58,9 +57,6 @@ pub(crate) struct PendingQuery<'a, T> {
     node: &'a NodeImpl,
     id: WaiterId,
     receiver: oneshot::Receiver<std::thread::Result<Result<T, Status>>>,
-    /// Whether the caller must spawn the watch monitor. Ignore this for [`Limit::Deadline`], whose
-    /// monitor is spawned by `when_applied`.
-    pub(crate) needs_monitor: bool,
 }
 
 impl<T> PendingQuery<'_, T> {

@@ -2,8 +2,10 @@
 //! follow the log, and frees its memory when it is dropped.
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -243,6 +245,77 @@ fn dropped_waiters_free_their_memory() {
         assert_eq!(Arc::strong_count(&memory), 1);
         resume.notify_one();
         host.runtime.shutdown().await.unwrap();
+    });
+}
+
+/// Writes for ten seconds while `count` watches wait, each check of which takes `check_ms`. Returns
+/// the time spent in those checks, and the time until all have seen a final write.
+async fn write_while_watched(count: usize, check_ms: u64) -> (u64, Duration) {
+    let host = TestHost { runtime: blocking_runtime() };
+    let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
+    let handle = service.handle();
+    let busy_ms = Arc::new(AtomicU64::new(0));
+    let start_watch = |_| {
+        let busy_ms = Arc::clone(&busy_ms);
+        handle.wait_for(move |counter| {
+            // The first check is a read, which sees the counter at 0 and is not paced.
+            if counter.0 != 0 {
+                block(sleep_ms(check_ms));
+                busy_ms.fetch_add(check_ms, Ordering::Relaxed);
+            }
+            (counter.0 < 0).then_some(())
+        })
+    };
+    let mut watches = Box::pin(try_join_all((0..count).map(start_watch)));
+    assert!(within(5000, &mut watches).await.is_none());
+
+    let write = async {
+        loop {
+            handle.propose(1).await.unwrap();
+            sleep_ms(1).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = &mut watches => panic!("no watch may end yet"),
+        _ = within(10_000, write) => {}
+    }
+    let busy_ms = busy_ms.load(Ordering::Relaxed);
+
+    handle.propose(i64::MIN).await.unwrap();
+    let clock = &service.node().inner().env.clock;
+    let written_at = clock.now();
+    watches.await.unwrap();
+    let delay = clock.now().since(written_at);
+    host.runtime.shutdown().await.unwrap();
+    (busy_ms, delay)
+}
+
+#[test]
+fn watches_take_a_twentieth_of_the_time() {
+    for (count, check_ms) in [(30, 1), (1, 30)] {
+        let (busy_ms, delay) = in_virtual_time(write_while_watched(count, check_ms));
+        assert!((400..=550).contains(&busy_ms), "{count} watches took {busy_ms} ms");
+        assert!(delay < Duration::from_secs(1), "{count} watches ended after {delay:?}");
+    }
+}
+
+#[test]
+fn panic_of_one_watch_continues_in_its_caller_alone() {
+    in_virtual_time(async {
+        let faulty = faulty_cluster::<Typed<Counter>>();
+        let member = start(&faulty, "a:1").await.remove(0);
+        let panicking = member.handle().wait_for(|counter| {
+            assert_eq!(counter.0, 5, "a bug in the closure");
+            None::<()>
+        });
+        let mut panicking = Box::pin(AssertUnwindSafe(panicking).catch_unwind());
+        assert!(within(500, &mut panicking).await.is_none());
+        let other = start_watch(&member).await;
+        member.handle().propose(5).await.unwrap();
+        assert!(panicking.await.is_err());
+        assert_eq!(other.await, Ok(10));
+        faulty.runtime.shutdown().await.unwrap();
     });
 }
 

@@ -1,4 +1,4 @@
-//! The callbacks that wait for an index to be applied: reads and watches.
+//! The callbacks that wait for an index to be applied, such as reads.
 //!
 //! The FSM worker runs them, but does not own them. A waiter can therefore be removed or failed
 //! while the worker is blocked in the state machine.
@@ -24,24 +24,11 @@ pub(crate) enum Limit {
     None,
     /// Until this time.
     Deadline(MonoTime, TimeoutError),
-    /// As long as the node keeps up with the committed log.
-    WhileUpToDate,
-}
-
-/// The tasks that enforce the limits. Each runs only while it has waiters.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Monitor {
-    Deadlines,
-    Watches,
 }
 
 impl Limit {
-    const fn monitor(self) -> Option<Monitor> {
-        match self {
-            Self::None => None,
-            Self::Deadline(..) => Some(Monitor::Deadlines),
-            Self::WhileUpToDate => Some(Monitor::Watches),
-        }
+    const fn has_deadline(self) -> bool {
+        matches!(self, Self::Deadline(..))
     }
 }
 
@@ -57,7 +44,7 @@ pub(crate) struct Inserted {
     pub(crate) id: WaiterId,
     /// Whether the caller must wake the FSM worker.
     pub(crate) needs_wakeup: bool,
-    /// Whether the caller must spawn the [`Monitor`] for the waiter's limit.
+    /// Whether the caller must spawn the task that enforces the deadlines.
     pub(crate) needs_monitor: bool,
 }
 
@@ -77,8 +64,8 @@ struct State {
     /// Whether the worker's queue holds a command to run the waiters. There is at most one, so the
     /// queue of a blocked worker does not grow.
     is_wakeup_queued: bool,
-    /// Whether each [`Monitor`] is running.
-    has_monitor: [bool; 2],
+    /// Whether the task that enforces the deadlines is running.
+    has_monitor: bool,
     /// Set once the worker has stopped.
     closed: Option<Status>,
 }
@@ -98,11 +85,8 @@ impl Waiters {
         state.waiters.insert(id, Waiter { limit, callback });
         let needs_wakeup = !state.is_wakeup_queued;
         state.is_wakeup_queued = true;
-        let mut needs_monitor = false;
-        if let Some(monitor) = limit.monitor() {
-            needs_monitor = !state.has_monitor[monitor as usize];
-            state.has_monitor[monitor as usize] = true;
-        }
+        let needs_monitor = limit.has_deadline() && !state.has_monitor;
+        state.has_monitor |= needs_monitor;
         Inserted { id, needs_wakeup, needs_monitor }
     }
 
@@ -125,14 +109,12 @@ impl Waiters {
         reached.map(|(_, waiter)| waiter.callback).collect()
     }
 
-    /// Marks `monitor` as stopped if it has no waiters. Returns `true` in that case, and the
-    /// monitor's task must then exit.
-    pub(crate) fn stop_monitor_if_idle(&self, monitor: Monitor) -> bool {
+    /// Marks the task that enforces the deadlines as stopped if no waiter has one. Returns `true`
+    /// in that case, and the task must then exit.
+    pub(crate) fn stop_monitor_if_idle(&self) -> bool {
         let mut state = self.0.lock();
-        let is_needed =
-            state.waiters.values().any(|waiter| waiter.limit.monitor() == Some(monitor));
-        state.has_monitor[monitor as usize] = is_needed;
-        !is_needed
+        state.has_monitor = state.waiters.values().any(|waiter| waiter.limit.has_deadline());
+        !state.has_monitor
     }
 
     /// Fails the waiters whose deadline has passed.
@@ -142,13 +124,6 @@ impl Waiters {
             if let Limit::Deadline(_, timeout_error) = limit {
                 fail(callback, timeout_error(index, applied));
             }
-        }
-    }
-
-    /// Fails the waiters whose limit is [`Limit::WhileUpToDate`].
-    pub(crate) fn fail_watches(&self, error: &Status) {
-        for (_, waiter) in self.take_if(|limit| matches!(limit, Limit::WhileUpToDate)) {
-            fail(waiter.callback, error.clone());
         }
     }
 

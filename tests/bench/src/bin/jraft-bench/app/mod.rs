@@ -96,6 +96,7 @@ Examples:
   jraft-bench app propose,once,read:follower:1,64        three calls on a follower
   jraft-bench app propose:client:4096@50000              latency at 50,000 writes per second
   jraft-bench app propose:all:1023 --groups 1000 --kill  1,000 groups, and their failover
+  jraft-bench app propose:leader:64 --watchers 1000      writes beside 1,000 long polls
   jraft-bench app --compare 'old=/tmp/jraft-bench worker'        alternate with another build
   perf record -g jraft-bench app once:leader:1024 --rounds 1 --seconds 10";
 

@@ -26,6 +26,11 @@ pub(super) fn sum(db: &View) -> u64 {
     i64::cast_unsigned(sum.expect("the database must be readable"))
 }
 
+/// Looks up a row that no write inserts.
+pub(super) fn find_missing_row(db: &View) -> Option<()> {
+    db.query_row("SELECT amount FROM additions WHERE id = ?1", [-1], |_| Ok(())).ok()
+}
+
 pub(super) async fn call(app: &StoredHandle<Additions>, call: Call) -> Result<u64, Error> {
     match call {
         Call::Propose => app.propose(1).await,

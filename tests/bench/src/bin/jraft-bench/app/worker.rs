@@ -75,6 +75,10 @@ pub(super) struct Setup {
     /// Add this many milliseconds to each round trip between jraft's members
     #[arg(long, value_name = "MS")]
     round_trip_ms: Option<u64>,
+    /// Keep this many calls of `wait_for` waiting on each of jraft's members, for a change that
+    /// never happens
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    watchers: usize,
 }
 
 impl Setup {
@@ -84,6 +88,7 @@ impl Setup {
         arguments.extend(self.flood.then(|| "--flood".to_owned()));
         arguments.extend(self.sqlite.then(|| "--sqlite".to_owned()));
         arguments.extend(self.round_trip_ms.map(|ms| format!("--round-trip-ms={ms}")));
+        arguments.push(format!("--watchers={}", self.watchers));
         arguments
     }
 }
@@ -127,6 +132,20 @@ impl Target {
         }
     }
 
+    /// Waits for a change that never happens, and starts again after an error, as a client would.
+    async fn watch_forever(self) {
+        loop {
+            let result = match &self {
+                Self::Member(app) => app.wait_for(|sum| (sum.0 == u64::MAX).then_some(())).await,
+                #[cfg(feature = "sqlite")]
+                Self::Sqlite(app) => app.wait_for(sqlite::find_missing_row).await,
+                Self::Client(_) => return,
+            };
+            assert!(result.is_err(), "the condition must never hold");
+            real_time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     async fn call(&self, call: Call) -> std::result::Result<u64, Error> {
         match (self, call) {
             (Self::Member(app), Call::Propose) => app.propose(1).await,
@@ -152,9 +171,12 @@ pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
         runtime = runtime.transport(Arc::new(DelayedNet(Duration::from_millis(ms))));
     }
     let runtime = runtime.build()?;
-    let (mut services, mut targets, mut flood) = (Vec::new(), Vec::new(), None);
+    let (mut services, mut targets, mut flood) = (Vec::new(), Vec::<Target>::new(), None);
     if let (Some(me), Some(data)) = (&args.me, &args.data) {
         (targets, services) = start_groups(args, &runtime, me, data).await?.into_iter().unzip();
+        for target in targets.iter().cycle().take(args.setup.watchers) {
+            real_time::spawn(Target::watch_forever(target.clone()));
+        }
         if args.setup.flood {
             let builder = RaftGroupService::builder("flood", me).initial_conf(args.peers.as_str());
             flood = Some(Flood::start(builder.runtime(&runtime).data_dir(data)).await?);
