@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use jraft_core::sim::decode_replicated;
+use jraft_core::sim::{decode_replicated, encode_command};
 use jraft_core::{App, ApplyContext, GroupTime, LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -149,7 +149,7 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Comman
         }
 
         let command = generate(&mut rng);
-        let bytes = encode(&command);
+        let bytes = encode_command::<A>(&command).unwrap_or_else(|error| panic!("{error}"));
         app.on_time(&apply_context(steps.len(), time, A::VERSION));
         let reply = encode(&app.apply(command));
         let state =

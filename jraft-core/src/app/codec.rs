@@ -8,6 +8,7 @@ use std::any::type_name;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use jraft_spi::{LogIndex, RaftError, Status};
+use rmp_serde::config::BytesMode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -79,9 +80,35 @@ pub(crate) fn encode_command_into<C: Serialize + DeserializeOwned>(
     cmd: &C,
 ) -> Result<(), InvalidCommand> {
     let start = bytes.len();
-    rmp_serde::encode::write_named(bytes, cmd)?;
-    decode::<C>(&bytes[start..])?;
+    if !try_encode_with_byte_strings(bytes, cmd) {
+        bytes.truncate(start);
+        rmp_serde::encode::write_named(bytes, cmd)?;
+        decode::<C>(&bytes[start..])?;
+    }
     Ok(())
+}
+
+/// Appends `cmd` with each `Vec<u8>` as a byte string, instead of serde's list of numbers, which is
+/// several times slower. Returns whether that encoding is safe for `cmd`.
+///
+/// Where serde buffers a value, it does not convert a byte string back into a list. An untagged
+/// enum could then even choose another variant, such as a `String`.
+fn try_encode_with_byte_strings<C: Serialize + DeserializeOwned>(
+    bytes: &mut Vec<u8>,
+    cmd: &C,
+) -> bool {
+    let start = bytes.len();
+    let serializer = rmp_serde::Serializer::new(&mut *bytes).with_struct_map();
+    if cmd.serialize(&mut serializer.with_bytes(BytesMode::ForceIterables)).is_err() {
+        return false;
+    }
+    let encoded = &bytes[start..];
+    if check_depth_and_length(encoded).is_err() {
+        return false;
+    }
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(encoded);
+    let (decoded, has_untyped_bytes) = strict::deserialize_and_inspect::<C, _>(&mut deserializer);
+    decoded.is_ok() && !has_untyped_bytes
 }
 
 /// Encodes a reply, or an error message if that fails. A reply is encoded even if the command was
@@ -147,6 +174,10 @@ pub(super) fn decode_state<A: DeserializeOwned>(bytes: &[u8]) -> Result<A, Codec
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeSet, VecDeque};
+    use std::fmt::Debug;
+    use std::net::IpAddr;
+
     use serde::Deserialize;
 
     use super::*;
@@ -167,6 +198,54 @@ mod tests {
         let mut bytes = Vec::new();
         encode_command_into(&mut bytes, &OldAdd { amount: 5 }).unwrap();
         assert_eq!(decode::<Add>(&bytes).unwrap(), Add { amount: 5, note: String::new() });
+    }
+
+    /// Checks that `command` survives its encoding, and returns the length of that.
+    fn round_trip<C: Serialize + DeserializeOwned + PartialEq + Debug>(command: &C) -> usize {
+        let mut bytes = b"header".to_vec();
+        encode_command_into(&mut bytes, command).unwrap();
+        let encoded = bytes.strip_prefix(b"header").unwrap();
+        assert_eq!(&decode::<C>(encoded).unwrap(), command);
+        encoded.len()
+    }
+
+    #[test]
+    fn bytes_of_a_command_need_no_annotation() {
+        #[derive(Serialize, Deserialize, PartialEq, Debug)]
+        enum Command {
+            Put { value: Option<Vec<u8>> },
+        }
+        // In a list, each of these numbers would take two bytes.
+        let len = round_trip(&Command::Put { value: Some(vec![255; 1000]) });
+        assert!(len < 1050, "{len}");
+    }
+
+    #[test]
+    fn other_collections_of_bytes_survive_their_encoding() {
+        #[derive(Serialize, Deserialize, PartialEq, Debug)]
+        struct Level(u8);
+        round_trip(&([1_u8, 2], BTreeSet::from([1_u8, 2]), VecDeque::from([1_u8, 2])));
+        round_trip(&(vec![Level(1)], vec![Some(1_u8), None], vec![vec![1_u8], vec![]]));
+        round_trip(&(Box::<[u8]>::from([1, 2]), IpAddr::from([10, 0, 0, 1])));
+    }
+
+    #[test]
+    fn bytes_survive_where_serde_buffers_them() {
+        #[derive(Serialize, Deserialize, PartialEq, Debug)]
+        #[serde(untagged)]
+        enum Value {
+            Small(u8),
+            Bytes(Vec<u8>),
+            Text(String),
+        }
+        #[derive(Serialize, Deserialize, PartialEq, Debug)]
+        #[serde(tag = "type")]
+        enum Command {
+            Put { value: Vec<u8> },
+        }
+        round_trip(&Value::Bytes(b"also valid text".to_vec()));
+        round_trip(&vec![Value::Small(1), Value::Text("not a byte".to_owned())]);
+        round_trip(&Command::Put { value: vec![1, 2] });
     }
 
     #[test]

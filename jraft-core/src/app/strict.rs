@@ -19,7 +19,26 @@ use serde::de::{
 pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
-    T::deserialize(Strict { inner: deserializer, last_string: &Cell::new("") })
+    deserialize_and_inspect(deserializer).0
+}
+
+/// Like [`deserialize`], but also returns whether `T` has received a byte string without asking for
+/// one. That happens within untagged and internally tagged enums and flattened fields, which serde
+/// buffers before it knows their types.
+pub(super) fn deserialize_and_inspect<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    deserializer: D,
+) -> (Result<T, D::Error>, bool) {
+    let seen = Seen::default();
+    let result = T::deserialize(Strict { inner: deserializer, seen: &seen });
+    (result, seen.has_untyped_bytes.get())
+}
+
+/// What the wrappers have seen of the input.
+#[derive(Default)]
+struct Seen<'de> {
+    /// The most recently read string. When a struct skips a field, this is the field's name.
+    last_string: Cell<&'de str>,
+    has_untyped_bytes: Cell<bool>,
 }
 
 /// Wraps a deserializer, or any of the objects that it exchanges with the type being deserialized.
@@ -27,13 +46,12 @@ pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 /// `deserialize_ignored_any`, with which a type skips a value, is not forwarded.
 struct Strict<'a, 'de, T> {
     inner: T,
-    /// The most recently read string. When a struct skips a field, this is the field's name.
-    last_string: &'a Cell<&'de str>,
+    seen: &'a Seen<'de>,
 }
 
 impl<'a, 'de, T> Strict<'a, 'de, T> {
     const fn wrap<U>(&self, inner: U) -> Strict<'a, 'de, U> {
-        Strict { inner, last_string: self.last_string }
+        Strict { inner, seen: self.seen }
     }
 }
 
@@ -64,7 +82,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, 'de, D> {
     type Error = D::Error;
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
-        Err(Error::custom(format_args!("unknown field `{}`", self.last_string.get())))
+        Err(Error::custom(format_args!("unknown field `{}`", self.seen.last_string.get())))
     }
 
     forward_scalars! {
@@ -120,8 +138,14 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<'_, 'de, V> {
     }
 
     fn visit_borrowed_str<E: Error>(self, text: &'de str) -> Result<V::Value, E> {
-        self.last_string.set(text);
+        self.seen.last_string.set(text);
         self.inner.visit_borrowed_str(text)
+    }
+
+    fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
+        // The visitor of `deserialize_bytes` is not wrapped, so it does not get here.
+        self.seen.has_untyped_bytes.set(true);
+        self.inner.visit_borrowed_bytes(bytes)
     }
 
     visit_scalars! {
@@ -131,8 +155,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Strict<'_, 'de, V> {
         visit_u8(value: u8) visit_u16(value: u16) visit_u32(value: u32) visit_u64(value: u64)
         visit_i128(value: i128) visit_u128(value: u128)
         visit_str(value: &str) visit_string(value: String)
-        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8])
-        visit_byte_buf(value: Vec<u8>)
+        visit_bytes(value: &[u8]) visit_byte_buf(value: Vec<u8>)
     }
 
     visit_nested! {
@@ -196,7 +219,7 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Strict<'a, 'de, A> {
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
         let (name, inner) = self.inner.variant_seed(seed)?;
-        Ok((name, Strict { inner, last_string: self.last_string }))
+        Ok((name, Strict { inner, seen: self.seen }))
     }
 }
 
