@@ -33,21 +33,32 @@ use crate::client::Client;
 use crate::node::NodeManager;
 pub use crate::state_machine::DATABASE_FILE;
 pub use crate::worker::snapshot::pipe::{PipeReader, PipeWriter, pipe};
-use crate::{ApplyContext, Entry, Error, Node, RaftGroupBuilder, Runtime, RuntimeBuilder};
+use crate::{
+    ApplyContext, Configuration, Entry, Error, Node, RaftGroupBuilder, Rejection, Runtime,
+    RuntimeBuilder,
+};
 
 /// What the status page, `jraft-cluster` and `jraft-admin` share.
 pub mod health {
     pub use crate::admin::health::*;
 }
 
-/// Lets a caller release the snapshot that it has requested.
+/// What `jraft-cluster` needs of the leader of a group.
 pub trait NodeExt {
+    /// Lets a caller release the snapshot that it has requested.
     fn keep_backup_for(&self, time: Duration);
+
+    /// Returns the members, or fails unless this node is the leader.
+    fn members_as_leader(&self) -> Result<Configuration, Rejection>;
 }
 
 impl NodeExt for Node {
     fn keep_backup_for(&self, time: Duration) {
         Self::keep_backup_for(self, time);
+    }
+
+    fn members_as_leader(&self) -> Result<Configuration, Rejection> {
+        self.list_members(/* only_alive */ false)
     }
 }
 

@@ -66,7 +66,7 @@ fn change_members(group: &TestCluster, change: &ConfigurationChange) {
 }
 
 /// SOFAJRaft's version of this test uses replicator listeners. This library has no such listeners,
-/// so the test uses `members`, which succeeds only on the leader.
+/// so the test uses `alive_members`, which succeeds only on the leader.
 #[test]
 fn only_leader_replicates_to_peers() {
     let group = start::<3>();
@@ -115,7 +115,7 @@ fn learner_in_initial_configuration_catches_up_after_late_start() {
         Configuration::new(conf_of(&group, &[0, 1, 2]).peers().to_vec(), vec![peer_id(&group, 3)]);
     (0..3).for_each(|index| start_node(&mut group, index, &conf.to_string()));
     (0..10).for_each(|number| group.commit_value(number));
-    assert_eq!(leader_node(&group).members().unwrap(), conf);
+    assert_eq!(leader_node(&group).members(), conf);
     group.world().until("the voters respond", || alive_counts(&group) == [3, 0]);
     start_node(&mut group, 3, &conf.to_string());
     group.world().until("the learner responds", || alive_counts(&group) == [3, 1]);

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use jraft_core::internal::NodeExt;
 use jraft_core::members::{ConfigurationChange, Endpoint};
 use jraft_core::{Configuration, Node, PeerId};
 
@@ -27,7 +28,7 @@ pub(super) async fn reconcile(
     group: Group,
     node: &Node,
 ) -> Result<()> {
-    let members = node.members()?;
+    let members = node.members_as_leader()?;
     let voters = voters(&members);
     let Some(desired) = placement.assignment(group) else { return Ok(()) };
     if desired.is_settled() && desired.replicas == voters {
@@ -61,7 +62,7 @@ pub(super) async fn reconcile(
 /// sender is either excluded by the committed configuration or too old to follow the leader.
 pub(super) async fn confirm_removal(host: &Host, request: ConfirmRemoval) -> Result<()> {
     let node = host.node(&request.group)?;
-    let members = node.members()?;
+    let members = node.members_as_leader()?;
     let id = node.status().history_id;
     if request.is_from_ancestor && !id.includes(request.history) {
         // The sender has acknowledged no entry of this history, so no quorum relies on its log.

@@ -20,12 +20,13 @@ use crate::rejection::NODE_SHUT_DOWN;
 const CONF_COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
-    /// Returns the voters and learners in this leader's configuration.
+    /// Returns the voters and learners, as far as this node knows them.
     ///
-    /// # Errors
-    /// Returns [`Rejection::NotLeader`] or [`Rejection::NotMember`] if this node is not the leader.
-    pub fn members(&self) -> Result<Configuration, Rejection> {
-        self.list_members(/* only_alive */ false)
+    /// A follower learns of a change when it receives the entry, so its result can be outdated.
+    /// During a change, the result is the new configuration, which may not be committed yet. It is
+    /// empty until a node that waits to be added has received a configuration.
+    pub fn members(&self) -> Configuration {
+        self.status().conf
     }
 
     /// Returns this leader, and the voters and learners that have responded to it recently.
@@ -36,7 +37,7 @@ impl Node {
         self.list_members(/* only_alive */ true)
     }
 
-    pub(super) fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
+    pub(crate) fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
         let members =
             self.inner().with_state(|state| state.list_members(only_alive, now).map_err(Box::new));
