@@ -91,7 +91,7 @@ impl Error {
     /// | 403 | not applied: a member has denied access | no |
     /// | 409 | outcome unknown: the request ID is too old | no |
     /// | 422 | the command has failed, and changed nothing | not unchanged |
-    /// | 500 | applied, but the reply is unavailable | no |
+    /// | 500 | applied, but the reply is unavailable; or the query of a read has failed | no |
     /// | 503 | not applied | yes |
     /// | 504 | outcome unknown | with the same request ID |
     pub fn http_status(&self) -> u16 {
@@ -101,6 +101,24 @@ impl Error {
             Self::Unknown(_) => 504,
             Self::Command(_) => 422,
             Self::ReplyUnavailable { .. } => 500,
+        }
+    }
+
+    /// Returns a message for the clients of your service, to send with the
+    /// [`http_status`](Self::http_status).
+    ///
+    /// Unlike `Display`, it names no address and gives no advice to operators. Log the `Display`
+    /// form for them. For [`Error::Command`], it is the message of the application's own error or
+    /// panic, so match that variant first if those can reveal too much, such as SQL.
+    pub fn public_message(&self) -> &str {
+        match self {
+            Self::Rejected(rejection) => rejection.public_message(),
+            Self::Unknown(status) if status.is(RaftError::ESTALE) => {
+                "the request ID is too old; the request may have been applied earlier"
+            }
+            Self::Unknown(_) => "the request has not completed, but may have been applied",
+            Self::Command(error) => error.message(),
+            Self::ReplyUnavailable { .. } => "the request was applied, but its result is lost",
         }
     }
 
@@ -179,6 +197,21 @@ mod tests {
         assert_eq!(evicted.http_status(), 500);
         let status = crate::worker::fsm::replaced_by_snapshot_status();
         assert_eq!(Error::Unknown(status).http_status(), 504, "a retry can succeed");
+    }
+
+    #[test]
+    fn public_message_reveals_only_the_error_of_a_command() {
+        use RaftError::{EACCES, EBUSY, EINVAL, EIO, ENOSPC, EPERM, ESHUTDOWN, ESTALE, ETIMEDOUT};
+        for code in [EACCES, EBUSY, EINVAL, EIO, ENOSPC, EPERM, ESHUTDOWN, ESTALE, ETIMEDOUT] {
+            let status = Status::new(code, "secret:8081 needs a restart");
+            let rejection = rejection::from_remote_status(status.clone());
+            for error in [Error::Rejected(rejection), Error::Unknown(status)] {
+                assert!(error.to_string().contains("secret"), "{error}");
+                assert!(!error.public_message().contains("secret"), "{error}");
+            }
+        }
+        let failure = Error::Command(CommandError::new(LogIndex(1), "sold out".to_owned()));
+        assert_eq!(failure.public_message(), "sold out");
     }
 
     #[test]

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_describes_node_state_and_ends_with_code() {
+    fn message_describes_node_state() {
         let mut node = NodeStatus::new("g".parse().unwrap(), "a:1".parse().unwrap());
         node.role = jraft_consensus::Role::Follower;
         let describe = |node: &NodeStatus| {
@@ -116,20 +116,17 @@ mod tests {
         };
         assert!(describe(&node).starts_with("a:1 is not a member of any group yet: add it"));
         node.conf = "b:1,c:1".parse().unwrap();
-        assert_eq!(
-            describe(&node),
-            "a:1 is not a member of group g; the members are b:1,c:1 (EPERM)"
-        );
+        assert_eq!(describe(&node), "a:1 is not a member of group g; the members are b:1,c:1");
         node.conf = "a:1,b:1".parse().unwrap();
-        assert_eq!(describe(&node), "a:1 is not the leader, and no leader is known (EPERM)");
+        assert_eq!(describe(&node), "a:1 is not the leader, and no leader is known");
         node.no_leader = Some(Status::new(RaftError::EAGAIN, "rejected the leader b:1"));
-        assert_eq!(describe(&node), "a:1 is not the leader: rejected the leader b:1 (EPERM)");
+        assert_eq!(describe(&node), "a:1 is not the leader: rejected the leader b:1");
         node.error = Some(Status::new(RaftError::EIO, "bad disk"));
-        assert_eq!(describe(&node), "a:1 has failed: bad disk (EPERM)");
+        assert_eq!(describe(&node), "a:1 has failed: bad disk");
         node.leader = Some("b:1".parse().unwrap());
-        assert_eq!(describe(&node), "a:1 is not the leader; the leader is b:1 (EPERM)");
+        assert_eq!(describe(&node), "a:1 is not the leader; the leader is b:1");
         node.leader = Some("a:1".parse().unwrap());
-        assert_eq!(describe(&node), "Is not leader. (EPERM)");
+        assert_eq!(describe(&node), "Is not leader.");
     }
 
     #[test]

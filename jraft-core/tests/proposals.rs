@@ -113,8 +113,7 @@ fn rejections_have_reason_and_no_effect() {
 
         let error = follower.propose::<i64>(encode_number(1)).await.unwrap_err();
         let Error::Rejected(reason) = error else { panic!() };
-        let expected =
-            format!("{} is not the leader; the leader is {} (EPERM)", follower.id(), node.id());
+        let expected = format!("{} is not the leader; the leader is {}", follower.id(), node.id());
         assert_eq!(reason.to_string(), expected);
         let Rejection::NotLeader { status, leader: Some(known_leader), .. } = reason else {
             panic!("{reason}")

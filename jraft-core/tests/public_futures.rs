@@ -122,6 +122,7 @@ fn drive_app(driver: &mut Driver, counter: &AppHandle<Counter>) {
         AppProposal::with_index(counter.propose(1));
         AppHandle::read(counter, total);
         AppHandle::read_local(counter, total);
+        AppHandle::try_read(counter, |counter| u8::try_from(counter.0));
         AppHandle::wait_for(counter, |_| Some(()));
     }
 }

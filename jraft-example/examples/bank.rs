@@ -52,7 +52,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 async fn execute(bank: &StoredHandle<Bank>, line: &str) -> Result<i64, Box<dyn Error>> {
     if line.is_empty() {
         let sql = "SELECT ifnull(sum(balance), 0) FROM accounts";
-        return Ok(bank.read(|db| db.query_row(sql, [], |row| row.get(0))).await??);
+        return Ok(bank.try_read(|db| db.query_row(sql, [], |row| row.get(0))).await?);
     }
     let (name, amount) = line.split_once(' ').ok_or("type a name and an amount")?;
     Ok(bank.propose((name.to_owned(), amount.parse()?)).await?)

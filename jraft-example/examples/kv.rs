@@ -17,7 +17,7 @@
 //! ```
 //!
 //! The store tolerates the failure of one member. Killing and restarting all members loses no data.
-#![allow(clippy::print_stdout, reason = "examples print their results")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "examples print their results")]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -51,8 +51,9 @@ type Response = Result<String, (StatusCode, String)>;
 
 fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
     let error = error.into();
+    eprintln!("{error}"); // the details are for the operator
     let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
-    (status, format!("{error}\n"))
+    (status, format!("{}\n", error.public_message()))
 }
 
 async fn read(store: StoreHandle, Path(key): Path<String>) -> Response {

@@ -25,6 +25,7 @@
 //! version 7 UUID. The request is applied at most once.
 #![allow(
     clippy::print_stdout,
+    clippy::print_stderr,
     clippy::disallowed_methods,
     reason = "examples print their results and are not node code"
 )]
@@ -115,8 +116,9 @@ type Response = Result<String, (StatusCode, String)>;
 
 fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
     let error = error.into();
+    eprintln!("{error}"); // the details are for the operator
     let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
-    (status, format!("{error}\n"))
+    (status, format!("{}\n", error.public_message()))
 }
 
 async fn acquire(

@@ -359,7 +359,7 @@ async fn locks_expire_and_retries_are_idempotent() {
         members[0].send_with_headers("Idempotency-Key: 7\r\n", "PUT /locks/a/b/1", "").await;
     assert!(invalid_key.0 == 400 && invalid_key.1.contains("not a UUID"), "{invalid_key:?}");
     let reused_key = members[0].send_with_headers(key, "PUT /locks/printer/dora/600", "").await;
-    assert!(reused_key.0 == 400 && reused_key.1.contains("needs its own ID"), "{reused_key:?}");
+    assert!(reused_key.0 == 400 && reused_key.1.contains("already used"), "{reused_key:?}");
 }
 
 #[tokio::test]

@@ -257,12 +257,12 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
                 succeeded
             });
             let (code, body) = seize(members, index);
+            assert!(code == 400 && body.contains("is not supported yet"), "{code} {body}");
             // The full message ends with "upgrade <peer> first, or remove it".
+            let log = members.processes[index].stderr();
             let expected = "the command needs version 2; 127.0.0.1:";
-            assert!(
-                code == 400 && body.contains(expected) && body.contains(" first"),
-                "{code} {body}"
-            );
+            let is_reason = |line: &str| line.contains(expected) && line.contains(" first");
+            assert!(log.lines().any(is_reason), "{log}");
         }
     }
     // The body is the lock's new owner, which is `None` because the lock is not held.

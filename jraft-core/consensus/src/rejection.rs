@@ -53,6 +53,9 @@ pub enum Rejection {
     ShuttingDown(Status),
     /// The request timed out.
     Timeout(Status),
+    /// The closure of a read has returned an error. The status has its message and causes, and the
+    /// code `EINVAL`, so that a remote client does not retry the query.
+    Query(Status),
     /// Any other failure: for example, a node has failed or is unreachable, its state machine has
     /// halted, or it has denied access to this caller (`EACCES`).
     Failed(Status),
@@ -71,18 +74,36 @@ impl Rejection {
             | Self::Invalid(status)
             | Self::ShuttingDown(status)
             | Self::Timeout(status)
+            | Self::Query(status)
             | Self::Failed(status) => status,
         }
     }
 
     /// Returns a suitable HTTP status code: 400 for `Invalid` and `RequestIdReused`, 403 if
-    /// access was denied, 413 for `TooLarge`, and otherwise 503, which the client may retry.
+    /// access was denied, 413 for `TooLarge`, 500 for `Query`, and otherwise 503, which the client
+    /// may retry.
     pub fn http_status(&self) -> u16 {
         match self {
             Self::Invalid(_) | Self::RequestIdReused { .. } => 400,
             Self::Failed(status) if status.is(RaftError::EACCES) => 403,
             Self::TooLarge(_) => 413,
+            Self::Query(_) => 500,
             _ => 503,
+        }
+    }
+
+    /// Returns a message for the clients of your service. Unlike `Display`, it names no address and
+    /// gives no advice to operators. Log the `Display` form for them.
+    pub fn public_message(&self) -> &'static str {
+        match self {
+            Self::Invalid(_) => "the request is invalid, or is not supported yet",
+            Self::RequestIdReused { .. } => "the request ID was already used for another request",
+            Self::Failed(status) if status.is(RaftError::EACCES) => "access was denied",
+            Self::TooLarge(_) => "the request is too large",
+            Self::Query(_) => "the query has failed",
+            Self::Busy(_) => "the service is busy, and nothing was changed; try again later",
+            Self::NoSpace(_) => "the service is out of space, and nothing was changed",
+            _ => "the service is unavailable, and nothing was changed; try again later",
         }
     }
 }
@@ -96,7 +117,9 @@ impl fmt::Debug for Rejection {
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { message, status, .. } => write!(f, "{message} ({})", status.error()),
+            // SOFAJRaft's code for these is `EPERM`, which would suggest a lack of permission.
+            Self::NotLeader { message, .. } => f.write_str(message),
+            Self::NotMember { status, .. } => f.write_str(status.message()),
             other => other.status().fmt(f),
         }
     }

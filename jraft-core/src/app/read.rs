@@ -12,7 +12,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::state::{State, TryReadError};
 use super::{AppHandle, Application};
 use crate::command::watch::ReadKind;
+use crate::error::Error;
 use crate::rejection;
+use crate::state_machine::ApplyError;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, Ordering};
 
@@ -173,6 +175,38 @@ impl<A: Application> AppHandle<A> {
         self.read_current_state(index, f).await
     }
 
+    /// Like [`read`](Self::read), for a closure that can fail, such as an SQL query.
+    ///
+    /// It has the same error type as [`propose`](Self::propose), so a handler that reads and writes
+    /// needs only one conversion.
+    ///
+    /// ```
+    #[doc = include_str!("example.txt")]
+    /// counter.propose(300).await?;
+    /// let error = counter.try_read(|counter| u8::try_from(counter.0)).await.unwrap_err();
+    /// assert_eq!(error.http_status(), 500);
+    /// assert!(error.to_string().contains("out of range"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`Error::Rejected`] with an error of `read`, or with [`Rejection::Query`] if `f`
+    /// fails. For an error that callers need to match, use `read`, or return it inside `Ok`.
+    ///
+    /// # Cancel safety
+    /// The same as for `read`.
+    pub async fn try_read<T: Send + 'static, E: Into<ApplyError>>(
+        &self,
+        f: impl FnOnce(&A::View) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, Error> {
+        let result = self.read(|view| f(view).map_err(Into::into)).await?;
+        result.map_err(|error| {
+            let status = Status::new(RaftError::EINVAL, format!("the query has failed: {error}"));
+            Error::Rejected(Rejection::Query(status))
+        })
+    }
+
     /// Runs `f` on the state once this node has applied the entry at `index`.
     ///
     /// With an index from [`with_index`](super::AppProposal::with_index), obtained on any member,
@@ -249,7 +283,9 @@ impl<A: Application> AppHandle<A> {
             return self.read_when_applied(index, ReadKind::Caller, f).await;
         };
         match state.try_read(f) {
-            Err(TryReadError::Locked(f)) => self.read_when_applied(index, ReadKind::Caller, f).await,
+            Err(TryReadError::Locked(f)) => {
+                self.read_when_applied(index, ReadKind::Caller, f).await
+            }
             Err(TryReadError::Rejected(error)) => Err(self.rejection(error)),
             Ok(result) => Ok(result),
         }

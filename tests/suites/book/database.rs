@@ -15,7 +15,7 @@ async fn use_bank(builder: RaftGroupBuilder) -> TestResult {
     let bank: &StoredHandle<Bank> = service.handle();
     let balance = bank.propose(("ann".to_owned(), 5)).await?;
     let sql = "SELECT sum(balance) FROM accounts";
-    let total: i64 = bank.read(|db| db.query_row(sql, [], |row| row.get(0))).await??;
+    let total: i64 = bank.try_read(|db| db.query_row(sql, [], |row| row.get(0))).await?;
     assert!(total >= balance);
 
     match bank.propose(("ann".to_owned(), -100)).await {

@@ -22,9 +22,10 @@ type HttpResult = Result<String, (StatusCode, String)>;
 
 fn to_http_error(error: impl Into<Error>) -> (StatusCode, String) {
     let error = error.into();
+    eprintln!("{error}"); // the details are for the operator
     (
         StatusCode::from_u16(error.http_status()).expect("the status code must be valid"),
-        format!("{error}\n"),
+        format!("{}\n", error.public_message()),
     )
 }
 
